@@ -48,7 +48,10 @@ class HandlerThread:
         self._turn: asyncio.Future[Awaitable[Any] | _Outcome]
 
     async def run(self) -> Any:
-        """Runs the function in a thread, and awaits everything that it passes to ``wait``."""
+        """Runs the handler in a thread and returns its result.
+
+        Whenever the thread calls ``wait``, this coroutine awaits the awaitable on its behalf.
+        """
         self._invocation.threads += 1
         try:
             self._hand_over(self._start, copy_context())
@@ -168,7 +171,7 @@ def wait(awaitable: Awaitable[T]) -> T:
 
 
 def are_computing() -> bool:
-    """Returns whether any handler's thread in this process is currently running."""
+    """Returns whether any synchronous handler is executing, as opposed to blocked in ``wait``."""
     return any(not thread.outer.is_closed() for thread in [*_computing])
 
 

@@ -30,7 +30,7 @@ def is_used() -> bool:
 
 
 def add_current(headers: Mapping[str, str]) -> dict[str, str]:
-    """Adds the caller's trace context, if there is one, to a request's headers."""
+    """Returns a copy of ``headers`` with the current W3C trace context added, if there is one."""
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
     found = dict[str, str]()
@@ -39,7 +39,7 @@ def add_current(headers: Mapping[str, str]) -> dict[str, str]:
 
 
 def read_context() -> dict[str, str]:
-    """Returns the current span and baggage as headers, for a step's process."""
+    """Returns the current span and baggage as headers, to pass to a step run in a subprocess."""
     from opentelemetry import propagate
 
     headers = dict[str, str]()
@@ -55,7 +55,7 @@ def enter_context(headers: dict[str, str]) -> None:
 
 
 def export_spans() -> None:
-    """Flushes batched spans, because a step's process exits soon after sending its result."""
+    """Flushes any buffered spans, which would otherwise be lost when a step's subprocess exits."""
     if is_used():
         from opentelemetry import trace
 

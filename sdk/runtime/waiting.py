@@ -26,7 +26,11 @@ _GROUP_CALLBACKS = ("_on_task_done", "task_done")  # used by asyncio and anyio t
 
 
 class Condition:
-    """A node in the condition tree, which requires any or all of its operands."""
+    """A node in the tree that describes when a suspended invocation should resume.
+
+    Its operands are completion IDs, signals and nested conditions. ``kind`` says whether one of
+    them is enough or all are required.
+    """
 
     def __init__(self, kind: int) -> None:
         self.kind = kind
@@ -75,7 +79,9 @@ def find_condition(
     completions: Iterable[int],
     signals: Iterable[int | str],
 ) -> Condition:
-    """Returns what must arrive before any task can continue. A cancellation is always enough.
+    """Builds the condition for resuming an invocation, by inspecting what its tasks are awaiting.
+
+    The condition is met as soon as any task could continue, or the invocation is cancelled.
 
     Args:
         wakers: The completion IDs of timers and step announcements. Any one of them is enough.
@@ -179,7 +185,10 @@ def _outer_of(callback: Any) -> "asyncio.Future[Any] | None":
 
 
 def _add(top: Condition, future: "asyncio.Future[Any]") -> bool:
-    """Adds a future's dependencies to the condition. Returns False if they are unknown."""
+    """Adds the completions and signals that ``future`` is waiting for to the condition ``top``.
+
+    Returns False if they can't be determined, for example because the future belongs to a lock.
+    """
     if future.done() or isinstance(future, asyncio.Task):
         return True  # the other task is examined separately
     if isinstance(future, DurableFuture):

@@ -15,7 +15,7 @@ Copy = Callable[[Any], Any]
 
 
 class Variable(NamedTuple):
-    """The value of a variable before and after a function has run."""
+    """A closure variable, with its values from before and after the step ran."""
 
     name: str
     was: Any
@@ -71,7 +71,11 @@ def copy_function(
 
 
 def find_variables(before: Any, after: Any) -> Iterator[Variable]:
-    """Yields the before and after values of each variable that was copied with a function."""
+    """Yields the closure variables of a step function, so that they can be checked for changes.
+
+    ``before`` is an untouched copy of the function, and ``after`` is the copy that ran. Captured
+    functions are searched too. Variables that both copies share are skipped.
+    """
     seen, pairs = set[int](), [(before, after)]
     while pairs:
         before, after = pairs.pop()

@@ -5,7 +5,7 @@ from typing import Any, NamedTuple
 
 JSON, BINARY = "application/json", "application/octet-stream"
 ONE_TYPE = "Declare only one of these types"
-"""The advice in messages about an ``Ambiguous`` value."""
+"""The fix that is suggested in the message of an ``Ambiguous`` error."""
 
 
 class Codec(NamedTuple):

@@ -1,4 +1,4 @@
-"""The entry point of serialization: ``codec_for`` returns the codec for a type and its use."""
+"""The entry point for serialization. ``codec_for`` picks the codec for a type annotation."""
 
 import inspect
 from enum import Enum, auto
@@ -15,7 +15,11 @@ _UNTYPED_RESULT = with_responses(reject_misread(type_codec(Any), Any, check_rena
 
 
 class Use(Enum):
-    """Where a value is stored, which determines who may have written it and in what form."""
+    """What a serialized value is used for, such as a signal, state or a step's result.
+
+    The same type may need a different codec for each use. State, for example, may have been written
+    by older code, and a signal by a sender that doesn't know the type.
+    """
 
     VALUE = auto()
     """A whole payload: the only argument of a handler, or a promise."""

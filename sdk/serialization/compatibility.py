@@ -59,7 +59,8 @@ def reject_misread(codec: Codec, hint: Any, *, check_renames: bool) -> Codec:
 def check_bytes(was: bytes, write: Callable[[], bytes]) -> None:
     """Checks that a value that was stored as ``bytes`` isn't now being read as text.
 
-    ``write`` serializes the value with its current type, which may have dropped some fields.
+    ``was`` is the stored JSON. ``write`` serializes the value with its current type, which may have
+    dropped some fields.
 
     Raises:
         ValueError: All the base64 strings are still there, but are no longer declared as ``bytes``.
@@ -72,9 +73,10 @@ def check_bytes(was: bytes, write: Callable[[], bytes]) -> None:
 
 
 def encode_names(schema: dict[str, Any] | None) -> str:
-    """Returns a short hash of each field name in a schema, concatenated.
+    """Returns a fingerprint of a schema's field names, so ``check_fields`` can detect renames.
 
-    The result is sent with every attempt, so it is empty if there are too many fields.
+    It consists of four hex digits per name. Because it is sent with every attempt, a schema with
+    too many fields gets an empty fingerprint instead.
     """
     found = sorted({_number(name) for name in _names_in(schema)})
     return "".join(found) if len(found) <= _NAMES_MAX else ""
@@ -107,10 +109,10 @@ def check_fields(content: bytes, schema: dict[str, Any] | None, names: str) -> N
 
 
 def check_renamed(gone: list[str], new: list[str]) -> None:
-    """Rejects a likely rename, which would silently replace a stored value with a default.
+    """Raises ``ValueError`` if fields were both removed (``gone``) and added (``new``).
 
-    Raises:
-        ValueError: Some fields were removed and others were added.
+    That suggests a rename, and the renamed field would silently get its default instead of the
+    stored value.
     """
     if gone and new:
         raise ValueError(

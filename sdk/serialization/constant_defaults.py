@@ -1,8 +1,9 @@
-"""A fast path for ``unset_fields``, for the common case that the unset defaults are constants.
+"""A fast path for tracking the unset fields of pydantic models whose defaults are constants.
 
-Walking a value in Python costs twice as much as pydantic's own work. Instead, this module edits the
-JSON text, and lets pydantic read it without the unset fields. Every edit is verified against
-pydantic's output. If that fails, the general codec takes over, so both produce the same payloads.
+The general codec (see ``unset_fields``) walks the value in Python, which costs twice as much as
+pydantic's own work. This module edits the JSON text instead, and lets pydantic read it without the
+unset fields. Every edit is verified against pydantic's output. If that fails, the general codec
+takes over, so both produce the same payloads.
 """
 
 import re
@@ -26,7 +27,11 @@ _TINY_FLOAT = b"0.0000"
 def with_constant_defaults(
     general: Codec, schema: Any, write: Callable[..., bytes], read: Callable[[bytes], Any]
 ) -> Codec:
-    """Adds the fast path to the ``general`` codec, if the type allows it."""
+    """Wraps the ``general`` codec with a fast path for unset fields that have constant defaults.
+
+    ``schema`` is the type's pydantic core schema, and ``write`` and ``read`` convert values to and
+    from JSON. If the fast path doesn't apply to the type, the codec is returned unchanged.
+    """
     if has_part(schema, _depends_on_given_fields) or not (constants := _find_constants(schema)):
         return general
     editor = _Editor(constants)
@@ -92,7 +97,11 @@ class _Editor:
 
 
 def _depends_on_given_fields(schema: dict[str, Any]) -> bool:
-    """Returns whether omitting a field from the input may do more than leave it unset."""
+    """Returns whether a core schema node may validate differently when default values are omitted.
+
+    Unions of models, validators and custom initializers can all react to which fields are present
+    in the input, so they rule out the fast path.
+    """
     kind = schema["type"]
     if kind in ("union", "set", "frozenset"):
         # A union picks a member by the fields present. Models in sets are never marked.
@@ -103,7 +112,11 @@ def _depends_on_given_fields(schema: dict[str, Any]) -> bool:
 
 
 def _find_constants(schema: Any) -> set[tuple[str, bytes]]:
-    """Returns the names and JSON values of the fields whose default is constant in every model."""
+    """Returns ``(name, default as JSON)`` for each model field that has a constant default.
+
+    A name is left out if any model in the schema gives it a non-constant default, because a text
+    search can't tell the models apart.
+    """
     defaults: list[tuple[str, bytes | None]] = []
 
     def collect(part: dict[str, Any]) -> None:

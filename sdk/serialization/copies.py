@@ -71,7 +71,10 @@ class Items:
 
 
 def read_iterators(args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, ...]:
-    """Replaces iterators with ``Items``. Returns new ``args``, and updates ``kwargs`` in place."""
+    """Reads each iterator among a step's arguments into an ``Items``, so that retries can reuse it.
+
+    Returns the new ``args``. ``kwargs`` is updated in place.
+    """
     for name, each in kwargs.items():
         if type(each) in _ONCE:
             kwargs[name] = Items(each)
@@ -81,11 +84,12 @@ def read_iterators(args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, 
 
 
 def copy_call(call: Call, *, has_values: bool = True, scope: CodeType | None = None) -> Call:
-    """Returns a call with deep copies of the data in its arguments, such as lists and dataclasses.
+    """Copies a step's ``partial``, so that running the copy can't modify the handler's data.
 
-    Other objects, such as connections and clients, are shared, as is anything with a field that
-    isn't serializable. If ``has_values`` is set, the function's own data is copied too, including
-    the variables that it captures from ``scope``.
+    Plain data in the arguments, such as lists and dataclasses, is deep-copied. Other objects, such
+    as connections and clients, are shared, as is anything with a field that isn't serializable. If
+    ``has_values`` is set, the function's defaults, its bound ``self`` and the variables that it
+    captures from ``scope`` are copied too.
     """
     known: Known = {}
     function = _copy_callee(call.func, scope, known) if has_values else call.func
@@ -98,7 +102,10 @@ def copy_call(call: Call, *, has_values: bool = True, scope: CodeType | None = N
 
 
 def has_values(function: Any) -> bool:
-    """Returns whether a function carries data: a bound object or arguments, or mutable defaults."""
+    """Returns whether a callable holds data that may need copying before it runs as a step.
+
+    This is true of bound methods, partials and functions with mutable default arguments.
+    """
     if isinstance(function, FunctionType):
         defaults = *(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()
         return any(copy_value(each) is not each for each in defaults)

@@ -17,7 +17,10 @@ S = TypeVar("S")
 
 
 class CustomType(NamedTuple):
-    """A registered type. Its methods raise ``ValueError`` if a conversion fails for any reason."""
+    """A class that was passed to ``register_type``, with the functions that convert its values.
+
+    ``to_json`` and ``from_json`` turn any exception from those functions into a ``ValueError``.
+    """
 
     kind: type[Any]
     stored_as: Any
@@ -32,7 +35,7 @@ class CustomType(NamedTuple):
             raise ValueError(f"encoding {self.kind.__name__} failed: {error!r}") from error
 
     def from_json(self, document: Any) -> Any:
-        """Reverses ``to_json``."""
+        """Builds an instance of the registered class from parsed JSON."""
         try:
             stored = msgspec.convert(
                 document, self.stored_as, str_keys=True, dec_hook=decode_custom
@@ -88,7 +91,10 @@ def register_type(
 
 
 def find_custom_type(hint: Any) -> CustomType | None:
-    """Returns the registration that covers a class, or a generic alias of one."""
+    """Returns the ``register_type`` entry for a class or its nearest registered base, if any.
+
+    Type arguments are ignored, so ``Box[int]`` finds the entry for ``Box``.
+    """
     if not _registered:
         return None
     bases = getattr(get_origin(hint) or hint, "__mro__", ())
@@ -103,7 +109,7 @@ def has_custom_type(hint: Any) -> bool:
 
 
 def decode_custom(hint: Any, document: Any) -> Any:
-    """Implements msgspec's ``dec_hook``."""
+    """Converts parsed JSON to the type ``hint`` if it is registered. Used as a ``dec_hook``."""
     custom = find_custom_type(hint)
     return document if custom is None else custom.from_json(document)
 

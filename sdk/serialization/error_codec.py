@@ -122,12 +122,12 @@ def _decode(content: bytes, hint: Any) -> Any:
 
 
 def _to_text(found: dict[str, bytes]) -> str:
-    """Joins serialized values into a JSON object, preserving their markers."""
+    """Joins serialized attributes into a JSON object, keeping any whitespace format markers."""
     return msgspec.json.encode({name: msgspec.Raw(each) for name, each in found.items()}).decode()
 
 
 def _encode_attributes(state: dict[str, Any], kind: type[TerminalError]) -> dict[str, bytes]:
-    """Serializes the attributes, dropping any that aren't JSON-serializable."""
+    """Serializes each of an error's custom attributes as JSON, skipping any that fail."""
     found, hints = dict[str, bytes](), _hints_of(kind)
     for name, value in state.items():
         if name not in COMMON_ATTRIBUTES or (name == "code" and not isinstance(value, int)):
@@ -137,7 +137,7 @@ def _encode_attributes(state: dict[str, Any], kind: type[TerminalError]) -> dict
 
 
 def _decode_attributes(found: dict[str, bytes], kind: type[TerminalError]) -> dict[str, Any]:
-    """Deserializes the attributes as their annotated types."""
+    """Deserializes an error's attributes as their annotated types, falling back on plain JSON."""
     values, hints = dict[str, Any](), _hints_of(kind)
     for name, content in found.items():
         try:

@@ -1,7 +1,7 @@
-"""The codec for paths and unions of dataclasses in programs without pydantic.
+"""Serializes ``pathlib`` paths and unions of dataclasses when pydantic isn't installed.
 
-It writes the same bytes as ``pydantic_codec`` and chooses the same members of unions, so installing
-or removing pydantic doesn't affect stored values.
+msgspec supports neither. This codec writes the same bytes as ``pydantic_codec`` and resolves unions
+in the same way, so installing or removing pydantic doesn't affect stored values.
 """
 
 import dataclasses
@@ -92,7 +92,10 @@ def _codec_of(hint: Any, *, is_binary: bool) -> Codec:
 
 
 class _Builder:
-    """Builds the converters for one type. Its methods raise ``TypeError`` for unsupported parts."""
+    """Builds a tree of ``Converter`` objects that mirrors a type annotation.
+
+    ``build`` raises ``TypeError`` if the annotation contains an unsupported type.
+    """
 
     def __init__(self, is_binary: bool) -> None:
         self._is_binary = is_binary
@@ -186,7 +189,11 @@ def _is_plain_dataclass(kind: type[Any], hints: dict[str, Any]) -> bool:
 
 
 def _is_ambiguous(root: Converter, lost: Difference) -> bool:
-    """Returns whether a value of one member of a union would be decoded as another member."""
+    """Returns whether an ambiguous union explains the round-trip difference ``lost``.
+
+    For example, a ``Path`` that is declared as ``Path | str`` is stored as a JSON string, which
+    matches both members.
+    """
     members = root.members()
     for segment in lost.path:
         parts = [part for member in members for part in member.parts(segment)]

@@ -29,7 +29,7 @@ Definitions = dict["Converter", tuple[str, Schema]]
 
 
 class Score:
-    """Measures how well a document matches a type, in order to choose a union member."""
+    """Measures how well parsed JSON matches a type, so that a union can pick its best member."""
 
     __slots__ = ("exactness", "field_count")
 
@@ -51,7 +51,11 @@ class Score:
 
 
 class Converter:
-    """The converter for ``Any``, and the base class of all others."""
+    """Base class for converting the values of one type to and from plain JSON types.
+
+    It is also used directly, as the converter for ``Any``. With ``is_binary``, ``bytes`` are stored
+    as base64 rather than as UTF-8 text.
+    """
 
     def __init__(self, is_binary: bool) -> None:
         self.is_binary = is_binary

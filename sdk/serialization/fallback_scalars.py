@@ -100,7 +100,11 @@ def to_object(pairs: list[tuple[Any, Any]]) -> dict[str, Any]:
 
 
 def read_scalar(kind: Any, document: Any, is_binary: bool) -> tuple[Any, Exactness]:
-    """Converts a JSON value to one of ``SCALARS`` or ``PATHS``, or raises ``ValueError``."""
+    """Converts a parsed JSON value to the scalar or path type ``kind``, as pydantic would.
+
+    Returns the result and how closely the value matched the type. Raises ``ValueError`` if it can't
+    be converted.
+    """
     given = type(document)
     if given is kind:  # a string may be a better match for another type, such as UUID
         return document, Exactness.STRICT if kind is str else Exactness.EXACT

@@ -41,7 +41,10 @@ def has_parameters(function: Callable[..., Any]) -> bool:
 
 
 def is_deferred(hint: Any) -> bool:
-    """Returns whether ``annotations_of`` left a placeholder for an undefined name in a type."""
+    """Returns whether an annotation uses a name that wasn't defined yet when it was evaluated.
+
+    From Python 3.14 on, ``annotations_of`` represents such names as ``ForwardRef`` objects.
+    """
     is_placeholder = isinstance(hint, ForwardRef) and getattr(hint, "__owner__", None) is not None
     return is_placeholder or any(map(is_deferred, get_args(hint)))
 
@@ -57,7 +60,10 @@ def has_forward_reference(hint: Any) -> bool:
 
 
 def members_of(hint: Any) -> list[Any]:
-    """Returns the members of a union, or the type itself, without aliases and ``Annotated``."""
+    """Flattens a union into a list of its members. Any other type gives a list of one item.
+
+    Type aliases, ``NewType`` and ``Annotated`` are unwrapped along the way.
+    """
     origin = get_origin(hint)
     if origin in (Union, UnionType):
         return [member for part in get_args(hint) for member in members_of(part)]
@@ -91,7 +97,10 @@ def has_part(
     is_sought: Callable[[Any], bool],
     fields_of: Callable[[type[Any]], Mapping[str, Any]] = annotations_of,
 ) -> bool:
-    """Returns whether ``is_sought`` is true for a type or any nested argument or field type."""
+    """Returns whether a type, or any type nested in it, satisfies the predicate ``is_sought``.
+
+    The search follows type arguments and the fields of classes, up to ``_DEPTH_MAX`` levels deep.
+    """
     parts, known = [hint], set[type[Any]]()
     for _ in range(_DEPTH_MAX):
         if any(map(is_sought, parts)):
@@ -180,7 +189,8 @@ def check_fields(kind: Any) -> bool:
     """Checks that an attrs class has no required private fields, which msgspec would omit.
 
     A private field with a default is allowed. If a value doesn't use that default, the round-trip
-    check rejects it.
+    check rejects it. This always returns False, so that ``has_part`` applies it to every nested
+    type.
 
     Raises:
         LostField: The class has a required private field.

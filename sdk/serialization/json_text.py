@@ -1,6 +1,7 @@
-"""Handles the JSON that msgspec can't: subclasses of built-ins, NaN, infinity and raw fragments.
+"""JSON helpers that fill gaps in msgspec's support.
 
-NaN and infinity are written the way Python's ``json`` module writes them.
+They convert subclasses of built-in types, preserve NaN and infinity (written as Python's ``json``
+module writes them), and split or join JSON text without re-encoding its values.
 """
 
 import json
@@ -117,9 +118,10 @@ def split_object(data: bytes) -> dict[str, bytes]:
 
 
 def split_parts(content: bytes) -> list[bytes]:
-    """Splits a valid JSON array into its items, or an object into its names and values.
+    """Splits a valid JSON array or object into the JSON text of its top-level elements.
 
-    Unlike msgspec, this accepts NaN and infinity.
+    For an object, names and values alternate in the result. Unlike msgspec, this accepts NaN and
+    infinity.
     """
     text, found, at = content.decode().strip(), list[bytes](), 1
     while True:

@@ -1,9 +1,11 @@
-"""The markers in stored payloads. Their bytes are a stored format and must never change.
+"""Format markers: short byte sequences in a payload that record how it was serialized.
 
 msgspec writes ``bytes`` as base64, while pydantic writes them as text, and adding one field can
 change which library encodes a type. A payload that contains ``bytes`` therefore records how they
 were written. All markers in JSON are whitespace, which other readers ignore. They can't occur
 inside a string, because JSON escapes tabs there.
+
+Markers are part of the storage format, so their values must never change.
 """
 
 import re
@@ -22,25 +24,26 @@ TEXT = b"\t "
 URL_SAFE = b"\t\t"
 """The ``bytes`` in this value are in URL-safe base64, as pydantic writes binary data."""
 NONE = BASE64 + b"null"
-"""``None`` where raw ``bytes`` are possible too. The marker distinguishes it from ``b"null"``."""
+"""The encoding of ``None`` for ``bytes | None``, which must differ from the raw bytes ``null``."""
 UNSET_FIELD = b'"\t:'
-"""Ends the name of a pydantic model's field that was never set."""
+"""A tab between a JSON key and its colon, which marks a pydantic field as never explicitly set."""
 HTTP_RESPONSE = b"HTTP "
 """Starts a recorded HTTP response, which is not JSON."""
 
 ANY_BASE64 = re.compile(rb"(?:^|[{[])(?:%b|%b)" % (BASE64, URL_SAFE))
 """Finds either base64 marker."""
 PREFIX_BYTES = 16
-"""If any part of a value has a marker for ``bytes``, there is one within this prefix."""
+"""How many bytes at the start of a payload have to be searched for a ``bytes`` format marker."""
 
 _BRACKETS = (b"{", b"[")
 _PARTS_MAX = 100  # how much of a value is searched for bytes
 
 
 def add_marker(content: bytes, marker: bytes) -> bytes:
-    """Adds a marker to a JSON value.
+    """Inserts a whitespace format marker, such as ``BASE64``, at the start of a JSON value.
 
-    It goes inside the brackets, so that it survives when the value is embedded in a larger one.
+    In an object or array, it goes after the opening bracket, so that it survives when the value is
+    embedded in a larger one.
     """
     at = content[:1] in _BRACKETS
     return content[:at] + marker + content[at:]

@@ -166,7 +166,7 @@ def _find_schema(adapter: Any) -> dict[str, Any] | None:
 
 
 def _explained(contents: Iterator[bytes]) -> Iterator[bytes]:
-    """Passes ``contents`` through, adding advice to the error about bytes that aren't UTF-8."""
+    """Yields from ``contents``, rewording pydantic's error for non-UTF-8 bytes to suggest a fix."""
     try:
         yield from contents
     except pydantic_core.PydanticSerializationError as failure:
@@ -197,7 +197,7 @@ def _has_default(schema: dict[str, Any]) -> bool:
 
 
 def _reveal(value: Any) -> Any:
-    """Returns a value with its secrets unwrapped."""
+    """Returns a copy of ``value`` in which secrets such as ``SecretStr`` are plain values."""
     if isinstance(value, dict):
         return {_reveal(key): _reveal(each) for key, each in value.items()}
     if isinstance(value, list | tuple | set | frozenset):

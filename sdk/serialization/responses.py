@@ -1,8 +1,8 @@
-"""Serializes requests and httpx responses as step results, as in ``await step(httpx.get)(url)``.
+"""Serializes the ``Response`` objects of ``requests`` and ``httpx``, so steps can return them.
 
-The payload consists of ``HTTP``, a line of JSON, and the body. No JSON value starts like that, so
-the step needs no annotation. Only the method and URL of the request are stored, because its headers
-may contain credentials.
+This is what makes ``await step(httpx.get)(url)`` work. The payload consists of ``HTTP``, a line of
+JSON, and the body. No JSON value starts like that, so the step needs no annotation. Only the method
+and URL of the request are stored, because its headers may contain credentials.
 """
 
 import sys
@@ -23,7 +23,10 @@ _RECORDED = "_is_recorded_by_perdure"
 
 
 class _Head(msgspec.Struct, omit_defaults=True):
-    """Everything in a response except its body. Responses built by tests lack most fields."""
+    """The stored form of an HTTP response's status, headers and other metadata.
+
+    Most fields are optional, because a response that a test builds by hand may not have them.
+    """
 
     library: _Library
     status: int | None

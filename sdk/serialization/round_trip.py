@@ -25,7 +25,7 @@ _DECODE = msgspec.json.Decoder().decode
 
 
 class Difference(NamedTuple):
-    """A location at which two values differ."""
+    """One place where a value changed, with the old content (``was``) and the new (``now``)."""
 
     # The segments that lead to the location, such as ``.items`` and ``[0]``.
     path: tuple[str, ...]
@@ -70,11 +70,11 @@ def make_record(
     decode: Callable[[bytes], Any],
     has_both: Callable[[Difference], bool],
 ) -> Callable[[Any], tuple[bytes, Any]]:
-    """Builds a codec's ``record`` function.
+    """Builds a ``Codec.record`` function, which serializes a value and checks that it round-trips.
 
-    The fast path, ``write`` followed by ``read``, is enough for almost all values. Otherwise
-    ``record`` tries each serialization that ``contents`` yields, and uses the first that passes
-    ``check_same``.
+    The fast path, ``write`` followed by ``read``, gives back an equal value in almost all cases. If
+    it doesn't, ``record`` tries each alternative serialization that ``contents`` yields, and uses
+    the first that passes ``check_same``. ``decode`` and ``has_both`` are passed on to that check.
     """
 
     def record(value: Any) -> tuple[bytes, Any]:
@@ -174,15 +174,19 @@ def _check_pairs(pairs: list[tuple[str, Any]]) -> None:
 
 
 def _is_same_moment(was: datetime, now: datetime) -> bool:
-    """Compares datetimes, even in the hour repeated at the end of DST, where ``==`` is False."""
+    """Returns whether two datetimes have the same local time and UTC offset.
+
+    ``==`` isn't enough: across time zones, it is always False in the hour that repeats when
+    daylight saving time ends.
+    """
     is_same_clock = was.replace(tzinfo=None) == now.replace(tzinfo=None)
     return is_same_clock and was.utcoffset() == now.utcoffset()
 
 
 def _parts(was: Any, now: Any) -> Iterable[tuple[Any, Any, str]] | None:
-    """Pairs up the components of two values, each with its path segment.
+    """Pairs up the corresponding items or fields of two values, as ``(old, new, path segment)``.
 
-    Returns None if the values can't be compared component by component.
+    Returns None if the values aren't containers of the same shape.
     """
     if isinstance(was, _SEQUENCES) and isinstance(now, _SEQUENCES) and len(was) == len(now):
         return [(a, b, f"[{at}]") for at, (a, b) in enumerate(zip(was, now, strict=True))]

@@ -70,7 +70,7 @@ def read_all(adapter: Any, config: Any = None) -> Any:
 
 
 def change_parts(schema: Any, change: Callable[[dict[str, Any]], Any]) -> Any:
-    """Copies a schema, replacing each part with the result of ``change``.
+    """Returns a copy of a pydantic core schema, with ``change`` applied to every node.
 
     This also fills in the types of fields inherited from a generic base such as ``Page[date]``.
     """
@@ -108,7 +108,7 @@ def change_parts(schema: Any, change: Callable[[dict[str, Any]], Any]) -> Any:
 
 
 def has_part(schema: Any, is_sought: Callable[[dict[str, Any]], object]) -> bool:
-    """Returns whether ``is_sought`` is true for a schema or any part of it."""
+    """Returns whether any node in a pydantic core schema satisfies the predicate ``is_sought``."""
     parts = [schema]
     for each in parts:  # iterative, because schemas can be large
         if type(each) is dict:
@@ -121,12 +121,16 @@ def has_part(schema: Any, is_sought: Callable[[dict[str, Any]], object]) -> bool
 
 
 def is_iterable(schema: dict[str, Any]) -> bool:
-    """Returns whether a type's values may be one-shot iterators."""
+    """Returns whether a core schema describes an ``Iterable``, which may be readable only once."""
     return bool(schema["type"] == "generator")
 
 
 def json_forms(schema: dict[str, Any]) -> list[tuple[Any, Any]]:
-    """Pairs each member of an enum with its JSON forms, both as a value and as a ``dict`` key."""
+    """Returns ``(JSON value, member)`` pairs for looking up the members of an enum or ``Literal``.
+
+    A member usually appears twice, because it may be serialized differently as a ``dict`` key, for
+    example as ``"1"`` instead of ``1``.
+    """
     found = list[tuple[Any, Any]]()
     for member in _members(schema):
         with suppress(PydanticSerializationError, UnicodeDecodeError):  # not serializable
@@ -137,7 +141,11 @@ def json_forms(schema: dict[str, Any]) -> list[tuple[Any, Any]]:
 
 
 def read_iterators(value: Any) -> Any:
-    """Replaces the iterators in a value with lists, and returns it. Objects change in place."""
+    """Replaces every iterator nested in ``value`` with a list, so it can be read more than once.
+
+    Containers and objects are modified in place. Returns ``value``, or a list if ``value`` is
+    itself an iterator.
+    """
     if isinstance(value, Iterator):
         return [read_iterators(each) for each in value]
     kind: Any = type(value)
@@ -201,7 +209,11 @@ def _with_forms(schema: dict[str, Any]) -> Any:
 
 
 def _with_custom_type(schema: dict[str, Any]) -> Any:
-    """Replaces the instance check for a registered type with its conversions."""
+    """Makes the schema node for a ``register_type`` class use the class's registered conversions.
+
+    By default, pydantic only runs an ``isinstance`` check on classes that it doesn't know. Other
+    nodes are returned unchanged.
+    """
     custom = find_custom_type(schema["cls"]) if schema["type"] == "is-instance" else None
     if custom is None:
         return schema

@@ -69,10 +69,10 @@ class Signature(NamedTuple):
         return codec
 
     def encode(self, args: tuple[Any, ...], options: Mapping[str, Any]) -> bytes:
-        """Returns the payload for a call.
+        """Serializes a call's positional arguments and keyword arguments (``options``).
 
         Raises:
-            TypeError: The arguments don't match the signature.
+            TypeError: The arguments don't match the signature, or can't be serialized.
         """
         if self.is_positional and not options and len(args) == len(self.arguments):
             if len(args) == 1:  # fast path for the most common case
@@ -94,7 +94,7 @@ class Signature(NamedTuple):
         )
 
     def encode_default(self, name: str) -> bytes:
-        """Serializes an argument's default. The result is empty if the default is invalid."""
+        """Serializes a parameter's default value. Returns ``b""`` if it can't be stored as JSON."""
         codec, default = self.arguments[name], self.parameters[name].default
         if codec.content_type != BINARY:
             with suppress(TypeError, ValueError):
@@ -111,7 +111,7 @@ class Signature(NamedTuple):
             raise TypeError(f"the argument {name} can't be serialized: {failure}") from failure
 
     def decode(self, payload: bytes) -> dict[str, Any]:
-        """Returns the arguments in a payload.
+        """Deserializes a call's payload into keyword arguments for the handler.
 
         Raises:
             TerminalError: The payload doesn't match the signature, so retrying wouldn't help.
@@ -152,11 +152,18 @@ class Signature(NamedTuple):
         return values
 
     def complete(self, given: dict[str, Any]) -> dict[str, Any]:
-        """Adds fresh copies of the mutable defaults to the given arguments."""
+        """Returns ``given`` plus a fresh copy of the mutable default of each omitted argument.
+
+        Without the copy, changes to a default such as ``[]`` would leak into other invocations.
+        """
         return {**copy_value(self.defaults), **given} if self.defaults else given
 
     def input_rules(self) -> dict[str, Any] | None:
-        """Returns the input rules for the discovery document, or None if there is no input."""
+        """Describes the handler's input for the discovery document, or returns None if it has none.
+
+        The description tells the server whether a body is required, and gives its content type and
+        JSON schema.
+        """
         if self.content_type is None:
             return None
         if self.content_type == BINARY:
@@ -183,7 +190,7 @@ class Signature(NamedTuple):
 
 
 def read_signature(function: Callable[..., Any], *, skips_self: bool = False) -> Signature:
-    """Returns the signature of a handler or step.
+    """Builds the ``Signature`` of a handler or step from its type annotations.
 
     Raises:
         TypeError: A parameter or the result has a type that can't be encoded.
@@ -234,12 +241,12 @@ def read_signature(function: Callable[..., Any], *, skips_self: bool = False) ->
 
 
 def encode_result(codec: Codec, function: Callable[..., Any], result: Any) -> bytes:
-    """Returns the payload for the result of a handler.
+    """Serializes a handler's return value.
 
-    Development and tests reject a result that doesn't match its annotation, or that would be
-    deserialized as another type. Production accepts it, because callers in other languages can
-    still read it. The tabs that mark unset fields are removed, because results are often shown to
-    people.
+    In development and tests, a result is rejected if it doesn't match its annotation or would be
+    deserialized as another type. In production it is accepted, because callers in other languages
+    can still read it. The tabs that mark unset pydantic fields are removed, because results are
+    often shown to people.
 
     Raises:
         TypeError: The result can't be serialized.
@@ -289,7 +296,11 @@ def result_type(function: Callable[..., Any]) -> Any:
 
 @contextmanager
 def explaining_type(function: Callable[..., Any], name: str) -> Iterator[None]:
-    """Adds the function, its location and advice to the error about an unsupported type."""
+    """Catches the ``TypeError`` for an unserializable type and raises a more helpful one.
+
+    The new message names the function, its source location and the offending parameter (``name``),
+    and suggests a fix.
+    """
     try:
         yield
     except TypeError as failure:
@@ -314,7 +325,11 @@ def _innermost(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def advise(function: Callable[..., Any], advice: str) -> str:
-    """Returns ``advice`` for user code. For a library function, suggests wrapping it instead."""
+    """Chooses the fix to suggest in an error message about ``function``.
+
+    This is ``advice`` if the function is the user's own. Users can't edit a library's function, so
+    they are told to wrap it instead.
+    """
     code = getattr(inspect.unwrap(function), "__code__", None)
     if code is not None and is_users(code.co_filename):
         return advice

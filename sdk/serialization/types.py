@@ -139,9 +139,10 @@ def _json_codec(hint: Any) -> Codec:
 
 
 def with_defaults(value: Any) -> Any:
-    """Sets the missing fields of all dataclasses in a value to their defaults.
+    """Stores default field values in the ``__dict__`` of every dataclass nested in ``value``.
 
-    msgspec leaves them as class attributes, and would then omit them when serializing.
+    If a field is missing from the JSON, msgspec leaves its default as a class attribute, and would
+    then omit the field when serializing. ``value`` is modified in place and returned.
     """
     kind: Any = type(value)
     parts: Iterable[Any]

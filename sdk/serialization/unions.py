@@ -13,10 +13,11 @@ _NONE: Schema = {"type": "none"}
 
 
 def is_ambiguous(schema: Schema, lost: Difference) -> bool:
-    """Returns whether a value of one member of a union would be deserialized as another member.
+    """Returns whether an ambiguous union explains the round-trip difference ``lost``.
 
-    A value that belongs to no member, such as a string for ``datetime | None``, isn't ambiguous: it
-    is simply converted to the declared type.
+    That is the case if the value matched one member of the union, but was deserialized as another.
+    A value that matches no member, such as a string for ``datetime | None``, isn't ambiguous: it is
+    simply converted to the declared type.
     """
     known = {each["ref"]: each for each in schema.get("definitions", ())}
     members = list(_members(schema, known))
@@ -53,7 +54,7 @@ def _members(schema: Schema, known: Mapping[str, Schema]) -> Iterator[Schema]:
 
 
 def _parts(schema: Schema, step: str, known: Mapping[str, Schema]) -> Iterator[Schema]:
-    """Yields the schemas of the field, item or ``dict`` value at a path segment."""
+    """Yields the child schemas selected by the path segment ``step``, such as ``.name``."""
     match schema:
         case {"type": "model", "root_model": True, "schema": inner}:
             yield inner

@@ -42,7 +42,7 @@ def mark_unset(codec: Codec, write_given: Callable[[Any], bytes]) -> Codec:
 
 
 def add_marks(value: Any, content: bytes) -> bytes:
-    """Marks the unset fields of all models in a value's JSON."""
+    """Returns ``content``, the JSON for ``value``, with a tab after each unset field's name."""
     document = json.loads(content.decode())
     for model, written, names in [*_find_models(value, document)]:
         given = model.model_fields_set
@@ -58,7 +58,10 @@ def without_marks(content: bytes) -> bytes:
 
 
 def _unset(value: Any, content: bytes) -> Any:
-    """Restores a deserialized value's unset fields from the markers in ``content``."""
+    """Removes the fields that ``content`` marks as unset from each model's ``model_fields_set``.
+
+    ``value`` must have been deserialized from ``content``. It is modified in place and returned.
+    """
     if UNSET_FIELD in content:
         document = json.loads(content.decode().replace(UNSET_FIELD.decode(), f'{_UNSET}":'))
         for model, _, names in _find_models(value, document):

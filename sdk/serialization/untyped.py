@@ -1,6 +1,7 @@
-"""Encodes signals, awakeables and stream messages, whose type only the receiver declares.
+"""Serializes values sent without a type annotation: signals, awakeables and stream messages.
 
-``bytes`` are sent unchanged, and everything else as JSON.
+Only the receiver declares a type, so the sender goes by the value's runtime type. A ``bytes``
+signal or awakeable is sent unchanged, and everything else as JSON.
 """
 
 import json
@@ -25,7 +26,7 @@ _ENCODE = msgspec.json.Encoder().encode
 
 
 def encode_untyped(value: Any) -> bytes:
-    """Encodes a value whose type only its receiver declares.
+    """Serializes a value according to its runtime type, for senders that have no annotation.
 
     Raises:
         ValueError: Two keys of a ``dict`` become the same string.
@@ -80,7 +81,9 @@ _ENCODE_ALL = msgspec.json.Encoder(enc_hook=_to_plain_json).encode
 
 
 def signal_codec(hint: Any) -> Codec:
-    """Returns the codec that reads what ``encode_untyped`` has written.
+    """Returns the codec that decodes a signal or awakeable as the type declared by its receiver.
+
+    It is the counterpart of ``encode_untyped``, which the sender uses.
 
     Raises:
         TypeError: The type is a union of ``bytes`` and another type, which is ambiguous.

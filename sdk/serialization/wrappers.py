@@ -67,7 +67,11 @@ def _find_passed_by(wrapper: Callable[..., Any], names: list[str]) -> set[str]:
 
 
 def _find_calls(wrapper: Any, names: list[str]) -> Iterator[list[tuple[str, ast.expr]]]:
-    """Yields the explicit arguments of each call from a wrapper to the wrapped function."""
+    """Parses a wrapper's source, and yields the arguments of each call to the wrapped function.
+
+    Each argument is a ``(parameter name, AST expression)`` pair. ``*args`` and ``**kwargs`` are
+    left out.
+    """
     cells = zip(wrapper.__code__.co_freevars, wrapper.__closure__ or (), strict=True)
     functions = [name for name, cell in cells if cell.cell_contents is wrapper.__wrapped__]
     try:

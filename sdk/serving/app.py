@@ -1,4 +1,4 @@
-"""An application: the services that one endpoint serves."""
+"""Defines ``App``, which groups the services that a worker serves and holds their settings."""
 
 import inspect
 import os
@@ -112,7 +112,7 @@ class App:
         return self.context.run(App, *services, codec=self.payloads, inspection=self.inspection)
 
     def find(self, service: str, handler: str) -> Handler[..., Any] | None:
-        """Returns the handler with this service and handler name, or None if there is none."""
+        """Looks up a handler by service name and handler name. Returns None if it doesn't exist."""
         known = self._handlers.get((service, handler))
         if known is None and service in self.services:
             handlers = self.services[service].handlers.values()
@@ -122,7 +122,11 @@ class App:
         return known
 
     def discover(self, accept: str, *, is_streaming: bool) -> tuple[str, bytes]:
-        """Returns the content type and body of the discovery document."""
+        """Builds the discovery document, which describes the application's services to the server.
+
+        Returns its content type and body. ``accept`` is the request's ``Accept`` header, which
+        selects the format version.
+        """
         codec = self.payloads.codec
         if not (codec is None or hasattr(codec, "full_coverage") or self._has_warned_of_codec):
             self._has_warned_of_codec = True
@@ -138,7 +142,11 @@ class App:
     def invoke(
         self, handler: Handler[..., Any], version: int, output: Output, clock: Clock
     ) -> Invocation:
-        """Creates an attempt. The caller feeds it the bytes that the server sends."""
+        """Creates the ``Invocation`` that runs one attempt of ``handler``.
+
+        The caller must feed it the bytes received from the server. It writes its replies to
+        ``output``.
+        """
         main: Callable[[Invocation], Coroutine[Any, Any, bytes]] = partial(handler.run)
         invocation = Invocation(main, version, output, clock, self.payloads, self.live_steps)
         invocation.context = self.context.copy()

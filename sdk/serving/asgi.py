@@ -19,7 +19,7 @@ Send = Callable[[Message], Awaitable[None]]
 
 
 class AsgiAdapter:
-    """Passes the requests of an ASGI server to an endpoint."""
+    """Wraps an ``Endpoint`` as an ASGI application."""
 
     def __init__(self, endpoint: Endpoint) -> None:
         self._endpoint = endpoint
@@ -77,7 +77,11 @@ class _Request:
             self._call_soon(self._release)
 
     def _release(self) -> None:
-        """Frees the body now, because this object and its exchange form a reference cycle."""
+        """Disconnects the exchange and frees the request body.
+
+        This object and its exchange form a reference cycle, so the body would otherwise stay in
+        memory until the next garbage collection.
+        """
         self._exchange.disconnect()
         self._exchange.body = b""
         self._body.clear()
@@ -139,7 +143,7 @@ class _Request:
         return not self._is_blocked
 
     def consumed(self, size: int) -> None:
-        """Does nothing: ASGI servers read more whenever the next message is requested."""
+        """Does nothing, because the ASGI server handles flow control for the request body."""
 
     def detach(self) -> None:
         """Returns None: the connection belongs to the ASGI server."""

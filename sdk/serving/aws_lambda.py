@@ -26,7 +26,7 @@ def aws_lambda(app: App) -> "Function":
 
 
 class Function:
-    """Handles Lambda events, one at a time."""
+    """A Lambda handler that passes each event to an ``App`` as an HTTP request, one at a time."""
 
     def __init__(self, app: App) -> None:
         self._runner = asyncio.Runner()

@@ -1,4 +1,7 @@
-"""The ``perdure run`` command, which serves a program's handlers without the server's packages."""
+"""The ``perdure run`` command, which starts workers that serve a program's handlers.
+
+It is part of the SDK, so it works even if the server's dependencies aren't installed.
+"""
 
 import argparse
 import asyncio
@@ -433,7 +436,7 @@ def _limit_freezes(link: SupervisorLink, exchange: Exchange) -> None:
 
 
 async def _serve_connections(options: argparse.Namespace, link: SupervisorLink) -> None:
-    """Serves the connections that the supervisor passes on."""
+    """Runs a worker that serves connections accepted by its supervisor on the shared port."""
     app = _load(options)
     stopped, endpoint = _watch_signals(), _make_endpoint(app, options, SERVICE_WORKER_STREAMS_MAX)
     opening = set[asyncio.Task[None]]()
@@ -470,7 +473,11 @@ def _make_endpoint(
 
 
 async def _drain(endpoint: Endpoint, stopped: asyncio.Event, grace_s: float) -> None:
-    """Lets the running steps finish. They have no time limit until ``stopped`` is set."""
+    """Shuts down the endpoint, letting running steps finish first.
+
+    Steps may take as long as they need until a stop signal sets ``stopped``. From then on, they
+    have ``grace_s`` seconds.
+    """
     if not stopped.is_set():
         await _race(endpoint.aclose(math.inf), stopped.wait())
     if stopped.is_set():

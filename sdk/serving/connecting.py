@@ -47,9 +47,9 @@ CONNECTED_SILENCE_MS = 15_000
 
 PATH = "/perdure/connect"
 NODE_HEADER, NODES_HEADER = b"x-perdure-node", b"x-perdure-nodes"
-"""Sent only by clusters: the node that uses a connection, and all the nodes that need one."""
+"""Headers in which a cluster names this connection's node, and all the nodes to connect to."""
 _ANY = ""
-"""Whichever node responds: the only node, or the first one reached in a cluster."""
+"""A placeholder node ID that means "any node", used until a cluster has listed its nodes."""
 _DELAY_MIN_S, _DELAY_MAX_S = 0.05, 5.0
 _CLAIM_DELAY_S = 0.4
 _REPORTED_DELAY_S = 0.5  # shorter delays are normal while nodes are starting
@@ -57,7 +57,7 @@ _NOT_FOUND, _SERVER_ERROR = 404, 500
 
 
 class Program(msgspec.Struct, frozen=True, kw_only=True):
-    """The identity under which a worker registers its program."""
+    """The name, version and options with which a worker registers its code with the server."""
 
     name: str
     version: str
@@ -160,7 +160,10 @@ class Connector:
             self._tasks.create_task(self._maintain(node, event))
 
     async def _maintain(self, node: str, is_changed: asyncio.Event) -> None:
-        """Ensures that a node always has a connection with spare capacity."""
+        """Opens a new connection to ``node`` whenever no existing one has spare capacity.
+
+        Failures are retried with exponential backoff. Runs until ``_set_nodes`` drops the node.
+        """
         backoff, problem = _DELAY_MIN_S, ""
         while self._wanted.get(node) is is_changed:
             is_changed.clear()
@@ -200,7 +203,7 @@ class Connector:
         return {node for each, node in connections if each.is_connected and _has_capacity(each)}
 
     def _wake_tasks(self) -> None:
-        """Wakes the tasks of nodes that need another connection."""
+        """Wakes the ``_maintain`` task of each node that needs another connection."""
         ready = self._nodes_with_capacity()
         for node, is_changed in self._wanted.items():
             if node not in ready:
@@ -213,7 +216,10 @@ class Connector:
         self._endpoint.on_head(exchange)
 
     def _on_check(self, exchange: Exchange) -> Headers:
-        """Handles the server's periodic request for credentials, which also lists its nodes."""
+        """Returns the worker's credentials when the server periodically asks to check them again.
+
+        In a cluster, the request also carries the current list of nodes to stay connected to.
+        """
         if (nodes := exchange.header(NODES_HEADER)) is not None:
             self._set_nodes(nodes.decode().split())
         self._wake_tasks()  # stream resets can exhaust a connection without any new request

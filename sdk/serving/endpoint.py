@@ -1,4 +1,7 @@
-"""Serves an application over HTTP/1.1 and HTTP/2 on one port, without another web server."""
+"""The SDK's built-in HTTP server, through which the perdure server discovers and invokes handlers.
+
+It speaks HTTP/1.1 and HTTP/2 on the same port, so no separate web server is needed.
+"""
 
 import asyncio
 from collections.abc import Callable
@@ -83,7 +86,7 @@ class Services(Protocol):
 
 
 class Endpoint:
-    """An HTTP server for one ``App``.
+    """Serves one ``App`` over HTTP, handling discovery, invocation and health requests.
 
     ``streams_max`` limits the number of concurrent requests on each connection.
     """
@@ -219,7 +222,7 @@ class Endpoint:
             self._is_idle.set()
 
     def watch(self, attempt: "_Attempt") -> None:
-        """Checks the attempt periodically, to find out whether it is blocked."""
+        """Schedules periodic calls to ``attempt.check_progress``, until that returns False."""
         self._watched[attempt] = None
         if not self._is_check_due:
             self._is_check_due = True
@@ -316,7 +319,11 @@ class Endpoint:
             self._reservations.on_request(exchange)
 
     def _is_replaying(self, id: bytes) -> bool:
-        """Returns whether an invocation has an attempt here that has yet to reach its next step."""
+        """Returns whether this worker is still replaying the invocation with the given ID.
+
+        That includes receiving the journal, and a synchronous handler that hasn't reached its next
+        step yet.
+        """
         for attempt in self._attempts:
             invocation, journal = attempt.invocation, attempt.invocation.journal
             if journal.start is not None and journal.start.id == id and not journal.is_ended:
@@ -436,7 +443,7 @@ class _Attempt:
         self.invocation.resume_writing()
 
     def check_progress(self) -> bool:
-        """Reports running steps to the server and, if the handler is idle, what it is waiting for.
+        """Tells the server which steps are running and, if the handler is idle, what it awaits.
 
         The endpoint calls this every 100 ms, for as long as it returns True.
         """
@@ -460,7 +467,7 @@ class _Attempt:
             self._watch()
 
     def _watch(self) -> None:
-        """Resumes the periodic checks after new activity."""
+        """Restarts the periodic ``check_progress`` calls when an idle attempt becomes active."""
         if not self.invocation.is_over:
             self._is_watched = True
             self._endpoint.watch(self)

@@ -21,7 +21,10 @@ _MAIN = f"from {heartbeat_child.__name__} import main; main()"
 
 
 class Heartbeat:
-    """Runs the child process, and sends it regular ticks while the event loop is responsive.
+    """Manages the child process that sends heartbeats while this worker's event loop is blocked.
+
+    The event loop sends the child regular ticks. When they stop, the child starts posting
+    heartbeats to the server.
 
     Args:
         url: The server's address.

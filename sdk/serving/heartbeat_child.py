@@ -1,7 +1,8 @@
-"""The process that sends heartbeats for a worker whose event loop is blocked: see ``heartbeat``.
+"""The child process that tells the server that a worker with a blocked event loop is still alive.
 
-Its standard input is a socket, on which the worker's event loop regularly writes the request
-target for heartbeats. The process is idle almost all the time, so it imports little until needed.
+Its standard input is a socket, to which the worker's event loop regularly writes the URL path for
+heartbeats. When the writes stop, the child starts posting to that path. It is idle almost all the
+time, so it defers most imports. ``heartbeat`` explains the design.
 """
 
 import os
@@ -12,7 +13,7 @@ import sys
 BLOCKED_S = 4.0
 """A heartbeat is sent each time that the worker has written nothing for this long."""
 URL_VARIABLE = "_PERDURE_HEARTBEAT_URL"
-"""Passes the server's URL. A command-line argument would expose its password to other users."""
+"""The environment variable for the server's URL, which keeps any password out of ``ps``."""
 
 
 def main() -> None:

@@ -1,4 +1,4 @@
-"""Request identity: accepts only requests that a server has signed with a known key."""
+"""Request identity: verifies that requests to an endpoint were signed by a trusted server."""
 
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -11,7 +11,10 @@ _INSTALL = "identity keys require extra packages: pip install 'perdure[identity]
 
 
 class RequestVerifier:
-    """Checks the signatures of requests. ``perdure identity create`` prints the public keys."""
+    """Verifies the signed JWT that a server attaches to each request.
+
+    ``keys`` are the public keys of the trusted servers, as printed by ``perdure identity create``.
+    """
 
     def __init__(self, keys: Sequence[str]) -> None:
         try:

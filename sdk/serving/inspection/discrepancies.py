@@ -87,7 +87,11 @@ def _describe_failure(halted: Halted) -> str | None:
 
 
 def _is_same_failure(recorded: str, replayed: str) -> bool:
-    """Compares the beginnings of two messages, since the server may truncate or prefix one."""
+    """Returns whether the recorded and replayed error messages describe the same failure.
+
+    The server may truncate a message or add a prefix, so it is enough for the start of ``replayed``
+    to occur in ``recorded``. Source locations, object addresses and whitespace are ignored.
+    """
     recorded, replayed = (
         _INCIDENTAL.sub("", text[: 10 * _QUOTE_CHARACTERS_MAX]) for text in (recorded, replayed)
     )

@@ -22,7 +22,7 @@ _CHUNK_BYTES = 1 << 16
 
 
 class Fork:
-    """A process that calls ``work`` and sends back its result.
+    """Calls ``work`` in a forked child process, which starts immediately and sends back the result.
 
     Raises:
         OSError: The process can't be started.

@@ -1,4 +1,4 @@
-"""Collects the program's frames from running code, waiting tasks and tracebacks."""
+"""Extracts the stack frames of user code from running tasks, waiting tasks and tracebacks."""
 
 import asyncio
 import gc
@@ -27,7 +27,10 @@ _WRAPPERS = ("coroutine_wrapper", "async_generator_asend", "async_generator_athr
 
 
 class ProgramFrames:
-    """Selects the frames of user code, and of the handler's package even if it is installed."""
+    """Builds stack traces that show only the user's code, without SDK and library frames.
+
+    The package that defines the handler counts as user code, even if it is in ``site-packages``.
+    """
 
     def __init__(self, handler_function: Callable[..., Any]) -> None:
         self._packages = _find_package_paths(handler_function)
@@ -79,7 +82,10 @@ def _find_thread_stacks() -> dict[HandlerThread, list[tuple[FrameType, int]]]:
 
 
 def walk_awaits(task: "asyncio.Task[Any]") -> Iterator[FrameType]:
-    """Yields a task's chain of awaits. ``Task.get_stack`` returns only the outermost frame."""
+    """Yields the frame of each coroutine in a suspended task's await chain, outermost first.
+
+    ``Task.get_stack`` isn't enough, because it returns only the outermost frame.
+    """
     awaitable: Any = task.get_coro()
     while awaitable is not None:
         if type(awaitable).__name__ in _WRAPPERS:

@@ -1,4 +1,7 @@
-"""Replays a journal without running any step, and halts while the handler's frames still exist."""
+"""Replays a journal without running any steps, then halts the handler so it can be examined.
+
+The handler isn't unwound until afterwards, so its stack frames and local variables are intact.
+"""
 
 import asyncio
 import inspect
@@ -25,21 +28,21 @@ T = TypeVar("T")
 
 
 class CannotReplay(Exception):
-    """The program can't replay the journal at all. The message is a sentence for the user."""
+    """Raised when a replay can't be started. The message is meant to be shown to the user."""
 
 
 class Halted(msgspec.Struct, frozen=True, kw_only=True):
-    """A replay that has reached the end of its journal, or has failed before that.
+    """The state of a replay that has stopped, either at the end of its journal or on an error.
 
     Attributes:
-        stacks: Where it failed, followed by where its tasks are waiting. There are none if the
-            handler has returned.
-        commands: The steps, calls and sends that it has made, in order.
-        error: The exception that ended it, which may be a ``JournalMismatch``, a terminal error or
-            a cancellation.
-        invocation: The attempt, which is over. Inside ``with invocation.loop:``, calling a step or
+        stacks: The stack traces of any failures, followed by those of the waiting tasks. Empty if
+            the handler has returned.
+        commands: The steps, calls and sends that the handler made, in order.
+        error: The exception that ended the replay, which may be a ``JournalMismatch``, a terminal
+            error or a cancellation.
+        invocation: The finished attempt. Inside ``with invocation.loop:``, calling a step or
             handler raises ``AttemptOver`` instead of running it.
-        recorded_failure: The terminal error with which the journal ends, if any.
+        recorded_failure: The terminal error at the end of the journal, if any.
     """
 
     stacks: list[HaltedStack]
@@ -57,16 +60,17 @@ async def replay_and_halt(
     on_start: Callable[[Invocation], None] | None = None,
     on_command: Callable[[ReplayedCommand], bool | None] | None = None,
 ) -> T:
-    """Replays a journal without steps or middleware, and returns the result of ``on_halt``.
+    """Replays a journal as far as possible, then calls ``on_halt`` and returns its result.
 
-    Nothing times out. The handler's cleanup blocks run after ``on_halt``. A synchronous handler
-    runs in a pooled thread, so a debugger must call ``threading.settrace`` before any replay.
+    Steps and middleware don't run, and there is no time limit. The handler's cleanup blocks run
+    only after ``on_halt``, which can therefore examine its frames. A synchronous handler runs in a
+    pooled thread, so a debugger must call ``threading.settrace`` before any replay.
 
     Args:
         on_halt: A function or coroutine function, which runs in the caller's task.
         on_start: Called before the handler starts, for example to apply ``guard.protect``.
         on_command: Called within the handler for each step, call and send, with its arguments.
-            If it returns True, the command gets ``frames`` even if it has succeeded.
+            If it returns True, the command's stack is kept in ``frames`` even if it succeeded.
 
     Raises:
         CannotReplay: The handler doesn't exist, or the journal is unusable.

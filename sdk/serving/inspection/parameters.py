@@ -15,7 +15,11 @@ from perdure.sdk.serving.inspection.values import HIDDEN
 
 
 def name_arguments(command: ReplayedCommand) -> dict[str, Any]:
-    """Returns the arguments by name, including a step's bound and captured values."""
+    """Returns the arguments of a replayed step or call, keyed by parameter name.
+
+    For a step, this includes data that it receives implicitly, through a ``partial``, a bound
+    ``self`` or closure variables.
+    """
     if command.target is None:
         return command.kwargs
     if isinstance(command.target, Handler):
@@ -58,7 +62,11 @@ def _name_step_arguments(
 
 
 def _find_signatures(function: Callable[..., Any], once: object) -> list[inspect.Signature]:
-    """Returns a function's candidate signatures as seen by its caller, most likely first."""
+    """Returns the signatures to try when binding a step's arguments, most likely first.
+
+    There may be two, because a ``once`` step's database connection is usually passed by the SDK
+    rather than by the caller.
+    """
     try:
         signature = inspect.signature(function)
     except (TypeError, ValueError):  # some built-in functions have none

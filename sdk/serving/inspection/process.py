@@ -35,7 +35,7 @@ _LAST_WORDS_S = 1.0
 
 
 class ReplayProcess:
-    """A running replay.
+    """A forked process that replays an invocation's journal to answer one inspection request.
 
     Raises:
         OSError: The process can't be started.
@@ -46,7 +46,10 @@ class ReplayProcess:
         self._fork = Fork(partial(_main, app, request), limits.INSPECTION_REPLAY_MEMORY_BYTES_MAX)
 
     def read_reply(self) -> WorkerReply:
-        """Waits for the process to exit, and returns its reply without applying the codec."""
+        """Blocks until the process exits, and returns its report or the reason it has none.
+
+        The report hasn't been passed through the application's payload codec yet.
+        """
         try:
             result = self._fork.read_result(limits.INSPECTION_REPLAY_MS / 1000 + _LAST_WORDS_S)
         except TimeoutError:
@@ -119,7 +122,7 @@ def _describe_edits(
 
 
 def _find_running_line() -> str:
-    """Returns the innermost line of user code that another thread is running."""
+    """Returns the location in user code where a timed-out replay is stuck, or ``""`` if unknown."""
     own = sys._getframe()
     for top in sys._current_frames().values():
         for frame, _ in walk_stack(top) if top is not own else ():

@@ -30,7 +30,7 @@ _NO_COMPLETION = -1
 
 
 class ReplayedCommand(msgspec.Struct):
-    """A replayed step, call, send, signal, or completion of a promise or awakeable.
+    """An operation that the handler performed during a replay, such as a step, call or signal.
 
     ``args``, ``kwargs`` and ``frames`` may be empty for a successful command, so that a long replay
     doesn't retain every value.
@@ -64,13 +64,13 @@ class ReplayedCommand(msgspec.Struct):
 
 
 class Recorder:
-    """An ``Observer`` that collects the commands that a replay makes, and where it fails.
+    """Observes a replay, collecting the handler's steps and calls and the details of any failure.
 
     Create it after the journal has received its recorded entries, but before the handler starts.
 
     Attributes:
-        mismatch: The first mismatch. Other tasks may cause more before the attempt ends.
-        diverging: The step or call that caused it, if any.
+        mismatch: The first journal mismatch. Other tasks may cause more before the attempt ends.
+        diverging: The step or call that caused the mismatch, if any.
         abort_frames: The stack at which the SDK called ``Invocation.abort``, if it did.
     """
 

@@ -1,4 +1,7 @@
-"""Replays a journal under the side-effect guard, and reports its arguments and stacks."""
+"""Builds an inspection report by replaying an invocation with side effects blocked.
+
+The report shows the arguments of each step and call, and where the handler failed or is waiting.
+"""
 
 import logging
 import os
@@ -88,7 +91,7 @@ class _Reporter:
         guard.protect(invocation.loop, self._on_nondeterminism)
 
     def on_command(self, command: ReplayedCommand) -> bool:
-        """Adds a command if it falls within the page, and returns whether it was added."""
+        """Adds a step or call to the report if it is on the requested page. Returns True if so."""
         loop = self._invocation.loop
         if loop.watch is not None and command.number > WATCHED_COMMANDS_MAX:
             if sys.getprofile() is loop.watch:

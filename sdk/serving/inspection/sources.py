@@ -15,7 +15,11 @@ _LINE_CHARACTERS_MAX = 200
 
 
 class Sources:
-    """Reads source lines for one report, and tracks which functions they came from."""
+    """Reads the source code excerpts for one inspection report.
+
+    It remembers which functions it has quoted, so that ``find_changed_files`` can tell whether they
+    have been edited since they were loaded.
+    """
 
     def __init__(self) -> None:
         self._functions: dict[str, set[CodeType]] = {}  # the code passed to ``locate``, by file

@@ -1,4 +1,4 @@
-"""Finds where a halted replay has failed, and where its tasks are waiting."""
+"""Builds the stack traces that show where a replayed handler failed or is waiting."""
 
 import asyncio
 from collections.abc import Hashable, Iterable, Iterator
@@ -16,12 +16,13 @@ from perdure.sdk.serving.inspection.waits import Waits, summarize
 
 
 class HaltedStack(msgspec.Struct, kw_only=True):
-    """Where an exception was raised, a failing step was called, or tasks are waiting.
+    """A stack trace from a halted replay, for an exception, a failing step or a waiting task.
 
     Attributes:
-        frames: The program's frames and their lines, innermost last. It may have none.
+        frames: The frames of user code with their line numbers, innermost last. May be empty.
         error: The exception, if the handler raised one here.
-        command: The step or call that is awaited, failing or diverging here, if any.
+        command: The step or call at this location that is being awaited, is failing, or caused a
+            journal mismatch, if any.
         first_awaited: The first of several steps and calls that are awaited here, if any.
         task_count: The number of tasks with this stack. The other attributes describe the first.
     """
@@ -73,7 +74,7 @@ def _find_error_stacks(error: BaseException, recorder: Recorder) -> list[HaltedS
 
 
 def _walk_errors(error: BaseException, program: ProgramFrames) -> Iterator[HaltedStack]:
-    """Yields an error, its causes and the members of its groups, depth first."""
+    """Yields a stack for an exception and each chained or grouped exception, depth first."""
     pending, seen = [("", error)], set[int]()
     while pending:
         prefix, error = pending.pop()
@@ -97,7 +98,7 @@ def _walk_errors(error: BaseException, program: ProgramFrames) -> Iterator[Halte
 
 
 def _describe_mismatch(mismatch: JournalMismatch) -> str:
-    """Returns the lines that compare the journal with the code, as one sentence."""
+    """Condenses a multi-line ``JournalMismatch`` message into a one-line title."""
     details = [" ".join(line.split()) for line in str(mismatch).splitlines() if line[:1] == " "]
     return f"Journal mismatch: {'; '.join(details) or mismatch}"
 
