@@ -136,7 +136,7 @@ def _read_key(id: str, key: bytes | str) -> bytes:
         found = b""
     if not found or len(found) != _KEY_BYTES:  # an unset environment variable gives None
         raise ValueError(
-            f"the key {id!r} must be {_KEY_BYTES} random bytes, or their base64. Generate one with "
-            "`openssl rand -base64 32`"
+            f"the key {id!r} must be {_KEY_BYTES} random bytes, raw or base64-encoded. Generate "
+            "one with `openssl rand -base64 32`"
         )
     return found

@@ -46,7 +46,7 @@ def _check_arguments(halted: Halted) -> str:
     others = f" and {len(changed) - 1:,} more" if len(changed) > 1 else ""
     return (
         f"The arguments of {changed[0].description} ({changed[0].location}){others} differ from "
-        "those that were recorded, so production passed other values. Either the code has changed, "
+        "the recorded ones, so production passed different values. Either the code has changed, "
         "or it isn't deterministic."
     )
 
