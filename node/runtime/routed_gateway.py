@@ -276,7 +276,7 @@ class RoutedGateway:
             change.set_result(None)
         leader = self._leaders.leader_of(partition)
         for scope, (requested, node) in self._requests.items():
-            if requested == partition and node != leader:
+            if requested == partition and node != leader and not scope.expired():
                 scope.reschedule(self._loop.time())
         for ticket, sent in [*self._sent.items()]:
             if sent.partition == partition and sent.node != leader:

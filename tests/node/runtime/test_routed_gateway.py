@@ -169,7 +169,9 @@ def test_request_to_hanging_leader_moves_to_next_leader() -> None:
         await asyncio.sleep(0.1)
         assert (len(hung), found) == (1, [])
         leaders.leader = NodeId(3)
-        gateway.on_leader_changed(PARTITION)
+        for _ in range(3):  # further news arrives while the request is being cancelled
+            gateway.on_leader_changed(PARTITION)
+            await asyncio.sleep(0)
         began = asyncio.get_running_loop().time()
         await until(lambda: found)
         assert found == [None]
