@@ -1,8 +1,8 @@
-"""Establishes a standalone node's identity: its node ID, storage ID and next generation.
+"""Establishes a standalone node's identity: its node ID, storage ID and generation.
 
-The generation is written first to the marker in the data directory, and then to the metadata.
-Comparing the two at startup detects a disk that was swapped, cloned or rolled back (see
-``cluster/protocol/disk_generation.py``).
+The generation is a counter that increases at every startup. It is written first to the marker file
+in the data directory, and then to the metadata. Comparing the two at startup detects a disk that
+was swapped, cloned or rolled back (see ``cluster/protocol/disk_generation.py``).
 """
 
 import msgspec
@@ -42,16 +42,16 @@ async def establish_identity(
     names: tuple[str, str],
     partition_count: int,
 ) -> Identity:
-    """Starts the node's next generation, initializing the data directory if it is new.
+    """Increments the node's generation at startup, and returns the node's identity.
 
-    The caller must hold the directory lock. ``names`` contains the cluster and node names.
-    ``partition_count`` applies only to the first startup.
+    A new data directory is initialized with ``partition_count`` partitions. ``names`` is the pair
+    ``(cluster name, node name)``. The caller must hold the lock on the data directory.
 
     Raises:
         DataDirectoryForeign: the directory belongs to another node or cluster.
         DataDirectoryDamaged: files are missing or inconsistent with each other.
         DataDirectoryTooNew: a newer release wrote the directory.
-        MetadataRegressed: the metadata is older than the marker.
+        MetadataRegressed: the metadata is older than the directory's marker file.
     """
     cluster_name, node_name = names
     marker, cluster = await _read(disk, metadata, names)

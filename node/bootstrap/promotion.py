@@ -44,7 +44,7 @@ from perdure.storage.kv_store import LmdbStore
 
 
 class SingleNodeData(msgspec.Struct, frozen=True):
-    """The information needed to convert a standalone node's registers for a cluster."""
+    """The values needed to convert a standalone node's metadata into cluster metadata."""
 
     # For each partition, the first LSN that other nodes read from the log. They receive everything
     # before it as a copy of the tables.
@@ -134,7 +134,11 @@ def undo(config: Config) -> None:
 
 
 async def promoted_registers(disk: Disk, promoted: SingleNodeData) -> dict[str, Versioned]:
-    """Returns the standalone node's registers, converted so that other nodes can read its logs."""
+    """Reads a standalone node's metadata, and returns the entries to import into the new cluster.
+
+    The entries are updated with the cluster's replication settings, and with the position at which
+    other nodes should start reading each partition's log.
+    """
     registers = await FileMetadata(disk).scan("")
     return {key: _promote(key, known, promoted) for key, known in registers.items()}
 

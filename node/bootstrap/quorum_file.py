@@ -8,7 +8,10 @@ from perdure.storage.disk import Disk
 
 
 def read_quorums(disk: Disk) -> Quorums:
-    """Returns the current and next quorums, defaulting to the initial one if there is no file."""
+    """Reads which metadata quorum the node uses, and which one it is moving to, if any.
+
+    A node without a ``quorum`` file is still using the cluster's initial quorum.
+    """
     if not disk.exists(QUORUM_FILE):
         return Quorums()
     return msgspec.json.decode(disk.read_file(QUORUM_FILE), type=Quorums)

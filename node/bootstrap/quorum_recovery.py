@@ -1,9 +1,10 @@
 """Recovery from the loss of the metadata quorum: the first half of ``perdure cluster recover``.
 
-This code runs in the command's process, and connects to the survivors as a guest. As in
-``zone_continuation``, the newest copy of the registers seeds a new quorum with a single voter. That
-voter switches last, so the new quorum responds only once no survivor follows the old one. Until
-then, every copy remains intact, and an interrupted recovery can simply start over.
+This code runs in the CLI process, which connects to the surviving nodes without joining the
+cluster. It uses the newest surviving copy of the metadata to create a new quorum with a single
+voter (see also ``zone_continuation``). That voter is restarted last, so the new quorum doesn't
+serve requests until all survivors have left the old one. Until then, every copy remains intact, and
+an interrupted recovery can simply start over.
 """
 
 import asyncio
@@ -39,7 +40,7 @@ _RESTART_S = 120.0
 
 
 class QuorumPlan(msgspec.Struct, frozen=True):
-    """A plan for replacing a lost quorum."""
+    """A replacement for a lost metadata quorum, and the surviving nodes that must switch to it."""
 
     lost: tuple[str, ...]
     at_risk: tuple[int, ...]
@@ -50,7 +51,12 @@ class QuorumPlan(msgspec.Struct, frozen=True):
 
 
 def has_quorum(surveys: Mapping[str, Survey], seeds: Collection[str]) -> bool:
-    """Returns whether the surveyed nodes can run the latest quorum and finish any pending move."""
+    """Returns whether enough metadata voters have survived to make a recovery unnecessary.
+
+    ``surveys`` contains the responses of the reachable nodes, and ``seeds`` names the cluster's
+    initial voters. If the set of voters is being changed, the survivors must also be able to
+    complete that change.
+    """
 
     def has_majority(quorum: Quorum | None, *, needs_storage: bool) -> bool:
         names, number = (quorum.members, quorum.number) if quorum else (seeds, Quorums().number)
@@ -70,7 +76,9 @@ def has_quorum(surveys: Mapping[str, Survey], seeds: Collection[str]) -> bool:
 
 
 def newest_copy(surveys: Collection[Survey]) -> Backup:
-    """Returns the most recent copy of the registers, comparing them as Raft does in elections.
+    """Returns the most up-to-date copy of the metadata among those reported by the survivors.
+
+    Copies are compared by quorum number, and then by the term and index of their last Raft entry.
 
     Raises:
         MembershipRefused: no survivor has a copy.
@@ -100,9 +108,10 @@ class QuorumRecovery:
         self._entropy = entropy
 
     async def plan(self, me: str, address: str, names: Sequence[str]) -> QuorumPlan | None:
-        """Plans a recovery from node ``me``, or returns None if the quorum is intact.
+        """Plans a recovery from the loss of the nodes in ``names``, without changing the cluster.
 
-        This makes no changes to the cluster.
+        ``me`` and ``address`` identify the surviving node on which the command is being run.
+        Returns None if the metadata quorum is intact.
 
         Raises:
             MembershipRefused: a lost node responds, a survivor doesn't, or too much data is lost.
@@ -170,7 +179,7 @@ class QuorumRecovery:
         await restart(*voter, plan.base)
 
     async def _survey_voters(self, own: Survey, skipped: Collection[str]) -> dict[str, Survey]:
-        """Surveys the nodes that may have a copy of the registers, skipping unresponsive ones."""
+        """Asks the known voters for their copies of the metadata, ignoring failed requests."""
         addresses = dict(self._seeds)
         for quorum in (own.quorums.current, own.quorums.following):
             addresses |= quorum.members if quorum is not None else {}
@@ -186,7 +195,7 @@ class QuorumRecovery:
         return {name: each for name, each in found if each and each.cluster == own.cluster}
 
     async def _survey_survivors(self, cluster: str, nodes: Nodes, lost: Nodes) -> dict[str, Survey]:
-        """Surveys every survivor, and checks that none of them can reach a lost node."""
+        """Fetches each surviving node's ``Survey``, and checks that no lost node is reachable."""
         request = GetSurvey(absent_nodes(lost))
         await check_silent(self._guest, request.absent)
 

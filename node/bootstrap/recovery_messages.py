@@ -23,7 +23,11 @@ class Survey(Message, frozen=True, tag=0x0333):
 
 
 class GetSurvey(Request[Survey], frozen=True, tag=0x0332):
-    """Requests a node's ``Survey``. This fails if the node can reach any ``absent`` node."""
+    """Asks a surviving node for its identity and its copy of the metadata.
+
+    ``absent`` lists the nodes that are presumed lost. As a safety check, the request fails if the
+    recipient can still reach any of them.
+    """
 
     absent: tuple[AbsentNode, ...] = ()
 
@@ -36,7 +40,11 @@ class QuorumAdopted(Message, frozen=True, tag=0x0335):
 
 
 class AdoptQuorum(Request[QuorumAdopted], frozen=True, tag=0x0334):
-    """Asks a node to restart with a new quorum, provided that its quorums still match ``known``."""
+    """Asks a surviving node to switch to a new metadata quorum and restart.
+
+    ``known`` is the quorum configuration that the node reported in its ``Survey``. The request
+    fails if this has since changed, for example because of a concurrent recovery.
+    """
 
     known: Quorums
     # If None, the node only withdraws its current quorum.

@@ -27,7 +27,11 @@ from perdure.storage.disk import Disk
 
 
 class RecoveryServer:
-    """Reports this node's copy of the registers, and restarts the node with a new quorum."""
+    """Handles the requests that ``perdure cluster recover`` sends to a surviving node.
+
+    ``GetSurvey`` returns the node's copy of the metadata, and ``AdoptQuorum`` restarts the node
+    with a new metadata quorum.
+    """
 
     def __init__(
         self, member: MetadataMember, disk: Disk, entropy: Entropy, supervisor: Supervisor

@@ -1,10 +1,12 @@
 """Disaster recovery after a majority of the metadata voters has been lost.
 
-The registers are read from a surviving member's storage, and restored like a backup (see
-``metadata_restore``). Because that copy may be outdated, it is marked as stale: nodes may have
-restarted since, and partitions must search for newer segments (see
-``cluster/protocol/stale_chain.py``). ``quorum_recovery`` does this on running nodes, and
-``continue-in-zone --offline`` on stopped ones.
+The metadata is read from a surviving voter's disk, and restored like a backup (see
+``metadata_restore``). That copy may be missing recent node restarts and log segments, so it is
+marked as stale, which makes each partition search for newer segments (see
+``cluster/protocol/stale_chain.py``).
+
+This module is used by ``quorum_recovery`` while the surviving nodes are running, and by
+``continue-in-zone --offline`` while they are stopped.
 """
 
 import asyncio
@@ -55,7 +57,7 @@ _AUTHORITATIVE = (StorageState.READ_WRITE, StorageState.READ_ONLY)
 
 
 class Continued(msgspec.Struct, frozen=True):
-    """The result of removing lost nodes from a copy of the registers."""
+    """The cluster metadata after lost nodes have been removed, with a summary of the effects."""
 
     registers: dict[str, Versioned]
     removed: tuple[str, ...]
@@ -95,10 +97,12 @@ def continue_on_node(config: Config, zone: str, clock: Clock, entropy: Entropy) 
 
 
 def continue_registers(registers: dict[str, Versioned], zone: str, now_ms: int = 0) -> Continued:
-    """Removes all nodes outside ``zone`` from a possibly outdated copy of the registers.
+    """Returns the metadata that the cluster needs to continue with only the nodes in ``zone``.
+
+    ``registers`` is a survivor's copy of the metadata, which may be outdated.
 
     Raises:
-        MembershipRefused: the zone may lack acknowledged records.
+        MembershipRefused: some acknowledged log records may exist only outside the zone.
     """
     cluster, nodes = _cluster_in(registers), nodes_in(registers)
     plan = continue_in_zone(cluster, nodes, zone)
@@ -107,10 +111,13 @@ def continue_registers(registers: dict[str, Versioned], zone: str, now_ms: int =
 
 
 def recover_registers(registers: dict[str, Versioned], lost: Nodes, now_ms: int) -> Continued:
-    """Removes the ``lost`` nodes from a possibly outdated copy of the registers.
+    """Returns the metadata that the cluster needs to continue without the ``lost`` nodes.
+
+    ``registers`` is a survivor's copy of the metadata. Because it may be outdated, the entries for
+    all partitions and surviving nodes are marked as stale.
 
     Raises:
-        MembershipRefused: a partition's tables were all on lost nodes.
+        MembershipRefused: every replica of a partition's tables was on a lost node.
     """
     before = _cluster_in(registers)
     nodes = {**nodes_in(registers), **{node: give_up(each, now_ms) for node, each in lost.items()}}
@@ -154,7 +161,7 @@ def _partitions_in(registers: dict[str, Versioned]) -> dict[int, PartitionMeta]:
 
 
 def nodes_in(registers: dict[str, Versioned]) -> Nodes:
-    """Extracts and decodes the node registers."""
+    """Returns the nodes listed in a copy of the cluster metadata, keyed by node ID."""
     return decode_nodes(
         {k: stored for k, stored in registers.items() if k.startswith(NODES_PREFIX)}
     )

@@ -6,7 +6,10 @@ import msgspec
 
 
 class Call(msgspec.Struct, frozen=True, kw_only=True):
-    """The input of one attempt. ``id`` and ``input`` are the same for every attempt."""
+    """The argument passed to a built-in handler, describing the current attempt.
+
+    ``id`` and ``input`` stay the same when the invocation is retried.
+    """
 
     id: str
     # Empty for an unkeyed service.

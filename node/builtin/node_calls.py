@@ -1,4 +1,4 @@
-"""Lets the node itself call handlers, as ordinary invocations."""
+"""Handler calls made by the server itself, which run as ordinary invocations."""
 
 import asyncio
 from collections.abc import Callable
@@ -22,7 +22,10 @@ _JSON = (("content-type", "application/json"),)
 
 
 class NodeCalls:
-    """The node's internal client for calling handlers, including engine-only ones."""
+    """The client that server components use to call handlers.
+
+    Unlike external clients, it can call built-in handlers restricted to ``Access.ENGINE``.
+    """
 
     def __init__(
         self,

@@ -51,7 +51,10 @@ class BuiltinServices:
         handlers: dict[str, BuiltinHandler],
         type: ServiceType = ServiceType.SERVICE,
     ) -> None:
-        """Registers a built-in service, creating the same ``Service`` record as a deployment."""
+        """Registers a built-in service, given its handlers by name.
+
+        The service is described by a ``Service`` record, just like one from a user's deployment.
+        """
         declared = {
             handler: Handler(
                 name=handler,
@@ -69,5 +72,8 @@ class BuiltinServices:
             self._functions[f"/invoke/{name}/{handler}"] = builtin.function
 
     def open(self, path: str, headers: Headers, listener: StreamListener) -> BuiltinStream:
-        """Starts an attempt for a service protocol path, such as ``/invoke/Service/handler``."""
+        """Opens an in-process request stream to a built-in handler, in place of an HTTP request.
+
+        ``path`` has the form ``/invoke/Service/handler``.
+        """
         return BuiltinStream(self._functions[path], headers, listener)

@@ -49,7 +49,7 @@ class CoalescingSettings(
 
 
 def read_settings(settings: CoalescingSettings) -> CoalescingRow:
-    """Validates user-facing settings and converts them to their stored form.
+    """Validates a user's debouncing or batching settings, and converts them for storage.
 
     Raises:
         BadRequest: the settings conflict with each other, or exceed a limit.
@@ -89,7 +89,7 @@ def read_settings(settings: CoalescingSettings) -> CoalescingRow:
 
 
 def show_settings(row: CoalescingRow) -> CoalescingSettings:
-    """Converts stored settings back to their user-facing form."""
+    """Converts stored debouncing or batching settings to the format used in the API."""
     if row.is_off:
         return CoalescingSettings(off=True)
     wait = format_duration(row.wait_ms)
@@ -119,7 +119,7 @@ def check_handler(service: Service, handler: Handler, row: CoalescingRow) -> Non
 
 
 def declared_settings(handler: Handler) -> CoalescingRow | None:
-    """Parses the settings in a handler's metadata, or returns None if there are none.
+    """Returns the debouncing or batching settings declared in a handler's metadata, if any.
 
     Raises:
         BadRequest: the settings are invalid.

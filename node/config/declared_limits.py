@@ -33,7 +33,11 @@ class _Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def declared_rules(registry: Registry) -> dict[str, Rule]:
-    """Returns the rules declared by each service's latest revision, keyed by pattern."""
+    """Collects the shared pool limits declared by the latest revision of each service.
+
+    The result is keyed by pool pattern, such as ``@embed``. If several handlers declare limits for
+    the same pattern, the strictest values apply.
+    """
     declarations: dict[str, list[tuple[str, Rule]]] = defaultdict(list)
     for name, deployment in sorted(registry.latest.items()):
         for handler in registry.deployments[deployment].services[name].handlers.values():
@@ -47,7 +51,10 @@ def declared_rules(registry: Registry) -> dict[str, Rule]:
 
 
 def with_defaults(ruleset: Ruleset, declared: Mapping[str, Rule], now_ms: int) -> Ruleset:
-    """Returns the ruleset updated to match ``declared``. Rules set by operators are unchanged.
+    """Returns the cluster's rules, updated with the limits currently declared in code.
+
+    Rules whose declaration has been deleted are removed. Rules set by operators take precedence,
+    and are left unchanged.
 
     Raises:
         Unprocessable: there would be too many rules.
@@ -63,7 +70,7 @@ def with_defaults(ruleset: Ruleset, declared: Mapping[str, Rule], now_ms: int) -
 
 
 def check_declared(services: Iterable[Service]) -> None:
-    """Checks the limits of services that are being registered.
+    """Validates the ``perdure.limits`` metadata of services that are being registered.
 
     Raises:
         BadRequest: a declaration is invalid.

@@ -17,7 +17,7 @@ _EMPTY = (None, (), False)
 
 
 class Ignored(msgspec.Struct, frozen=True):
-    """A setting that has no effect, and the risk of ignoring its value."""
+    """A configured setting that has no effect, with the reason and the risk of ignoring it."""
 
     key: str
     source: str
@@ -39,9 +39,9 @@ def server_mode(config: Config) -> Mode:
 def find_ignored(
     loaded: ResolvedConfig, mode: Mode, *, has_program: bool = False
 ) -> Iterator[Ignored]:
-    """Yields the explicitly configured settings that have no effect.
+    """Yields the explicitly configured settings that have no effect in the given run mode.
 
-    Settings that were set to their own empty default are skipped.
+    A setting isn't reported if it merely repeats a default of ``none`` or ``false``.
     """
     rows = list(loaded.rows())
     texts = {each.key: each.kind.show(value) for each, value, _ in rows if value not in _EMPTY}
@@ -80,7 +80,7 @@ def check_ignored(
 def find_too_late(
     loaded: ResolvedConfig, fixed: Mapping[str, str], mode: Mode
 ) -> Iterator[Ignored]:
-    """Yields the settings that have no effect because they apply only to new data.
+    """Yields the settings that are ignored because they can't be changed once data exists.
 
     ``fixed`` maps the keys of such settings to the values that the existing data was created with.
     A setting is reported only if the user specified a different value.

@@ -31,11 +31,11 @@ def load(
     *,
     is_lenient: bool = False,
 ) -> ResolvedConfig:
-    """Returns the effective configuration.
+    """Loads the node's configuration from the file, environment variables and flags.
 
-    ``config_file`` defaults to the path in ``PERDURE_CONFIG``, and then ``RESTATE_CONFIG``.
-    ``is_lenient`` is passed to ``resolve``. It also downgrades an unreadable file to a notice,
-    unless the file was given as ``config_file``.
+    ``config_file`` defaults to the path in ``PERDURE_CONFIG``, and then ``RESTATE_CONFIG``. With
+    ``is_lenient``, invalid settings that are safe to ignore produce notices instead of errors. The
+    same goes for an unreadable file, unless it was passed explicitly as ``config_file``.
 
     Raises:
         InvalidConfiguration: a key is unknown, or a value is not allowed.

@@ -16,7 +16,10 @@ class Mode(Flag):
 
 
 class Risk(Flag):
-    """The harm that ignoring a setting could cause. A node won't start if a risk applies to it."""
+    """The harm that ignoring a setting could cause: missing data or an unprotected port.
+
+    If the harm would actually occur, the node refuses to start instead of logging a warning.
+    """
 
     NONE = 0
     DATA = auto()  # a new node would serve without the data that it should have
@@ -31,7 +34,7 @@ MODE_PHRASES = {
     Mode.DEV: "with `perdure dev`",
     Mode.EMBEDDED: "in an embedded engine",
 }
-"""Completes the sentence "It has no effect …"."""
+"""How each run mode is described in messages such as "it has no effect on a single node"."""
 
 
 class Applies(msgspec.Struct, frozen=True):

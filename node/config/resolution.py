@@ -33,7 +33,7 @@ from perdure.node.config.values import Address, parse_address
 OWN_PREFIX = "PERDURE_"
 FOREIGN_PREFIX = "RESTATE_"
 PLATFORM_PORT = "PORT"
-"""The variable in which hosting platforms pass the port that they route to."""
+"""The environment variable that hosting platforms use to tell a server which port to listen on."""
 
 SETTINGS: dict[KeyPath, Setting] = {setting.path: setting for setting in settings()}
 _INGRESS: KeyPath = ("ingress", "bind-address")

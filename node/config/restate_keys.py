@@ -17,7 +17,11 @@ KeyPath = tuple[str, ...]
 
 
 class Precedence(IntEnum):
-    """Ranks alternative keys for the same setting within one source. The highest wins."""
+    """Determines which key wins if a setting is specified under more than one name.
+
+    For example, a file may contain both Restate's key and perdure's. The key with the highest
+    precedence is used.
+    """
 
     OLD_NAME = 0
     FOREIGN = 1

@@ -5,7 +5,7 @@ from perdure.node.registry.catalogue import Defaults
 
 
 def to_defaults(config: Config) -> Defaults:
-    """Returns the configured retention periods, timeouts and retry policy."""
+    """Returns the default retention periods, timeouts and retry policy for services."""
     retention, invoker = config.retention, config.invoker
     return Defaults(
         inactivity_timeout_ms=invoker.inactivity_timeout_ms,

@@ -11,7 +11,11 @@ T = TypeVar("T")
 
 
 class Declaration(msgspec.Struct, Generic[T], frozen=True):
-    """A setting's definition, stored as the field's default factory for later introspection."""
+    """A setting's default value, type, applicable run modes and documentation.
+
+    msgspec fields can't carry custom metadata, so this object is attached to the field as its
+    ``default_factory``. Calling it returns the default value.
+    """
 
     default: T
     kind: Kind[T]
@@ -23,6 +27,13 @@ class Declaration(msgspec.Struct, Generic[T], frozen=True):
 
 
 def setting(default: T, kind: Kind[T], applies: Applies, meaning: str) -> T:
-    """Returns a struct field that has the given default and carries the setting's definition."""
+    """Declares a setting in a configuration struct, in the style of ``dataclasses.field``.
+
+    Args:
+        default: The value to use if the setting isn't specified.
+        kind: The value type, which parses and formats the setting.
+        applies: The run modes and conditions in which the setting has an effect.
+        meaning: The description shown in the configuration reference.
+    """
     declared: T = msgspec.field(default_factory=Declaration(default, kind, applies, meaning))
     return declared

@@ -30,7 +30,7 @@ Json = str | int | float | bool | None | dict[str, str]
 
 
 class Kind(msgspec.Struct, Generic[T], frozen=True):
-    """The value type of a setting."""
+    """A setting's value type, such as a duration, with functions to parse and format values."""
 
     name: str
     # Completes the error message "expected …".
@@ -43,7 +43,7 @@ class Kind(msgspec.Struct, Generic[T], frozen=True):
 
 
 def duration(lower_ms: int = 0, upper_ms: int = _UNBOUNDED_MS) -> Kind[int]:
-    """Returns a bounded duration type, whose values are in milliseconds."""
+    """Returns a setting type that parses durations such as ``5m`` into milliseconds."""
 
     def parse(raw: object) -> int:
         return _within(
@@ -56,7 +56,7 @@ def duration(lower_ms: int = 0, upper_ms: int = _UNBOUNDED_MS) -> Kind[int]:
 
 
 def size(lower: int, upper: int) -> Kind[int]:
-    """Returns a bounded size type, whose values are in bytes."""
+    """Returns a setting type that parses sizes such as ``4MiB`` into a number of bytes."""
 
     def parse(raw: object) -> int:
         parsed = raw if _is_integer(raw) else values.parse_size(_text(raw))
@@ -68,7 +68,7 @@ def size(lower: int, upper: int) -> Kind[int]:
 
 
 def count(lower: int, upper: int) -> Kind[int]:
-    """Returns a bounded integer type."""
+    """Returns a setting type for integers from ``lower`` to ``upper``, inclusive."""
     syntax = f"a whole number from {lower} to {upper}"
 
     def parse(raw: object) -> int:
@@ -82,7 +82,7 @@ def count(lower: int, upper: int) -> Kind[int]:
 
 
 def factor(lower: float, upper: float) -> Kind[float]:
-    """Returns a bounded floating-point type."""
+    """Returns a setting type for floats from ``lower`` to ``upper``, inclusive."""
     syntax = f"a number from {lower:g} to {upper:g}"
 
     def parse(raw: object) -> float:
@@ -113,7 +113,7 @@ def choice(options: type[E]) -> Kind[E]:
 
 
 def optional(kind: Kind[T], word: str) -> Kind[T | None]:
-    """Extends ``kind`` to parse ``word`` as None.
+    """Wraps a setting type so that a keyword, such as ``auto`` or ``unlimited``, means None.
 
     An empty string also means None unless ``kind`` accepts it, because deployment tools often pass
     empty variables.

@@ -25,7 +25,7 @@ class Address(msgspec.Struct, frozen=True):
 
     @property
     def reachable_host(self) -> str:
-        """A host name with which this machine can connect to the listener."""
+        """The host that local clients should connect to: ``localhost`` for a wildcard address."""
         return "localhost" if self.host in ("", "0.0.0.0", "::") else self.host
 
     @property
@@ -181,7 +181,7 @@ def parse_size(text: str) -> int:
 
 
 def format_size(size: int) -> str:
-    """Formats a size in its shortest exact form, such as ``32 MiB``. Reverses ``parse_size``."""
+    """Formats a byte count in the largest binary unit that divides it, as in ``32 MiB``."""
     for unit, scale in _FORMAT_UNITS:
         if size and size % scale == 0:
             return f"{size // scale} {unit}"

@@ -1,9 +1,10 @@
 """The ingress application, which routes HTTP requests to partitions and returns the results.
 
-Requests are handled in callbacks rather than tasks. Each one is parsed and proposed, and is
-answered when its command has been applied or its invocation has finished. An "accepted" response
-therefore means that the command is committed and applied. If a client disconnects, the invocation
-continues without it.
+Requests are handled in callbacks rather than tasks. A request is converted to a command, which is
+proposed to a partition's log. The response is sent once the command has been applied or, if the
+client wants the result, once the invocation has finished. An "accepted" response therefore means
+that the command is committed and applied. If a client disconnects, the invocation continues without
+it.
 """
 
 import asyncio
@@ -224,7 +225,8 @@ class IngressApplication:
     async def begin_shutdown(self, limit_ms: int, *, accepts_calls: bool) -> None:
         """Starts failing health checks, and waits up to ``limit_ms`` for pending requests.
 
-        Sends are still accepted, because a running step may need to send an invocation.
+        ``accepts_calls`` controls whether new request-response calls are still accepted. One-way
+        calls are accepted either way, because a running step may need to make one.
         """
         self._health.mark_stopping()
         self._accepts_calls = accepts_calls
@@ -242,7 +244,10 @@ class IngressApplication:
                 await self._idle.wait()
 
     async def drain(self, limit_ms: int) -> None:
-        """Like ``finish_calls``, but then asks the remaining callers to retry."""
+        """Rejects new requests, and gives pending ones up to ``limit_ms`` to finish.
+
+        Any that are still pending after that receive an error telling the client to retry.
+        """
         if self.streams is not None:
             self.streams.drain()
         await self.finish_calls(limit_ms)
@@ -487,7 +492,7 @@ class IngressApplication:
             self._propose(command, command.id, pending, pending.on_applied)
 
     def _check_versions(self, command: Invoke, route: Route) -> None:
-        """Checks that all nodes support the features that a call uses."""
+        """Rejects a call if it uses a feature that some nodes are too old to support."""
         if command.host:
             self._gateway.check_version(HOST_QUEUES, "calls to a named host")
         if command.labels or command.deadline_ms:
@@ -500,10 +505,11 @@ class IngressApplication:
             self._gateway.check_version(REUSABLE_WORKFLOWS, reusable.FEATURE)
 
     def _needs_claim(self, call: Call, command: Invoke) -> bool:
-        """Returns whether a call's idempotency key must be claimed before the call is submitted.
+        """Returns whether a call's idempotency key must be reserved before the call is submitted.
 
-        A call with a unique key is routed by that key, so another call with the same idempotency
-        key could reach a different partition. See ``key_claims.py``.
+        Duplicates are normally detected because calls with the same idempotency key go to the same
+        partition. A call that also has a unique key is routed by the unique key instead, so it
+        needs a separate reservation (see ``key_claims.py``).
         """
         key = command.idempotency_key  # only a call with a unique key keeps it
         if key is None or is_automatic(key) or call.key is not None or call.scope is not None:

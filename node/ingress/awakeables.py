@@ -1,4 +1,4 @@
-"""Builds the ``Signal`` command with which a client resolves or rejects an awakeable."""
+"""Converts a client's request to resolve or reject an awakeable into a ``Signal`` command."""
 
 from codecs import BOM_UTF8
 
@@ -20,10 +20,11 @@ _NO_JSON = (
 
 
 def read_value(body: bytes, content_type: str) -> bytes:
-    """Validates and returns the value that resolves an awakeable.
+    """Validates the body of a request to resolve an awakeable, and returns the value to store.
 
-    The first value is final, so one that the handler can't deserialize would make it fail on every
-    retry. Only the handler knows the expected format, but we can at least reject invalid JSON.
+    An awakeable can be resolved only once, so a malformed value would make the handler fail on
+    every retry. Only the handler knows the expected format, but we can at least reject invalid
+    JSON.
 
     Raises:
         BadRequest: the content type is JSON, but the body isn't valid JSON.

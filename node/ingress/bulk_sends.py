@@ -1,7 +1,7 @@
-"""Splits a bulk send into ordinary sends, and collects their responses.
+"""Bulk sends, which submit many one-way calls to a handler in a single HTTP request.
 
-Each input goes through the same code as a single send, so it gets the same validation and the same
-invocation ID.
+Each input goes through the same code as an individual send, so validation and invocation IDs work
+the same way. The responses are collected into one JSON array.
 """
 
 from collections.abc import Callable
@@ -46,10 +46,10 @@ _UNAVAILABLE = 503
 
 
 def parse_inputs(exchange: Exchange) -> list[Input]:
-    """Returns the inputs of a bulk send.
+    """Parses the body of a bulk send, which is a JSON array with one input per call.
 
     Raises:
-        MethodNotAllowed, BodyTooLarge, BadRequest: The request is invalid.
+        MethodNotAllowed, BodyTooLarge, BadRequest: the request is invalid.
     """
     check_method(exchange.method, "POST")
     if len(exchange.body) > BULK_SEND_BYTES_MAX:
@@ -137,9 +137,11 @@ class PendingBulkSend(Pending):
         rule: CoalescingRule | None,
         choose: ChoosePartitionKey,
     ) -> Invoke:
-        """Like ``invoke_request.make_invoke``, but reuses the previous command as a template.
+        """Builds the ``Invoke`` command for one input of the bulk send.
 
-        The template can't be used if the handler's labels, unique key or group depend on the input.
+        This is a faster equivalent of ``invoke_request.make_invoke``: it copies an earlier input's
+        command and replaces only the ID, idempotency key and body. The shortcut isn't used for
+        workflows, or if labels, a unique key or a batching group may depend on the input.
         """
         assert isinstance(request, _SingleSend)
         key = request.key

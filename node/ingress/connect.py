@@ -101,7 +101,7 @@ class ConnectEndpoint:
         self._tasks = TaskSet()
 
     def on_exchange(self, exchange: Exchange, gate: Authenticator) -> None:
-        """Handles a request under ``CONNECT`` that ``gate`` has already admitted.
+        """Routes a request under ``/perdure/connect``, after ``gate`` has identified the caller.
 
         Raises:
             PerdureError: the request is rejected.
@@ -140,8 +140,8 @@ class ConnectEndpoint:
     def _reject_unauthenticated(self, exchange: Exchange, gate: Authenticator) -> None:
         """Rejects a worker that has no API key.
 
-        On a loopback port, the response includes the path of the node's Unix socket, where the
-        node's own user can connect without a key.
+        On a loopback port, the response includes the path of the node's Unix socket. Workers
+        running as the same OS user as the node can connect there without a key.
         """
         error = CredentialsMissing(
             "workers need an API key with the `connect` permission: set PERDURE_AUTH_TOKEN"
@@ -166,7 +166,7 @@ class ConnectEndpoint:
         exchange.respond(200, [_JSON, _NO_STORE], body)
 
     def _authorize(self, exchange: Exchange, gate: Authenticator) -> Deployment:
-        """Returns the deployment named in the path. Raises if the caller may not serve it."""
+        """Returns the deployment in the URL, after checking that the caller may be its worker."""
         path = urlsplit(exchange.target).path
         deployment = self._find(unquote(path.removeprefix(CONNECT).strip("/")))
         check_connect(exchange.caller, deployment.services)
@@ -273,7 +273,7 @@ class ConnectEndpoint:
 
 
 def check_connect(caller: Caller, services: Iterable[str]) -> None:
-    """Checks that a caller may serve all of the given services.
+    """Checks that a caller is allowed to connect as a worker for all of the given services.
 
     Raises:
         RightMissing: the caller lacks the ``connect`` permission for one of them.

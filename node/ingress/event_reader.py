@@ -39,7 +39,7 @@ class EventReader:
     )
 
     _latest: ClassVar[tuple[StreamResponse, str, bytes] | None] = None
-    """The most recently encoded response and cursor, with the resulting events."""
+    """A single-entry cache for ``_encode``, containing ``(response, cursor, encoded events)``."""
 
     def __init__(
         self,
@@ -127,9 +127,9 @@ class EventReader:
             self._next(is_pause=False)
 
     def _next(self, *, is_pause: bool) -> None:
-        """Subscribes to new data if possible, and otherwise schedules a poll of the leader.
+        """Subscribes to the stream, or schedules a poll if a subscription isn't possible.
 
-        ``is_pause`` delays the poll briefly, and should be set once the reader has caught up.
+        Pass ``is_pause=True`` to delay the poll briefly when the reader has already caught up.
         """
         request = msgspec.structs.replace(self._request, at=self._at)
         self._cancel = self._access.follow(request, self._take)

@@ -75,10 +75,11 @@ def _data_lines(response: StreamResponse) -> bytes:
 
 
 def next_cursor(now_ms: int, known: str, entropy: Entropy) -> str:
-    """Returns the cursor for a live response, normally the number of the current interval.
+    """Returns a cache-busting cursor for the client to include in its next live read.
 
-    The result is always greater than the client's cursor, ``known``. The client's next request
-    therefore has a new URL, and a cache can't serve it the same response again.
+    The cursor is normally the number of the current 20-second interval, and is always greater than
+    the one that the client sent (``known``). The next request therefore has a new URL, so an HTTP
+    cache can't serve the same response again.
     """
     interval = (now_ms - _CURSOR_EPOCH_MS) // _CURSOR_INTERVAL_MS
     if known.isdecimal() and len(known) < 16 and int(known) >= interval:

@@ -57,7 +57,7 @@ class InvocationChanges:
         self._propose = propose
 
     def on_exchange(self, exchange: Exchange) -> None:
-        """Handles a complete request under ``INVOCATIONS``.
+        """Cancels or signals the invocation named in the URL, if the caller is authorized.
 
         Raises:
             PerdureError: the request is rejected.
@@ -126,7 +126,11 @@ def parse_change(exchange: Exchange) -> Change:
 def find_rejection(
     change: Change, invocation: FoundInvocation | PerdureError | None, caller: Caller
 ) -> PerdureError | None:
-    """Returns the error to respond with, or None if the caller may change the invocation."""
+    """Returns the error for a cancel or signal request, or None if the request can proceed.
+
+    ``invocation`` is the result of looking up the target. It must exist, be unfinished, and be
+    covered by the caller's permissions.
+    """
     if isinstance(invocation, PerdureError):
         return invocation
     id_text = format_invocation_id(change.id)

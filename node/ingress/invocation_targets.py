@@ -51,12 +51,17 @@ _DECODER = msgspec.json.Decoder(_ById | _ByWorkflow | _ByIdempotencyKey | ByUniq
 
 
 def is_workflow_key(body: bytes) -> bool:
-    """Returns whether the body specifies a workflow key. Call ``parse_target`` on it first."""
+    """Returns whether a request body identifies its invocation by a workflow key.
+
+    The body must already have been validated by ``parse_target``.
+    """
     return isinstance(_DECODER.decode(body.removeprefix(BOM_UTF8)), _ByWorkflow)
 
 
 def parse_target(body: bytes) -> InvocationId | ByUniqueKey:
-    """Returns the ID or unique key in a request body. The invocation may not exist.
+    """Parses a JSON body that identifies an invocation, and returns its ID or unique key.
+
+    This doesn't check that the invocation exists.
 
     Raises:
         BadRequest: the body or its scope is malformed.

@@ -42,7 +42,10 @@ PATH_HEADER = "x-restate-ingress-path"
 METHODS = ("GET", "POST")
 PRIORITY_HEADER = "x-perdure-urgency"
 QUERY_HEADER = "x-perdure-query"
-"""Marks a send as a query. The pytest fixture needs this, because it sends all of its calls."""
+"""A header that makes a reusable workflow treat a one-way call like a request-response call.
+
+The pytest fixture needs this, because it submits every call as a one-way call.
+"""
 _NOT_FORWARDED = frozenset(
     {
         "connection",
@@ -175,9 +178,10 @@ def _forwarded(target: str, fields: Mapping[str, str]) -> tuple[tuple[str, str],
 
 
 def _always_recorded(fields: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
-    """Returns the priority and host headers, which are recorded whatever the configuration.
+    """Returns the request's priority and target host headers, to be stored with the invocation.
 
-    The node itself reads them later, to assign worker slots and to handle reruns and batches.
+    They bypass the configured header filter, because the node needs them later to assign worker
+    slots and to handle reruns and batches.
     """
     if PRIORITY_HEADER in fields or HOST_HEADER in fields:
         names = (PRIORITY_HEADER, HOST_HEADER)

@@ -1,6 +1,8 @@
 """Submits calls that have both a unique key and a client-chosen idempotency key.
 
-``engine/invocations/key_claims.py`` explains why the idempotency key has to be claimed first.
+Such calls are routed by their unique key, so two with the same idempotency key could reach
+different partitions. To detect these duplicates, the idempotency key is first claimed (reserved) on
+its own partition. See ``engine/invocations/key_claims.py``.
 """
 
 from collections.abc import Callable

@@ -1,8 +1,10 @@
 """The lifecycle state behind a node's liveness and readiness probes.
 
-The ingress, the node's own port and the status that engine processes share must agree, so they all
-read one ``NodeHealth``. It is created before any listener opens, which lets a probe get a response
-at every point of startup. Its inputs are implemented in higher layers, and are therefore protocols.
+Health is reported on the ingress port, on the node's own port, and to the machine's other engine
+processes. All three read the same ``NodeHealth``, so they always agree. It is created before any
+port is opened, so that probes can be answered throughout startup.
+
+Worker, sibling and cluster health are defined as protocols, because higher layers implement them.
 """
 
 from collections.abc import Iterable
@@ -44,7 +46,7 @@ class SiblingHealth(Protocol):
 
 
 class ClusterHealth(Protocol):
-    """A started node's view of its cluster."""
+    """Reports whether this node has caught up with its cluster, or is being removed from it."""
 
     def readiness_blockers(self) -> Iterable[str]:
         """Returns the reasons why the node hasn't caught up with its cluster yet."""
@@ -93,7 +95,7 @@ class NodeHealth:
         return self._phase is Phase.STOPPING
 
     def is_ready(self) -> bool:
-        """Returns whether this process is ready, regardless of its siblings."""
+        """Returns whether this process is ready, ignoring the machine's other engine processes."""
         return not self.readiness_blockers()
 
     def readiness_blockers(self) -> list[str]:

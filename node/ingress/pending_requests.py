@@ -80,12 +80,15 @@ class Pending:
         self._close(response, is_invocation)
 
     def reject(self, error: PerdureError) -> None:
-        """Responds with an ingress error."""
+        """Responds with an error raised by the server, as opposed to a failure of the handler."""
         id_text = format_invocation_id(self.id) if self.id is not None else None
         self._close(responses.rejection(error, id_text), False)
 
     def reject_to_queue(self, outcome: Rejected) -> None:
-        """Responds with ``QueueFull``. The response has no ID, as no invocation was created."""
+        """Responds with ``QueueFull`` when a pool has no room to queue the call.
+
+        No invocation was created, so the response contains no invocation ID.
+        """
         self.id = None
         self.reject(
             QueueFull(
@@ -135,12 +138,12 @@ class Pending:
 
 
 class PendingCall(Pending):
-    """A call request. It waits first for its command to be applied, and then for the result."""
+    """A request-response call, which stays pending until its invocation has a result."""
 
     __slots__ = ("_handler_kind", "_rules")
 
     def expect(self, invocation: InvocationId, handler_kind: int, rules: OutputRules) -> None:
-        """Records which invocation is about to be proposed."""
+        """Stores the invocation ID and handler details that are needed to build the response."""
         self.id = invocation
         self._handler_kind = handler_kind
         self._rules = rules
@@ -178,7 +181,7 @@ class PendingCall(Pending):
 
 
 class PendingSend(Pending):
-    """A send request. It completes as soon as its command has been applied."""
+    """A one-way call, which is answered as soon as the partition accepts or rejects it."""
 
     __slots__ = ()
 
@@ -211,7 +214,10 @@ class PendingSend(Pending):
 
 
 class PendingSignal(Pending):
-    """An awakeable completion, signal or cancellation that waits for its command to be applied."""
+    """A request to complete an awakeable, or to signal or cancel an invocation.
+
+    It is answered as soon as the partition has applied the command.
+    """
 
     __slots__ = ()
 

@@ -136,7 +136,10 @@ def found(id_text: str) -> Response:
 
 
 def status(id_text: str, is_started: bool, result: Result | None) -> Response:
-    """Returns an invocation's status. ``result`` is None until the invocation has completed."""
+    """Returns a response that reports an invocation as created, started or completed.
+
+    ``result`` is None until the invocation completes. If it failed, the error is included.
+    """
     stage, error = "started" if is_started else "created", None
     if result is not None:
         stage = "completed"
@@ -156,7 +159,10 @@ def health(services: Iterable[str], caller: Caller, halted: list[PartitionId]) -
 
 
 def readiness(waits_for: str) -> Response:
-    """Returns the response to a readiness check. ``waits_for`` is empty if the node is ready."""
+    """Returns the response to a readiness probe: 200 if the node is ready, and 503 otherwise.
+
+    ``waits_for`` is the reason why the node isn't ready, or an empty string.
+    """
     document = {"is_ready": not waits_for, "waits_for": [waits_for] if waits_for else []}
     return Response(503 if waits_for else 200, [_JSON], _ENCODE(document))
 

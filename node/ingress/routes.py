@@ -28,7 +28,7 @@ INGRESS_PATH_SLASHES_MAX = 7
 
 RESERVED = "perdure"
 _RESTATE = "restate"
-"""The same routes are available under this prefix, which Restate's clients use."""
+"""An alternative to the ``/perdure`` path prefix, for compatibility with Restate's clients."""
 READY = "/ready"
 """The readiness probe. It can't clash with a call, whose path has at least two segments."""
 HEALTH_PATHS = (READY, f"/{RESERVED}/health", f"/{_RESTATE}/health")
@@ -46,7 +46,7 @@ TypeOf = Callable[[str], ServiceType | None]
 
 
 class Verb(Enum):
-    """The operations on an existing invocation."""
+    """What a client wants to fetch about an invocation: its result, its status or its ID."""
 
     ATTACH = "attach"
     OUTPUT = "output"
@@ -84,7 +84,7 @@ class Fetch(msgspec.Struct, frozen=True):
 
 
 class FetchByBody(msgspec.Struct, frozen=True):
-    """A ``Fetch`` or an ID lookup for an invocation that is identified in the request body."""
+    """Like ``Fetch``, except that the invocation is identified in the body instead of the URL."""
 
     verb: Verb
 
@@ -109,10 +109,10 @@ Request = Call | BulkSend | Fetch | FetchByBody | CompleteAwakeable | Health | R
 
 
 class KnownCalls:
-    """A cache of parsed calls, keyed by request target.
+    """Caches the ``Call`` parsed from each URL, so that repeated requests skip routing.
 
-    Only calls without a key are cached, because those are the targets that clients repeat. Parsing
-    depends on the registered services, so the cache is cleared when the catalogue changes.
+    URLs containing an object or workflow key aren't cached, because they repeat less often. Parsing
+    depends on the registered services, so the cache is cleared when those change.
     """
 
     def __init__(self) -> None:
@@ -143,7 +143,9 @@ def check_method(method: str, *methods: str) -> None:
 
 
 def parse_path(target: str, type_of: TypeOf) -> Request:
-    """Parses a raw request target, which consists of the path and query.
+    """Matches a raw path and query against the ingress's routes, and returns a typed request.
+
+    ``type_of`` looks up a service's type, which determines whether the path should contain a key.
 
     Raises:
         BadRequest: The path has the wrong shape, or a segment is malformed.
@@ -266,7 +268,7 @@ def _scoped(rest: list[str], type_of: TypeOf) -> Call | BulkSend:
 
 
 def _long_call(rest: list[str], type_of: TypeOf, is_send: bool, scope: str | None) -> Call:
-    """Parses the segments after a long-form call's verb: ``{service}[/{key}]/{handler}``."""
+    """Parses ``{service}[/{key}]/{handler}`` after a prefix such as ``/perdure/call``."""
     if not rest:
         raise BadRequest("bad path: expected a service and a handler after the verb")
     is_keyed = _require_type(rest[0], type_of).is_keyed

@@ -24,7 +24,7 @@ from perdure.web.header_fields import combine
 
 PREFIX = "/perdure/streams/"
 STREAMS = "perdure.Streams"
-"""The service name that grants use for standalone streams, with the stream name as the key."""
+"""The pseudo-service used in permissions for standalone streams. Its keys are stream names."""
 
 _RESERVED = "__ds"
 _FOR_WORKERS = re.compile(r"/__ds/(jwks\.json|subscriptions/[^/]+/(callback|ack|release))$")
@@ -75,7 +75,7 @@ def parse_name(target: str) -> str:
 
 
 class ControlPath(msgspec.Struct, frozen=True):
-    """The path of a control route, split at the reserved ``__ds`` segment."""
+    """A path in the stream subscription API, which has the form ``{root}/__ds/{parts}``."""
 
     # The prefix that stream names in the request are relative to.
     root: str
@@ -83,7 +83,10 @@ class ControlPath(msgspec.Struct, frozen=True):
 
 
 def split_control(name: str) -> ControlPath | None:
-    """Splits a name at the reserved ``__ds`` segment. Returns None if that segment is absent."""
+    """Parses a subscription API path, or returns None if ``name`` is an ordinary stream name.
+
+    Subscription paths are recognized by the reserved segment ``__ds``.
+    """
     if _RESERVED not in name:
         return None
     segments = name.split("/")
@@ -102,9 +105,11 @@ def is_for_worker(target: str) -> bool:
 
 
 def split_token(name: str) -> tuple[str, str]:
-    """Splits a name into the stream name and the attempt's write token, which may be empty.
+    """Extracts the write token embedded in a stream name, and returns ``(name, token)``.
 
-    An attempt writes to ``inv_1…~token``, or to ``inv_1…~token/name`` for additional streams.
+    The token authorizes a running attempt to write to its invocation's streams. For example,
+    ``inv_1…~abc/log`` becomes ``("inv_1…/log", "abc")``. If there is no token, it is returned as
+    "".
     """
     owner, mark, rest = name.partition("~")
     if not mark or split_stream_name(owner) is None or "/" in owner:
@@ -114,7 +119,7 @@ def split_token(name: str) -> tuple[str, str]:
 
 
 def has_token(target: str) -> bool:
-    """Returns whether a request target contains an attempt's write token."""
+    """Returns whether a URL contains a token that lets an invocation write to its streams."""
     raw = target.partition("?")[0]
     if not raw.startswith(f"{PREFIX}inv_"):
         return False
@@ -224,9 +229,11 @@ def parse_type(text: str) -> str:
 
 
 def read_items(content_type: str, body: bytes, *, is_create: bool = False) -> tuple[bytes, int]:
-    """Returns a body in its stored form, with its length in messages (for JSON) or bytes.
+    """Converts a request body to the bytes to append to a stream, and returns ``(data, length)``.
 
-    Each element of a JSON array becomes one message. Messages are stored verbatim.
+    For a JSON stream, the data is a comma-separated sequence of messages, and the length is the
+    number of messages. Each element of a top-level array becomes one message, without being
+    re-encoded. For any other stream, the body is unchanged and the length is in bytes.
 
     Raises:
         BadRequest: the body is invalid JSON, or an append contains an empty array.

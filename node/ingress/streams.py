@@ -120,7 +120,7 @@ class StreamEndpoint:
         self._check_create()
 
     def on_exchange(self, exchange: Exchange) -> None:
-        """Handles a request under ``PREFIX``.
+        """Authorizes and dispatches a request under ``/perdure/streams/``.
 
         Raises:
             PerdureError: the request is rejected.
@@ -183,7 +183,11 @@ class StreamEndpoint:
         self._gateway.look_up(owner[0], on_found)
 
     def _write_attempt(self, exchange: Exchange, name: str, token: str) -> None:
-        """Handles a request that carries an attempt's write token, which the leader verifies."""
+        """Handles a running handler's request to create, append to or inspect its own stream.
+
+        The request is authorized by ``token`` instead of an API key. The partition's leader
+        verifies the token.
+        """
         headers, body = exchange.headers, exchange.body
         if exchange.method == "HEAD":
             self._request(exchange, Describe(name, token), responses.described)
