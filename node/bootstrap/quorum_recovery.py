@@ -163,7 +163,7 @@ class QuorumRecovery:
             while (await self._request(node.name, address, request, _RESTART_S)).is_restarting:
                 if self._clock.monotonic() >= deadline:
                     raise MembershipRefused(
-                        f"{node.name} doesn't stop: restart it, then repeat the command"
+                        f"{node.name} didn't stop in time: restart it, then repeat the command"
                     )
                 await asyncio.sleep(_RETRY_S)
 

@@ -418,7 +418,7 @@ class IngressApplication:
         if self._health.is_stopping:
             raise Draining(_STOPPING)
         if not self._health.are_siblings_serving():
-            raise PartitionUnavailable("another engine process of this machine is not serving")
+            raise PartitionUnavailable("another engine process on this machine is not serving")
         halted = self._gateway.halted()
         if len(halted) == self._gateway.partition_count:
             raise PartitionUnavailable("every partition is halted: see the node's log")

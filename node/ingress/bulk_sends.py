@@ -58,7 +58,9 @@ def parse_inputs(exchange: Exchange) -> list[Input]:
             "large inputs"
         )
     if exchange.header(_KEY) is not None:
-        raise BadRequest("a bulk send has no idempotency-key: give each input an idempotencyKey")
+        raise BadRequest(
+            "bulk sends don't accept the idempotency-key header: give each input an idempotencyKey"
+        )
     try:
         inputs: list[Input] = _DECODER.decode(exchange.body)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:

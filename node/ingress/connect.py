@@ -201,7 +201,7 @@ class ConnectEndpoint:
         others = self._others
         if others is not None and (node := others.find(details.get("node", ""))) is not None:
             if worker.is_draining:
-                self._check_version(STEP_OWNERS, "connections of draining workers")
+                self._check_version(STEP_OWNERS, "connections from draining workers")
             worker = replace(worker, is_reserve=worker.is_supervised)
             self._start(exchange, others.pass_on(node, worker, is_local, upgrade))
         elif (transport := upgrade(others.headers() if others is not None else [])) is not None:
