@@ -47,7 +47,7 @@ class CertificateExpiry(msgspec.Struct, frozen=True):
 
 
 class CertificateFault(msgspec.Struct, frozen=True):
-    """The reason why a certificate's current files can't be used."""
+    """A certificate that can't be loaded with its private key. ``reason`` is the error message."""
 
     setting: str
     reason: str

@@ -68,7 +68,7 @@ class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PartitionStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """The status of a partition, including details that only this node knows."""
+    """A partition's leader and replicas, as seen by the reporting node."""
 
     partition: int
     leader: NodeId | None
@@ -116,7 +116,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MaintenanceResults(msgspec.Struct, frozen=True):
-    """The results of this node's background checks and component checks."""
+    """What this node's health checks found, such as expiring certificates or failing snapshots."""
 
     metadata: MetadataStatus = msgspec.field(default_factory=MetadataStatus)
     verified: tuple[Verification, ...] = ()
@@ -206,9 +206,10 @@ def read_cluster_status(
     addresses: Addresses,
     findings: MaintenanceResults | None = None,
 ) -> ClusterStatus:
-    """Returns the status of the cluster, or of a single node.
+    """Returns this node's current view of the cluster's nodes and partitions.
 
-    ``addresses`` contains this node's addresses, which a single node doesn't store in a register.
+    A standalone node is reported as a one-node cluster. It doesn't record its own addresses in the
+    metadata store, so the caller passes them as ``addresses``.
     """
     own = {int(part.partition): part for part in map(partition_statistics, runtime.partitions)}
     cluster = runtime.as_cluster()
@@ -237,9 +238,10 @@ def read_cluster_status(
 
 
 def _apply_version(runtime: Runtime) -> int:
-    """Returns the highest apply version of any local partition.
+    """Returns the highest apply version (state machine version) used by a partition on this node.
 
-    A partition uses a version only once all nodes support it.
+    A partition switches to a version only once all nodes support it, so the whole cluster supports
+    the result.
     """
     stores = (local.processor.store for local in runtime.partitions)
     return max((store.apply_version for store in stores), default=1)
@@ -309,7 +311,7 @@ def single_node_status(
     addresses: Addresses,
     is_disk_unfit: bool,
 ) -> ClusterStatus:
-    """Returns a single node's status, represented as a one-node cluster."""
+    """Returns the status of a standalone node, represented as a one-node cluster."""
     me = NodeId(identity.node_id)
     value = NodeMeta(
         name=identity.node,

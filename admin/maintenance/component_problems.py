@@ -59,7 +59,10 @@ def find_failing(node: NodeComponents) -> dict[str, Failing]:
 
 
 def part_problems(by_part: Mapping[str, Failing]) -> Iterator[Problem]:
-    """Yields one problem for each combination of component and cause."""
+    """Converts the result of ``find_failing`` to problems for the cluster status.
+
+    Items of one component that fail for the same reason, such as several hooks, share a problem.
+    """
     for name, failing in by_part.items():
         part, by_reason = PARTS[name], defaultdict[str, list[str]](list)
         for subject, reason in failing.items():

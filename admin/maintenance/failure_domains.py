@@ -70,7 +70,10 @@ def find_zones(status: ClusterStatus) -> list[Domain]:
 
 
 def find_domains(status: ClusterStatus) -> list[Domain]:
-    """Returns the zones, followed by the multi-node hosts that don't make up a whole zone."""
+    """Returns the cluster's failure domains: its zones, then the hosts that run several nodes.
+
+    A host is left out if it is the only host, or if it has exactly the same nodes as a zone.
+    """
     zones = find_zones(status)
     hosts = _group("host", {node.node: node.value.host_name for node in nodes_in_use(status)})
     known = {zone.nodes for zone in zones}
@@ -120,9 +123,10 @@ def last_zone(status: ClusterStatus) -> Domain | None:
 
 
 def risks_of(status: ClusterStatus, domain: Domain, up: frozenset[NodeId]) -> Risks:
-    """Returns the consequences of losing a domain while the nodes in ``up`` are running.
+    """Predicts what would stop or be lost if ``domain`` failed while the ``up`` nodes are running.
 
-    Anything that has already stopped is omitted, as are the risks of running without replication.
+    Partitions and metadata that are already unavailable aren't reported as stopping. Data that is
+    configured to have only one copy isn't reported either.
     """
     loss = _Loss(status.cluster, {node.node: node.value for node in status.nodes}, domain.nodes, up)
     risks: Risks = {}

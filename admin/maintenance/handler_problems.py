@@ -21,7 +21,10 @@ _NO_HANDLER = "the connected workers have no such handler, so it may have been r
 
 
 class Incompatibility(msgspec.Struct, frozen=True):
-    """Invocations that no connected worker can run, because of the same code mismatch."""
+    """A group of invocations that are stuck because no connected worker has compatible code.
+
+    They share a handler and an error, such as a journal mismatch. ``example`` is one of their IDs.
+    """
 
     handler: str
     message: str
@@ -86,7 +89,10 @@ def find_missing_hosts(waits: Iterable[HostWait]) -> tuple[MissingHost, ...]:
 
 
 def handler_problems(findings: HandlerFindings, name: str) -> Iterator[Problem]:
-    """Converts findings to problems. ``name`` is the name of the reporting node."""
+    """Yields warnings about services without a worker, and invocations that no worker can run.
+
+    ``name`` is the name of the reporting node.
+    """
     absent = sorted(service for service, count in findings.processes.items() if not count)
     if absent:
         yield Problem(
@@ -112,7 +118,7 @@ def handler_problems(findings: HandlerFindings, name: str) -> Iterator[Problem]:
 
 
 def _message(session: InvocationSession) -> str:
-    """Summarizes a session's mismatch error in one line."""
+    """Returns a one-line explanation of why the workers' code can't run an invocation."""
     if session.lacks_handler:
         return _NO_HANDLER
     assert session.last_failure is not None

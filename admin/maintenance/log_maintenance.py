@@ -75,7 +75,10 @@ class Verification(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SealResult(msgspec.Struct, frozen=True):
-    """The replicas that were sealed, and the replicas that didn't respond."""
+    """The outcome of sealing a log segment, which tells its replicas to stop accepting writes.
+
+    ``sealed`` lists the replicas that confirmed the seal, and ``absent`` lists the rest.
+    """
 
     segment: int
     sealed: tuple[Member, ...]
@@ -89,7 +92,7 @@ CompareTables = Callable[[int], Awaitable[TablesComparison]]
 
 
 class LogMaintenance:
-    """Verifies logs and seals segments from this node.
+    """Checks that the replicas of a log agree, and seals log segments at an operator's request.
 
     ``transport`` and ``compare_tables`` are None on a single node. ``durable_lsn`` returns the
     highest LSN that all of a partition's replicas have flushed to their tables.

@@ -62,7 +62,10 @@ class MetadataStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Register(msgspec.Struct, frozen=True):
-    """A register whose value has been converted to JSON types, with bytes in hexadecimal."""
+    """An entry in the metadata store, with its value decoded for display as JSON.
+
+    Bytes are shown in hexadecimal.
+    """
 
     key: str
     version: int
@@ -70,7 +73,10 @@ class Register(msgspec.Struct, frozen=True):
 
 
 class MetadataInspector:
-    """Reads the metadata for operators. Backups carry the cluster's ``fingerprint``."""
+    """Lets operators check the metadata store's health, browse its entries and back it up.
+
+    ``fingerprint`` identifies the cluster, and is written to each backup.
+    """
 
     def __init__(self, store: Registers, fingerprint: str) -> None:
         self._store = store

@@ -19,7 +19,10 @@ _MINUTE_MS = 60_000
 
 
 def node_problems(status: ClusterStatus) -> Iterator[Problem]:
-    """Yields node-level problems, excluding their consequences."""
+    """Yields problems with the nodes themselves, such as being down, drained or overloaded.
+
+    The effects on partitions are reported separately, by ``partition_problems``.
+    """
     nodes = sorted(status.nodes, key=lambda node: node.value.name)
     lost = [node for node in nodes if _has_lost_disk(node)]
     dead = [node for node in nodes if node.state is NodeState.DEAD and node not in lost]
@@ -87,7 +90,10 @@ def _of_dead(status: ClusterStatus, dead: Sequence[NodeStatus]) -> Problem:
 
 
 def _describe_silence(silence: Silence) -> str:
-    """Describes an outage's length in whole minutes, so that different nodes' reports agree."""
+    """Returns a phrase for how long a node has been unreachable, such as "for at least 5m".
+
+    The duration is rounded down to whole minutes, so that different nodes' reports agree.
+    """
     minutes = silence.duration_ms // _MINUTE_MS
     if not minutes:
         return "for less than a minute" if silence.is_exact else "since the other nodes started"

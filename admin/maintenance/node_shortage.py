@@ -15,7 +15,10 @@ AUTO_VOTERS = (
 
 
 def missing_disks(status: ClusterStatus, part: PartitionStatus) -> tuple[Member, ...]:
-    """Returns the open segment's members whose disk is lost or whose node is down."""
+    """Returns the unavailable replicas of the log segment that a partition is writing to.
+
+    A replica is unavailable if its node is down or its disk is lost.
+    """
     opened = open_segment(part.meta)
     known = {node.node: node.value for node in status.nodes}
     usable = {
@@ -43,13 +46,20 @@ def is_log_unrecoverable(status: ClusterStatus, part: PartitionStatus) -> bool:
 
 
 def needs_recovery(status: ClusterStatus) -> bool:
-    """Returns whether a log or the metadata has lost its quorum, so nodes can't be replaced."""
+    """Returns whether any partition's log, or the metadata store, has lost its quorum.
+
+    Failed nodes then can't simply be replaced. Unless they return, the operator has to run
+    ``perdure cluster recover``.
+    """
     has_lost_log = any(is_log_unrecoverable(status, part) for part in status.partitions)
     return has_lost_log or not has_majority(status, up_nodes(status))
 
 
 def recover_command(status: ClusterStatus) -> str:
-    """Returns the command for recovering without the nodes that are down or have lost a disk."""
+    """Returns the ``perdure cluster recover`` command line to suggest to the operator.
+
+    Its ``--lost`` option names the nodes that are down or have lost their disks.
+    """
     lost = (
         node.node
         for node in status.nodes

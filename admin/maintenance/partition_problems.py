@@ -73,7 +73,11 @@ def replica_problems(status: ClusterStatus) -> Iterator[Problem]:
 
 
 def _is_damaged(status: ClusterStatus, part: PartitionStatus) -> bool:
-    """Returns whether this node's replica has an unreadable tables file that it will replace."""
+    """Returns whether this node's replica of a partition is broken by an unreadable tables file.
+
+    A cluster node repairs this by fetching a new copy. A standalone node can't, so the result is
+    always False there.
+    """
     reason = part.broken_because or ""
     return not status.is_single_node and reason.startswith(f"[{StoreUnreadable.code}]")
 
@@ -314,7 +318,11 @@ def _is_under_replicated(status: ClusterStatus, part: PartitionStatus) -> bool:
 
 
 def _has_no_spare(status: ClusterStatus, part: PartitionStatus) -> bool:
-    """Returns whether the open segment can't tolerate a failure, even though spare nodes exist."""
+    """Returns whether one more node failure would block log writes, even though spare nodes exist.
+
+    That is the case if the log's open segment has no more usable nodes than its replication factor,
+    while the cluster as a whole does.
+    """
     opened = open_segment(part.meta)
     storing = {node.node for node in status.nodes if node.value.may_store and status.is_up(node)}
     if opened is None or opened.replication == 1 or len(storing) <= opened.replication:

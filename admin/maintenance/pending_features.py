@@ -39,7 +39,7 @@ FEATURES = {
 
 
 class HeldBack(msgspec.Struct, frozen=True):
-    """An apply version that the cluster can't use yet, and the reasons why."""
+    """A state machine version whose features can't be used until a rolling upgrade is complete."""
 
     version: int
     # The names of the nodes that don't support the version.
@@ -54,10 +54,11 @@ def features_after(version: int) -> list[str]:
 
 
 def find_held(held_version: int, nodes: Sequence[NodeMeta]) -> tuple[HeldBack, ...]:
-    """Returns the next apply version of an upgrade that is waiting to be finalized.
+    """Describes an upgrade that is on hold until an operator runs ``perdure cluster finalize``.
 
-    Until then, even upgraded nodes announce ``held_version``. The nodes that still need an upgrade
-    are therefore identified by the release in their metadata.
+    The result has one entry, for the apply version after ``held_version``. During the hold, even
+    upgraded nodes advertise ``held_version``, so the nodes that still need an upgrade are
+    identified by their release number instead.
     """
     return (HeldBack(held_version + 1, _not_upgraded(nodes), is_held=True),)
 
@@ -89,7 +90,11 @@ def _not_upgraded(nodes: Sequence[NodeMeta]) -> tuple[str, ...]:
 def find_held_back(
     present: int, older_nodes: Callable[[int], Sequence[str]]
 ) -> tuple[HeldBack, ...]:
-    """Returns the apply versions after ``present`` that some nodes don't support."""
+    """Returns the apply versions that the cluster can't use because some nodes are too old.
+
+    ``present`` is the version in use. ``older_nodes`` returns the names of the nodes that don't
+    support a given version.
+    """
     later = ((version, tuple(older_nodes(version))) for version in VERSIONS if version > present)
     return tuple(HeldBack(version, nodes) for version, nodes in later if nodes)
 
@@ -97,10 +102,10 @@ def find_held_back(
 def held_back_problems(
     held_back: Sequence[HeldBack], starting: frozenset[str]
 ) -> Iterator[Problem]:
-    """Reports the unavailable features, and the nodes that have to be upgraded.
+    """Yields notes that list the unavailable features and the nodes that still need an upgrade.
 
-    ``starting`` contains the live nodes that already run this release. No problem is reported for
-    these nodes alone, because they will announce their supported version shortly.
+    ``starting`` names the live nodes that already run this release. A version that is waiting only
+    for those nodes isn't reported, because they are about to advertise their support for it.
     """
     for hold in held_back:
         if hold.is_held:

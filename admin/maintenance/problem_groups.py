@@ -15,7 +15,7 @@ _NODES = "\0"  # a placeholder for the reporting nodes in a description
 
 
 def merge_reports(reports: Mapping[str, Iterable[Problem]]) -> list[tuple[str, Problem]]:
-    """Returns each distinct problem, with the first node that reports it.
+    """Merges the problems reported by several nodes into ``(first reporter, problem)`` pairs.
 
     ``reports`` maps each node's name to its node-local problems. Problems that differ only in that
     name are merged: "… on n1" and "… on n2" become "… on n1, n2".

@@ -85,9 +85,11 @@ async def remove_lost(plane: "ControlPlane", lost: Nodes, now_ms: int) -> None:
 async def reopen_logs(
     plane: "ControlPlane", closer: UnsafeCloser, plan: RecoveryPlan, by: str
 ) -> str:
-    """Authorizes an unsafe close of each at-risk log that is ready to be closed.
+    """Authorizes the logs in ``plan.at_risk`` to continue without the lost nodes' records.
 
-    Returns what the recovery is waiting for, or an empty string once all partitions have a leader.
+    This is an unsafe close, which is recorded under the operator's name, ``by``. Logs that aren't
+    ready are skipped, so call this repeatedly. Returns a message that says what the recovery is
+    waiting for, or an empty string once all partitions have a leader.
     """
     membership = plane.membership
     await membership.refresh()
@@ -104,7 +106,10 @@ async def reopen_logs(
 
 
 def replica_reports(plane: "ControlPlane", partition: int) -> dict[NodeId, ReplicaReport | None]:
-    """Maps each surviving replica's node to its report, or to None if it hasn't reported."""
+    """Returns the latest status that each of a partition's replicas has gossiped, by node.
+
+    Nodes with a lost disk are left out. The value is None if the replica hasn't reported yet.
+    """
     nodes, detector = plane.membership.nodes, plane.detector
     return {
         node: detector.replica_report(writer, partition) if writer is not None else None
@@ -125,7 +130,10 @@ def _is_led(plane: "ControlPlane", partition: int) -> bool:
 async def _permit_close(
     plane: "ControlPlane", closer: UnsafeCloser, partition: int, meta: PartitionMeta, by: str
 ) -> str:
-    """Authorizes an unsafe close. Returns "" on success, or the reason why it has to wait."""
+    """Authorizes the partition's next leader to close the open log segment without a quorum.
+
+    Returns an empty string on success, or a message that explains why this isn't possible yet.
+    """
     nodes, opened = plane.membership.nodes, open_segment(meta)
     lost = {each for each in meta.witnesses if is_permanently_lost(nodes, each)}
     is_complete = opened is not None and opened.replication == 1 and lost <= {*opened.nodeset}

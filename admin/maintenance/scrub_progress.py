@@ -45,7 +45,10 @@ def estimate_wait_ms(
 
 
 def find_stuck_scrubs(node: NodeComponents) -> dict[ScrubTarget, str]:
-    """Returns a reason for each scrub target whose scrub is failing or long overdue."""
+    """Finds the places from which erased data isn't being removed: tables, log or snapshots.
+
+    Returns an explanation for each place whose scrub is failing or long overdue.
+    """
     overdue = dict[ScrubTarget, str]()
     for scrub_target, began_ms in node.scrubber.began_ms.items():
         wait_ms = estimate_wait_ms(node, scrub_target)

@@ -34,7 +34,10 @@ _TIMEOUT_S = RECOVERY_REQUEST_MS / 1000
 
 
 class UnsafeCloser:
-    """Assesses and authorizes unsafe segment closes. ``transport`` is None on a single node."""
+    """Lets an operator close a log segment that has lost its quorum, at the risk of data loss.
+
+    ``transport`` is None on a single node.
+    """
 
     def __init__(self, server: LogServer, transport: Transport | None, clock: Clock) -> None:
         self._server = server
@@ -50,7 +53,9 @@ class UnsafeCloser:
         tables: Mapping[NodeId, int],
         applied_epoch: int = 0,
     ) -> UnsafeCloseAssessment:
-        """Assesses what remains of a partition's open segment.
+        """Asks the replicas which records of a partition's open log segment have survived.
+
+        The result says whether the segment may be closed without a quorum, and where it would end.
 
         Args:
             tables: The last applied LSN on each live node.

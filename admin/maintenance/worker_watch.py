@@ -31,7 +31,11 @@ WORKER_STATUS_BYTES_MAX = 64 * KIB
 
 
 class StatusResponse(msgspec.Struct, frozen=True):
-    """A worker's latest response. ``status`` is None if the worker runs release 0.5.0."""
+    """A worker's latest response to a status request.
+
+    ``status`` is None if the response was an error or couldn't be decoded. That is expected from
+    workers on release 0.5.0.
+    """
 
     at_ms: int
     status: WorkerStatus | None
@@ -90,7 +94,11 @@ class WorkerWatch:
         ]
 
     def request_status(self, worker: WorkerInfo) -> "asyncio.Task[bool]":
-        """Starts or reuses a status request. The task returns whether the worker responded."""
+        """Asks a worker for its status in the background, unless a request is already in flight.
+
+        Returns the request's task, whose result is True if the worker responded. The response
+        itself is stored in ``responses``.
+        """
         request = self._requests.get(worker.id)
         if request is None or request.done():
             origin = _origin_of(self._registry.registry.deployments[worker.deployment])

@@ -85,7 +85,7 @@ def outage_problems(status: ClusterStatus) -> Iterator[Problem]:
 
 
 def zone_problems(status: ClusterStatus) -> Iterator[Problem]:
-    """Reports the consequences of losing any one zone or host, and inconsistent settings."""
+    """Reports zones and hosts that are single points of failure, and faulty zone settings."""
     everyone = frozenset(node.node for node in nodes_in_use(status))
     by_design = {domain: risks_of(status, domain, everyone) for domain in find_domains(status)}
     yield from _of_zone_quorum(status, by_design)

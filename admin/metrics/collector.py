@@ -51,7 +51,7 @@ _RUN_OUTCOMES = {
 
 
 def _attempts(node: NodeStatistics) -> Iterator[tuple[str, AttemptStatistics]]:
-    """Yields each partition's label value and attempt statistics."""
+    """Yields ``(partition number as a string, attempt statistics)`` for each local partition."""
     for partition in node.runtime.partitions:
         yield str(partition.partition), partition.leader.invoker.attempts
 

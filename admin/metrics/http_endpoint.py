@@ -97,7 +97,7 @@ class MetricsEndpoint:
                 self._scrape(exchange, self._statistics())
 
     def scrape_alone(self, exchange: Exchange) -> None:
-        """Responds with this process's metrics only."""
+        """Responds to a scrape with this process's metrics, omitting other engine processes."""
         if self._statistics is None:
             exchange.respond(503, [_JSON], msgspec.json.encode(self._starting))
         elif self._may_scrape(exchange):

@@ -17,9 +17,10 @@ _HAS_TABLES = ("leader", "candidate", "follower")
 def readiness_blockers(status: ClusterStatus, targets: dict[int, int]) -> Iterator[str]:
     """Yields the reasons why this node isn't ready, given its view of the cluster in ``status``.
 
-    ``targets`` is updated in place, so pass the same dictionary on every call. It records the first
-    applied LSN seen for each leader. The local tables must reach that LSN: a small lag isn't
-    enough, because even a few missing records may be large.
+    ``targets`` maps each partition to the LSN that this node has to catch up to, which is the
+    leader's applied LSN when it was first observed. It is updated in place, so pass the same
+    dictionary on every call. Checking for a small lag wouldn't be enough, because even a few
+    missing records may be large.
     """
     own = status.own
     if own is None:

@@ -16,7 +16,10 @@ from perdure.node.webhooks.statistics import Counts
 def without_removed(
     node: NodeStatistics, has_service: Callable[[str], bool], ruleset: Ruleset
 ) -> NodeStatistics:
-    """Returns ``node`` without entries for deleted services, hooks, webhooks and subscriptions."""
+    """Returns a copy of a node's statistics without the counters of deleted resources.
+
+    This applies to services, hooks, webhooks and subscriptions.
+    """
 
     def is_current(service: str) -> bool:
         return not service or has_service(service)  # Empty if the request had no service.

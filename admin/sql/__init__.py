@@ -1,1 +1,1 @@
-"""Read-only SQL over the tables of all nodes (DESIGN.md)."""
+"""Read-only SQL queries over the tables of all nodes. DESIGN.md explains how they are run."""

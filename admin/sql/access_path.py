@@ -45,7 +45,11 @@ _OBJECTS_MAX = 256
 
 
 def access_ranges(names: StatusNames, need: ScanRequirements, count: int) -> list[Range]:
-    """Returns the key ranges to read, which all belong to the same table or index."""
+    """Chooses the table or index to read invocations from, and returns the key ranges to scan.
+
+    ``names`` maps the values of the SQL ``status`` column to stored statuses. ``count`` is the
+    number of partitions.
+    """
     if _is_search_by_key(names, need):
         partitions = partitions_of(need.scans[0], count, KEY_COLUMN)
         return whole_tables(TableId.TARGETS, range(count) if partitions is None else partitions)
@@ -58,7 +62,10 @@ def access_ranges(names: StatusNames, need: ScanRequirements, count: int) -> lis
 
 
 def can_order(scan: Restriction) -> bool:
-    """Returns whether a scan's rows can be read in creation order."""
+    """Returns whether an index can supply a scan's rows already sorted by ``created_at``.
+
+    It can unless the scan looks up invocations by ID, which bypasses the indexes.
+    """
     return "id" not in scan.equal
 
 
@@ -87,7 +94,11 @@ def invocation_rows(
 
 
 def _is_search_by_key(names: StatusNames, need: ScanRequirements) -> bool:
-    """Returns whether the object key is the statement's only selective filter."""
+    """Returns whether to look for the requested object keys in every service (a skip scan).
+
+    This is done if the statement filters by object key but not by service or invocation ID. If it
+    also excludes completed invocations, the ``statuses`` index is used instead.
+    """
     scan = need.scans[0]
     return (
         searched_keys(need, SERVICE_COLUMN, KEY_COLUMN) is not None

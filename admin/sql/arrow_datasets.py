@@ -37,7 +37,7 @@ _TYPES: dict[Kind, Any] = {
 
 
 class Table:
-    """A table as seen by one statement.
+    """Produces the rows of a SQL table as Arrow record batches, for a single statement.
 
     If ``has_payloads`` is false, payload columns are NULL, even when evaluating filters.
     """
@@ -158,7 +158,10 @@ class _OrderedLimit:
         self._last_ms: int | None = None
 
     def is_reached(self, rows: list[Any], chosen: list[Any]) -> bool:
-        """Returns whether the scan can stop after ``rows``, of which ``chosen`` matched."""
+        """Counts a batch towards the limit, and returns whether the scan can stop.
+
+        ``rows`` is the whole batch, and ``chosen`` is the subset that passed the filter.
+        """
         if self._last_ms is None:
             if len(chosen) < self._remaining:
                 self._remaining -= len(chosen)

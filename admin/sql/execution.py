@@ -57,7 +57,10 @@ _TEXT = arrow.large_string()
 
 
 class Planned:
-    """A planned statement, which can be run once."""
+    """A statement's DataFusion plan, with the tables and partitions that it reads.
+
+    A plan can be executed only once.
+    """
 
     def __init__(self, frame: Any, tables: dict[str, Table], scans: list[Scan]) -> None:
         self.frame = frame
@@ -212,7 +215,11 @@ class Execution:
 
 
 async def _deliver_all(stream: Any, encoder: Encoder, deliver: Deliver) -> None:
-    """Encodes the stream, delivering a chunk whenever it reaches the size or age limit."""
+    """Encodes DataFusion's record batches, and passes the output to ``deliver`` in chunks.
+
+    A chunk is sent once it is large enough or has been buffered for long enough, but never before
+    the previous chunk has been consumed.
+    """
     loop = asyncio.get_running_loop()
     started_at = loop.time()
     previous: asyncio.Future[None] | None = None

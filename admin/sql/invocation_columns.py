@@ -60,10 +60,11 @@ _DECODE_EVENT = msgspec.msgpack.Decoder(Event).decode
 
 
 class InvocationRow:
-    """An invocation and its running session. Related rows are loaded on demand.
+    """The data from which an invocation's SQL columns are computed.
 
-    A row built from a covering index has only the attributes in the index key: either ``status``,
-    or ``service`` and ``key``.
+    It combines the stored invocation with the invoker's in-memory session, if there is one. Results
+    and failures are loaded on demand. A row built from a covering index has only the attributes in
+    the index key: either ``status``, or ``service`` and ``key``.
     """
 
     __slots__ = (
@@ -250,7 +251,11 @@ def _session_column(pick: Callable[[SessionStatistics], Any]) -> Callable[[Invoc
 
 
 def _delayed_session(r: InvocationRow) -> SessionStatistics | None:
-    """Reconstructs the statistics of a session that was closed during a long retry delay."""
+    """Rebuilds the retry statistics of an invocation that is waiting out a long retry delay.
+
+    The invoker keeps no session during such a delay, so the values come from the stored row.
+    Returns None for any other invocation.
+    """
     row = r.row
     if not isinstance(row, Queued) or not row.retry_at_ms:
         return None

@@ -191,7 +191,10 @@ def _fields(entry: Entry, message: Any, columns: Iterable[tuple[str, str]]) -> D
 
 
 def _value(entry: Entry, message: Any, source: str) -> object:
-    """Returns the JSON value of ``source``, which is a field, a oneof or a key of ``_SPECIAL``."""
+    """Extracts one value from a journal entry's protobuf message, and converts it to JSON types.
+
+    ``source`` names a field of the message, a oneof, or a computed value in ``_SPECIAL``.
+    """
     special = _SPECIAL.get(source)
     if special is not None:
         return special(message, entry.call)

@@ -43,7 +43,10 @@ ALWAYS = Span(0, 1 << 64)
 
 
 class Restriction(msgspec.Struct, frozen=True):
-    """Conditions that every row of a scan must satisfy, keyed by column name."""
+    """The ``WHERE`` conditions that can narrow a table scan, keyed by column name.
+
+    A row has to satisfy all of them.
+    """
 
     # The column must have one of these values.
     equal: Values = msgspec.field(default_factory=dict[str, frozenset[object]])
@@ -97,9 +100,10 @@ class Range(NamedTuple):
 def invocation_ranges(
     table: TableId, need: ScanRequirements, count: int, key_column: str | None = None
 ) -> list[Range]:
-    """Returns the ranges to read from a table that is sorted by invocation id.
+    """Returns the key ranges that a statement has to read from a table sorted by invocation ID.
 
-    ``key_column`` is the column that holds the object key, whose hash can determine the partition.
+    ``count`` is the number of partitions. ``key_column`` names the SQL column for the object key,
+    if there is one, since a filter on it can rule out partitions.
     """
     ranges: list[Range] = []
     for scan in need.scans:
@@ -115,9 +119,10 @@ def invocation_ranges(
 
 
 def partitions_of(scan: Restriction, count: int, key_column: str | None = None) -> set[int] | None:
-    """Returns the partitions that may contain a scan's rows, or None for all partitions.
+    """Returns the partitions that may hold rows matching ``scan``, or None if any of them may.
 
-    An object's key determines its partition only if the object has no scope.
+    A row's partition is the hash of its scope, or of its object key if it has no scope. A filter on
+    ``key_column`` therefore helps only in combination with ``scope IS NULL``.
     """
     if "partition_key" in scan.equal:
         numbers = _numbers(scan.equal["partition_key"], _PARTITION_KEY_END)
@@ -192,7 +197,10 @@ def _prefix_in_scope(scope: str, service: str) -> bytes:
 
 
 def requested_ids(need: ScanRequirements, column: str = "id") -> list[InvocationId] | None:
-    """Returns the invocation ids that a statement filters on, or None if any scan is unfiltered."""
+    """Returns the invocation IDs in a statement's ``=`` and ``IN`` filters on ``column``.
+
+    Returns None if any scan of the table has no such filter, and so may need any invocation.
+    """
     ids: list[InvocationId] = []
     for scan in need.scans:
         if column not in scan.equal:

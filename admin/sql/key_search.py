@@ -37,10 +37,11 @@ def searched_keys(need: ScanRequirements, service_column: str, key_column: str) 
 def groups_of_keys(
     view: ReadView, ranges: Sequence[Range], keys: Iterable[str]
 ) -> list[tuple[int, bytes]] | None:
-    """Returns the candidate ``(partition, group)`` pairs for the given object keys.
+    """Returns the table key prefixes under which objects with the given keys could be stored.
 
-    ``ranges`` must belong to a single table whose keys start with an object group. Each returned
-    group is prefixed with the table id. Returns None if there are too many services.
+    Each object key is combined with every service found in ``ranges``, which must belong to a
+    single table that is sorted by service and object key. The result is a list of ``(partition,
+    prefix)`` pairs whose prefixes include the table ID, or None if there would be too many.
     """
     groups: list[tuple[int, bytes]] = []
     for partition, start, upper in ranges:
@@ -61,7 +62,10 @@ def groups_of_keys(
 
 
 def narrowed(view: ReadView, ranges: list[Range], keys: Iterable[str]) -> list[Range]:
-    """Narrows ``ranges`` to the given object keys, unless there are too many services."""
+    """Returns the parts of ``ranges`` that could hold objects with the given keys, in any service.
+
+    If there are too many services to search one by one, ``ranges`` is returned unchanged.
+    """
     groups = groups_of_keys(view, ranges, keys)
     if groups is None:
         return ranges

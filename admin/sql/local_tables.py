@@ -1,4 +1,8 @@
-"""Table snapshots and running sessions for the partitions that this node leads."""
+"""Gives SQL queries a consistent view of the partitions that this node leads.
+
+The view consists of read-only snapshots of the tables, and the invoker's in-memory state for each
+active invocation (its session).
+"""
 
 import asyncio
 from collections.abc import Mapping, Sequence
@@ -41,7 +45,11 @@ class LocalTables:
         return self._is_single_node or self._partitions[partition].leader.is_leading
 
     async def open(self, tables: Sequence[int], session_partitions: Sequence[int]) -> LocalSnapshot:
-        """Opens snapshots and captures sessions that reflect all previously acknowledged writes.
+        """Captures the local data for a query, including all writes acknowledged so far.
+
+        Args:
+            tables: The partitions whose tables the query reads.
+            session_partitions: The partitions whose invoker sessions the query reads.
 
         Raises:
             PartitionUnavailable: this node can't confirm that it leads all of the partitions.
@@ -79,7 +87,10 @@ class LocalTables:
         await self._partitions[number].leader.confirm()
 
     async def _flush(self, partitions: Sequence[int]) -> None:
-        """Flushes applied records, because snapshots see only the tables on disk."""
+        """Flushes the partitions' in-memory changes, because snapshots see only data on disk.
+
+        If that takes too long, a warning is logged and the query proceeds with stale data.
+        """
         loop = asyncio.get_running_loop()
         flushed: list[asyncio.Future[None]] = []
         for number in partitions:

@@ -47,7 +47,7 @@ class Scan(msgspec.Struct, frozen=True):
 
 
 class _SortWithLimit(msgspec.Struct, frozen=True):
-    """A sort with a limit that applies to the output of a subplan."""
+    """An ``ORDER BY column LIMIT n`` clause that is being pushed down the plan towards a scan."""
 
     column: str
     order: Order
@@ -98,7 +98,11 @@ def _sort_with_limit(node: Any) -> _SortWithLimit | None:
 
 
 def _below_projection(node: Any, sort: _SortWithLimit) -> _SortWithLimit | None:
-    """Pushes a sort below a projection, resolving the column's alias if it has one."""
+    """Rewrites ``sort`` in terms of the input columns of the projection ``node``.
+
+    For example, with ``SELECT created_at AS t``, a sort on ``t`` becomes a sort on ``created_at``.
+    Returns None if the sort column is a computed expression.
+    """
     for expression in node.projections():
         variant = _variant(expression)
         if isinstance(variant, ast.Column) and variant.name() == sort.column:
@@ -196,7 +200,10 @@ def _in_list(node: Any) -> tuple[str, frozenset[object]] | None:
 
 
 def _span(condition: Any) -> tuple[str, Span] | None:
-    """Returns the column and time interval of a timestamp comparison, or None."""
+    """Converts a comparison such as ``created_at < T`` to ``(column, matching time interval)``.
+
+    Returns None for any other kind of condition.
+    """
     node = _variant(condition)
     if not isinstance(node, ast.BinaryExpr) or node.op() not in _MIRRORED:
         return None

@@ -82,7 +82,11 @@ class StateEdit(NamedTuple):
 
 
 def entry_ranges(need: ScanRequirements, count: int) -> list[Range]:
-    """Returns the ranges to read from ``invocations`` or ``statuses``, and from the inboxes."""
+    """Returns the key ranges that may hold the queue entries that a statement asks for.
+
+    Invocations are found through the ``statuses`` index if completed ones are excluded, and in the
+    ``invocations`` table otherwise. Pending state edits are found in the objects' inboxes.
+    """
     statuses = [_statuses_of(scan) for scan in need.scans]
     if any(Status.COMPLETED in each for each in statuses):
         scans = tuple(Restriction(_with_id(scan)) for scan in need.scans)
@@ -132,7 +136,10 @@ def _statuses_of(scan: Restriction) -> set[Status]:
 
 
 def _with_id(scan: Restriction) -> dict[str, frozenset[object]]:
-    """Translates filters for the ``invocations`` table, where ``entry_id`` is called ``id``."""
+    """Returns the scan's equality filters that also apply to the ``invocations`` table.
+
+    These are the filters on ``partition_key`` and ``entry_id``. The latter is renamed to ``id``.
+    """
     names = {"entry_id": "id", "partition_key": "partition_key"}
     return {names[name]: values for name, values in scan.equal.items() if name in names}
 
@@ -183,7 +190,7 @@ def _run_at(r: InvocationRow) -> int | None:
 
 
 def _next_at(r: InvocationRow) -> int | None:
-    """Returns the time of the next scheduled transition: a start, a retry or expiry."""
+    """Returns when an invocation is next due to start, be retried or be purged, if at all."""
     if isinstance(r.row, Completed):
         return r.row.completed_at_ms + r.row.spec.completion_retention_ms
     if r.session is not None:
@@ -192,9 +199,9 @@ def _next_at(r: InvocationRow) -> int | None:
 
 
 def _attempts(r: InvocationRow) -> int | None:
-    """Returns 0 if the invocation hasn't started, and None (unknown) otherwise.
+    """Returns the ``num_attempts`` column: 0 before the invocation starts, and NULL afterwards.
 
-    The total number of attempts isn't tracked.
+    perdure doesn't track the total number of attempts.
     """
     return 0 if r.status in _UNSTARTED else None
 

@@ -27,14 +27,18 @@ _COUNTED = {
 
 
 class StagedQueue(NamedTuple):
-    """A queue and its invocation counts by status."""
+    """A queue, with the number of its invocations that are running, suspended or paused."""
 
     queue: Queue
     counts: Mapping[Status, int]
 
 
 def staged_ranges(need: ScanRequirements, count: int) -> list[Range]:
-    """Returns the ranges that contain the queues and the invocations to count."""
+    """Returns the key ranges to read for ``sys_vqueue_meta``.
+
+    They cover all queues, plus a part of the ``statuses`` index for each count that the statement
+    uses, such as ``num_running``.
+    """
     statuses = {
         status for name, status in _COUNTED.items() if need.columns is None or name in need.columns
     }
@@ -44,7 +48,7 @@ def staged_ranges(need: ScanRequirements, count: int) -> list[Range]:
 def staged_queues(
     view: ReadView, need: ScanRequirements, ranges: list[Range]
 ) -> Iterator[list[StagedQueue]]:
-    """Yields the non-empty queues with their counts, as a single batch."""
+    """Yields all rows of ``sys_vqueue_meta`` in a single batch, one row per non-empty queue."""
     waiting = [each for each in ranges if each.lower[0] != TableId.STATUSES]
     all_queues = list(chain.from_iterable(queues(view, need, waiting)))
     counts = {queue.id: Counter[Status]() for queue in all_queues}

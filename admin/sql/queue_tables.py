@@ -174,7 +174,11 @@ def _inbox(view: ReadView, partition: int, group: bytes, value: bytes) -> Queue 
 
 
 def names_of(view: ReadView, partition: int, group: bytes) -> tuple[str, str]:
-    """Returns ``(service, key)`` for an object group. The service name includes any scope."""
+    """Returns the service name and key of the object stored under the table key prefix ``group``.
+
+    For a scoped object, the service name includes the scope. Both strings are empty if the names
+    can't be found.
+    """
     names = split_object_group(group)
     if names is not None:
         return names

@@ -88,7 +88,10 @@ class RemoteNode(Protocol):
 
 
 class ReadView:
-    """One statement's view of all tables."""
+    """The point-in-time data that one SQL statement reads, with methods for lookups and scans.
+
+    Those methods read this node's partitions only. Others are reached through ``remote_nodes``.
+    """
 
     def __init__(
         self,

@@ -51,7 +51,10 @@ class RemoteReadView:
         self._cancelled = threading.Event()
 
     async def open(self, tables: list[int], sessions: list[int], timeout_s: float) -> None:
-        """Opens the view on the other node.
+        """Asks the remote node to capture the data that the statement will read.
+
+        ``tables`` lists the partitions whose tables are needed, and ``sessions`` those whose
+        invoker sessions are needed. The view expires after ``timeout_s``.
 
         Raises:
             PartitionUnavailable: the node can't be reached, or doesn't lead all of the partitions.

@@ -53,7 +53,7 @@ _NextChunk = Callable[[], ScanChunk]
 
 
 class _RemoteStatement:
-    """The local state of a statement that is running on another node."""
+    """The read view and scans that this node keeps open for another node's SQL statement."""
 
     def __init__(self, peer: Peer) -> None:
         self.peer = peer
@@ -240,7 +240,10 @@ class RemoteScanServer:
 
 
 class _Scan:
-    """A scan that runs in a pool thread. Arrow isn't imported until the first chunk is read."""
+    """Scans a local table for another node, and serializes the rows one chunk at a time.
+
+    The scan runs in a pool thread. Arrow isn't imported until the first chunk is read.
+    """
 
     def __init__(
         self, view: ReadView, request: OpenScan, partition_count: int, clock: Clock

@@ -6,7 +6,10 @@ from typing import NamedTuple
 
 
 class ResultFormat(Enum):
-    """A result encoding. Plain ``JSON`` contains only rows, as existing clients expect."""
+    """The format in which a query result is sent to the client.
+
+    Plain ``JSON`` contains the rows without column metadata, as existing clients expect.
+    """
 
     ARROW = auto()
     JSON = auto()

@@ -38,7 +38,7 @@ class Encoder(Protocol):
         ...
 
     def finish(self) -> bytes:
-        """Returns the remaining bytes, including the end of the result."""
+        """Ends the result, and returns any buffered bytes followed by the format's terminator."""
         ...
 
 

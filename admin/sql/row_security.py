@@ -40,7 +40,9 @@ _TARGETS = {
 
 
 def limited_columns(table: str) -> frozenset[str]:
-    """Returns the columns that ``limit_rows`` filters on.
+    """Returns the columns of ``table`` that are needed to check a row against a caller's grants.
+
+    These hold the service name and, where available, the handler name and object key.
 
     Raises:
         RightMissing: the table can't be filtered by service.
@@ -60,7 +62,10 @@ def limit_rows(table: str, grants: Sequence[Grant]) -> Any:
 
 
 def _reached(target: _Target, grant: Grant) -> Any:
-    """Returns the Arrow equivalent of ``Grant.reaches``."""
+    """Returns an Arrow filter for the rows whose service, handler and key ``grant`` allows.
+
+    It must agree with ``Grant.reaches``, which makes the same check in Python.
+    """
     keys = [f"{prefix}*" for prefix in grant.keys]
     limits = zip(target, (grant.services, grant.handlers, keys), strict=True)
     return reduce(and_, (_fits(name, patterns) for name, patterns in limits if patterns))

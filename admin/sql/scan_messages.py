@@ -25,7 +25,7 @@ class ReadViewOpened(Message, frozen=True, tag=0x0601):
 
 
 class OpenReadView(Request[ReadViewOpened], frozen=True, tag=0x0602):
-    """Opens a read view. The receiver must lead all of the listed partitions."""
+    """Asks a node to snapshot partitions for a SQL statement. The node must lead all of them."""
 
     ticket: int
     # The partitions to snapshot.
@@ -100,7 +100,10 @@ def pack_scans(need: ScanRequirements) -> tuple[Conditions, ...]:
 
 
 def unpack_need(request: OpenScan) -> ScanRequirements:
-    """Decodes a request's scan requirements. The scan fills in ``columns`` later."""
+    """Decodes the filters and sort order in an ``OpenScan`` message.
+
+    The result's ``columns`` is left unset, and is filled in when the scan starts.
+    """
     scans = tuple(
         Restriction(
             _unpack_values(scan.equal),

@@ -48,7 +48,10 @@ _CREATION_COLUMNS = ("created_at", "scheduled_at")
 
 
 def status_ranges(names: StatusNames, need: ScanRequirements, count: int) -> list[Range]:
-    """Returns the ``statuses`` index ranges that cover every scan in ``need``."""
+    """Returns the ``statuses`` index ranges that match a statement's status and time filters.
+
+    ``count`` is the number of partitions.
+    """
     ranges: list[Range] = []
     for scan in need.scans:
         partitions = partitions_of(scan, count, KEY_COLUMN)
@@ -62,7 +65,10 @@ def status_ranges(names: StatusNames, need: ScanRequirements, count: int) -> lis
 
 
 def stored_statuses(shown: Iterable[str], names: StatusNames = PUBLIC_STATUS_NAMES) -> set[Status]:
-    """Returns the stored statuses that correspond to the given display names."""
+    """Translates user-facing status names to the statuses that are stored in the tables.
+
+    The mapping isn't one-to-one. For example, "ready" may be stored as ``INVOKED`` or ``QUEUED``.
+    """
     shown = set(shown)
     statuses = {names[name] for name in shown}
     return statuses if shown.isdisjoint(_QUEUED_NAMES) else statuses | {Status.QUEUED}

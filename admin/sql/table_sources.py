@@ -103,7 +103,7 @@ def _never(scan: Restriction) -> bool:
 
 
 class Source(msgspec.Struct, frozen=True, kw_only=True):
-    """Reads the rows of a table and computes its columns."""
+    """The implementation of one SQL table: how to read its rows and compute their columns."""
 
     columns: Mapping[str, Column]
     # Reads the given key ranges and yields batches of rows.
@@ -229,7 +229,7 @@ _EVENTS: dict[str, Column] = {
 
 
 class _ObjectRow(NamedTuple):
-    """A stored row that belongs to an object."""
+    """A decoded row of per-object data, such as state or a lock, with the object's identity."""
 
     scope: str | None
     service: str
@@ -309,7 +309,10 @@ def _inbox(
 def _unscoped_locks(
     view: ReadView, need: ScanRequirements, ranges: list[Range]
 ) -> Iterator[list[_ObjectRow]]:
-    """Yields only unscoped locks, because this legacy table has no scope column."""
+    """Yields batches of ``sys_keyed_service_status`` rows, one row per locked object.
+
+    Objects in a scope are skipped, because this legacy table has no scope column.
+    """
     for rows in _objects(msgspec.msgpack.Decoder(Lock))(view, need, ranges):
         yield [row for row in rows if row.scope is None]
 
@@ -436,7 +439,7 @@ _STREAMS: dict[str, Column] = {
 
 
 class _SubscriptionRow(NamedTuple):
-    """A stream subscription and its key. Each one is stored as an object of a built-in service."""
+    """A stream subscription, with the key of the built-in virtual object that stores it."""
 
     key: str
     found: Subscription

@@ -26,7 +26,10 @@ _TABLE = bytes((TableId.TARGETS,))
 
 
 def target_ranges(need: ScanRequirements, count: int) -> list[Range]:
-    """Returns the index ranges for all scans, each of which must filter by service."""
+    """Returns the ``targets`` index ranges for the services and objects that a statement selects.
+
+    Every scan in ``need`` must filter by service. ``count`` is the number of partitions.
+    """
     ranges: list[Range] = []
     for scan in need.scans:
         span = creation_span(scan)
@@ -41,9 +44,9 @@ def target_ranges(need: ScanRequirements, count: int) -> list[Range]:
 
 
 def object_range(partition: int, group: bytes, span: Span) -> Range:
-    """Returns the index range for one object, limited to creation times in ``span``.
+    """Returns the index range of one object's invocations that were created within ``span``.
 
-    ``group`` must be prefixed with the table id.
+    ``group`` is the prefix shared by the object's index keys, including the table ID.
     """
     lower = group + max(span.lower, 0).to_bytes(8)
     if span.upper >= ALWAYS.upper:

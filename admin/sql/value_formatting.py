@@ -47,7 +47,10 @@ def completion_failure(failure: Failure) -> str:
 
 
 def last_failure(failure: AttemptFailure) -> str:
-    """Returns ``[code name] message``, followed by the stack trace on separate lines."""
+    """Formats an attempt's failure for the ``last_failure`` column, as in ``[500 Internal] oops``.
+
+    The stack trace, if any, follows on separate lines.
+    """
     name = _CODE_NAMES.get(failure.code)
     text = f"[{failure.code}{f' {name}' if name else ''}] {failure.message}"
     return f"{text}\n{failure.stacktrace}" if failure.stacktrace else text

@@ -66,7 +66,10 @@ class SourceProgress(msgspec.Struct, kw_only=True):
 
 
 class Sources(msgspec.Struct, kw_only=True):
-    """All Kafka and outbox subscriptions. `missing` lists partitions without a leader."""
+    """All Kafka and outbox subscriptions, with their progress.
+
+    `missing` lists perdure partitions that are left out of the totals because they have no leader.
+    """
 
     subscriptions: list[SourceProgress]
     missing: list[Count]
@@ -108,7 +111,10 @@ async def list_sources(context: Context, request: Request) -> Sources:
 async def _read(
     context: Context, partition: int, known: dict[str, SourceProgress]
 ) -> list[SourceProgress]:
-    """Returns the progress of the source partitions consumed by a local partition."""
+    """Returns a progress entry for each source partition that the local ``partition`` reads.
+
+    ``known`` contains the subscriptions that the caller may see, by ID. Others are skipped.
+    """
     table, lower = store_of(context, partition).sources, b""
     rows = context.rule_store.ruleset.subscriptions
     read_here = context.runtime.statistics().sources.parts

@@ -198,7 +198,10 @@ async def list_stream_subscriptions(context: Context, request: Request) -> Strea
 
 
 def _visible(row: S, request: Request) -> S:
-    """Hides the path of the consumer's URL from callers without the ``run`` permission."""
+    """Redacts the consumer's URL in ``row``, unless the caller has the ``run`` permission.
+
+    The URL's path may contain a secret, so it is also removed from the error message.
+    """
     if row.url and not request.caller.may(Permission.RUN):
         shown = without_path(row.url)
         if row.problem:
@@ -224,7 +227,11 @@ def _read(context: Context, partition: int, request: Request) -> Iterator[_Found
 
 
 def key_of(store: PartitionStore, group: bytes) -> str | None:
-    """Returns the key of the object in which a subscription is stored."""
+    """Returns the key of the virtual object whose rows have the table key prefix ``group``.
+
+    Each subscription is stored as a virtual object. If the key can't be decoded from ``group``, it
+    is looked up in the ``names`` table.
+    """
     names = split_object_group(group)
     if names is not None:
         return names[1]
@@ -243,7 +250,7 @@ async def get_stream_subscription(context: Context, request: Request) -> StreamS
 
 
 def _find(context: Context, name: str) -> SubscriptionState:
-    """Returns a subscription from a partition that this node leads."""
+    """Loads the state of the named subscription. This node must lead its partition."""
     store = context.gateway.store(key_partition_key(subscription_key(name)))
     entries = state_entries(store, _group(name))
     state = SubscriptionState.read({each.key.decode(): each.value for each in entries})

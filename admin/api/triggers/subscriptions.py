@@ -184,7 +184,10 @@ async def describe_subscription(context: Context, request: Request) -> Subscript
 
 
 def rule_problem(context: Context, row: Subscription) -> str:
-    """Returns why the cluster rules prevent a subscription from being read, or ""."""
+    """Returns a message if a subscription is paused or its source's connection isn't registered.
+
+    Returns an empty string otherwise.
+    """
     address = edits.address_of(row.source)
     if address not in context.rule_store.ruleset.connections:
         return f"there is no {edits.kind_of(address)} {edits.name_of(address)!r}"
@@ -194,7 +197,11 @@ def rule_problem(context: Context, row: Subscription) -> str:
 def _source_partitions(
     context: Context, partition: int, id: str, row: Subscription
 ) -> list[SourcePartitionDetail]:
-    """Returns details of a subscription's source partitions consumed by ``partition``."""
+    """Returns the progress of subscription ``id`` in each source partition read by ``partition``.
+
+    ``partition`` is a perdure partition on this node. A source partition is, for example, one
+    partition of a Kafka topic.
+    """
     read_here = context.runtime.statistics().sources.parts
     statuses = {each.part: each for each in read_here if each.subscription == id}
     table, prefix = store_of(context, partition).sources, subscription_prefix(id)
@@ -250,9 +257,10 @@ async def list_parked(context: Context, request: Request) -> ParkedPage:
 def _read_parked(
     table: Groups[ParkedRecord], key: bytes, after: int
 ) -> Iterator[tuple[int, ParkedRecord]]:
-    """Yields parked records, starting at number ``after``.
+    """Yields a page of ``(number, record)`` pairs for a source partition's parked records.
 
-    Records may be large, so they are read one at a time.
+    Despite its name, ``after`` is inclusive. Records may be large, so they are read one at a time,
+    and the page ends early once it exceeds ``PARKED_READ_BYTES``.
     """
     size = 0
     for _ in range(PARKED_SHOWN_MAX):
@@ -394,7 +402,10 @@ def _chosen(context: Context, request: Request, key: bytes) -> list[tuple[int, P
 
 
 def _find(context: Context, request: Request) -> tuple[str, Subscription, bytes]:
-    """Returns the requested subscription's ID and row, and its source partition's key."""
+    """Looks up the subscription and source partition named in the request's path.
+
+    Returns the subscription's ID, the subscription itself, and the source partition's table key.
+    """
     id, source_partition = subscription_id(request), request.parameters["part"]
     subscription = edits.find_subscription(context.rule_store.ruleset, id)
     key = source_partition_key(id, source_partition)
