@@ -147,7 +147,8 @@ def test_waiting_request_is_sent_once_a_leader_exists() -> None:
     on_sim(check)
 
 
-def test_request_to_hanging_leader_moves_to_next_leader() -> None:
+@pytest.mark.parametrize("seed", range(12))
+def test_request_to_hanging_leader_moves_to_next_leader(seed: int) -> None:
     async def check(harness: FabricHarness) -> None:
         one, two, three = await harness.start(peer(1)), harness.make(peer(2)), harness.make(peer(3))
         hung: list[FindInvocation] = []
@@ -169,7 +170,7 @@ def test_request_to_hanging_leader_moves_to_next_leader() -> None:
         await asyncio.sleep(0.1)
         assert (len(hung), found) == (1, [])
         leaders.leader = NodeId(3)
-        for _ in range(3):  # further news arrives while the request is being cancelled
+        for _ in range(6):  # with some seeds, one of these finds the request being cancelled
             gateway.on_leader_changed(PARTITION)
             await asyncio.sleep(0)
         began = asyncio.get_running_loop().time()
@@ -178,7 +179,7 @@ def test_request_to_hanging_leader_moves_to_next_leader() -> None:
         assert asyncio.get_running_loop().time() - began < ROUTE_RETRY_MS_MAX / 1000
         await gateway.aclose()
 
-    on_sim(check)
+    on_sim(check, seed)
 
 
 def test_command_is_sent_until_a_leader_has_decided() -> None:
