@@ -63,7 +63,7 @@ def certificate_advice(reason: str, peer: str) -> str | None:
             "without a restart"
         )
     if "certificate is not yet valid" in reason:
-        return f"compare the clocks of this machine and of {peer}"
+        return f"compare the clocks on this machine and {peer}"
     return None
 
 

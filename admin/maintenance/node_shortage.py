@@ -9,7 +9,7 @@ from perdure.cluster.protocol.segment_chain import open_segment
 from perdure.cluster.protocol.unsafe_close import is_permanently_lost
 
 AUTO_VOTERS = (
-    "the cluster chooses better voters within minutes. If an operator has fixed them, run: "
+    "the cluster chooses better voters within minutes. If an operator has pinned them, run: "
     "perdure cluster voters --auto"
 )
 

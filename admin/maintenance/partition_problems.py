@@ -128,7 +128,7 @@ def _of_leaders(status: ClusterStatus) -> Iterator[Problem]:
             "restart the node"
             if status.is_single_node
             else "a failover takes a few seconds. If this persists, check the logs of the nodes "
-            f"that this lists: perdure partitions describe {failed[0]}",
+            f"listed by: perdure partitions describe {failed[0]}",
             caused_by=_without_tables(status, failed) + unavailable_nodes(status),
         )
     led = (part for part in status.partitions if part.leader is not None)
@@ -186,7 +186,7 @@ def _of_unsafe(status: ClusterStatus) -> Iterator[Problem]:
     """
     pending, closed = dict[str, list[int]](), list[Problem]()
     advice = (
-        "this is shown until the log is trimmed. If you use snapshots, take a set: perdure "
+        "this is shown until the log is trimmed. If you use snapshots, take one now: perdure "
         "snapshots create"
     )
     for part in status.partitions:

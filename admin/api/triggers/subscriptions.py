@@ -396,7 +396,7 @@ def _chosen(context: Context, request: Request, key: bytes) -> list[tuple[int, P
     if numbers is None:
         return list(_read_parked(table, key, 0))
     if len(numbers) > PARKED_SHOWN_MAX or any(not 0 < each < 1 << 60 for each in numbers):
-        raise BadRequest(f"numbers: expected up to {PARKED_SHOWN_MAX} numbers of parked records")
+        raise BadRequest(f"numbers: expected up to {PARKED_SHOWN_MAX} parked record numbers")
     rows = ((each, table.get(key, parked_suffix(each))) for each in dict.fromkeys(numbers))
     return [(number, record) for number, record in rows if record is not None]
 

@@ -66,7 +66,7 @@ async def put_webhook(context: Context, request: Request) -> WebhookSummary:
     webhook = make_webhook(name, settings, context.registry.catalogue, context.clock.now_ms())
     if settings.verify is not Scheme.HMAC:
         request.ignore(
-            "it applies only to the scheme hmac",
+            "it applies only to the hmac scheme",
             digest=settings.digest is not Digest.SHA256,
             encoding=settings.encoding is not Encoding.HEX,
         )
