@@ -1,7 +1,7 @@
-"""A local cache of metadata registers, and retries for unavailable metadata.
+"""A node's in-memory cache of metadata registers, and a retry helper for metadata outages.
 
-Versions never decrease, so reading a lower version than before means that the metadata was rolled
-back (I-19).
+A register is a small, versioned value in the metadata store. Versions never decrease, so reading a
+lower version than before means that the metadata was rolled back (I-19).
 """
 
 import asyncio
@@ -29,10 +29,10 @@ T = TypeVar("T")
 async def retry_until_available(
     work: Callable[[], Awaitable[T]], awaited: str, clock: Clock, entropy: Entropy
 ) -> T:
-    """Retries ``work`` indefinitely on metadata conflicts and outages.
+    """Calls ``work`` until it succeeds, retrying on metadata conflicts and outages.
 
-    This is meant for steps that a node needs in order to start. While waiting, it periodically logs
-    a warning that mentions ``awaited``.
+    There is no timeout, because this is meant for operations that a node can't start without.
+    ``awaited`` describes what the node is waiting for, and appears in a periodic warning.
     """
     logged_at = clock.monotonic()
     while True:
@@ -46,9 +46,9 @@ async def retry_until_available(
 
 
 class RegisterCache:
-    """Caches the registers under ``prefixes``, using change notifications and a slow poll.
+    """An in-memory copy of the metadata registers whose keys start with one of ``prefixes``.
 
-    Subclasses implement ``on_register`` to receive new values.
+    ``run`` keeps the copy up to date. Subclasses implement ``on_register`` to receive new values.
     """
 
     def __init__(self, store: Registers, prefixes: Iterable[str], entropy: Entropy) -> None:
@@ -68,7 +68,7 @@ class RegisterCache:
         return self._newest.get(key)
 
     def notify_changed(self, key: str) -> None:
-        """Schedules a read of the register, which may have changed."""
+        """Marks the register ``key`` as possibly stale, so that ``run`` rereads it."""
         if key.startswith(self._prefixes):
             self._changed_keys.add(key)
             self._has_changes.set()

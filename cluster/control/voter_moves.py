@@ -104,7 +104,7 @@ async def move_from(store: MetadataStore, seen: Quorums, target: Quorum) -> None
 
 
 async def check_voters(store: MetadataStore, voters: Iterable[NodeMeta]) -> None:
-    """Checks connectivity between the prospective voters. Call this before every move.
+    """Checks that the given nodes can reach each other. Call this before making them the voters.
 
     Raises:
         MembershipRefused: a port is blocked or in use, or a node doesn't respond.

@@ -1,1 +1,1 @@
-"""The replicated log: runs the log protocols against the disk and the network."""
+"""The replicated log's I/O layer, which drives the state machines in ``cluster.protocol``."""

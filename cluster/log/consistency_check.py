@@ -64,7 +64,10 @@ class SegmentReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def restrict_to_log(report: SegmentReport, meta: PartitionMeta) -> SegmentReport | None:
-    """Removes trimmed records from a report. Returns None if the whole segment has been dropped."""
+    """Returns a copy of ``report`` without the problems in records that have since been trimmed.
+
+    Returns None if ``meta`` shows that the whole segment has been dropped from the log.
+    """
     if all(segment.index != report.segment for segment in meta.chain):
         return None
 
@@ -81,16 +84,17 @@ def restrict_to_log(report: SegmentReport, meta: PartitionMeta) -> SegmentReport
 
 
 class _HeldRange(msgspec.Struct, frozen=True):
-    """A replica's trim point and committed tail, as offsets."""
+    """The range of committed records that a replica reports, as segment offsets ``[trim, kgt)``."""
 
     trim: int = 0
     kgt: int = 0
 
 
 class Verifier:
-    """Compares a log's replicas, one window of records at a time.
+    """Checks a log's replicas for missing, under-replicated and diverging records.
 
-    If ``is_throttled`` is true, it sleeps between windows.
+    Records are compared one window at a time. With ``is_throttled``, the verifier uses smaller
+    windows and sleeps between them, to reduce the load on the cluster.
     """
 
     def __init__(

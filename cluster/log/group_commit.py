@@ -135,7 +135,10 @@ class WalWriter:
         self.request_flush()
 
     def request_flush(self) -> None:
-        """Schedules a flush for the next loop iteration, or for when the current write finishes."""
+        """Schedules the staged frames to be written and synced.
+
+        The flush starts in the next event loop iteration, or once the write in progress finishes.
+        """
         if not self._is_scheduled:
             self._is_scheduled = True
             if not self._is_writing:

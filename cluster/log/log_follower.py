@@ -60,7 +60,7 @@ Deliver = Callable[[list[Record]], Awaitable[None]]
 
 
 class FollowerPorts(msgspec.Struct, frozen=True, kw_only=True):
-    """A follower's dependencies."""
+    """The dependencies and settings that a ``Follower`` needs to read a log."""
 
     metadata: MetadataStore
     server: LogServer
@@ -84,7 +84,7 @@ class _Wakeup:
         self._has_news = False
 
     def add(self) -> None:
-        """Schedules a delayed wakeup for new records."""
+        """Reports new records. The follower wakes after a delay, so it can read them as a batch."""
         if self._batch_timer is None:
             self._batch_timer = self._loop.call_later(self._delay_s, self.wake)
 
@@ -127,9 +127,10 @@ async def _next_chunk(chunks: AsyncIterator[Records]) -> Records | None:
 
 
 class Follower:
-    """Follows one partition's log, starting at ``next_lsn``.
+    """Reads a partition's committed records in order, from ``next_lsn`` on, and waits for more.
 
-    ``epoch`` is the epoch of the preceding record, if known.
+    ``epoch`` is the leader epoch of the record before ``next_lsn``, if known. It lets the follower
+    detect that this record has been discarded from the log.
     """
 
     def __init__(
@@ -153,7 +154,9 @@ class Follower:
         self._core.on_chain(self._meta, register.version)
 
     async def run(self, deliver: Deliver, until: int | None = None) -> None:
-        """Delivers records until the LSN ``until`` (exclusive), or forever if it is None.
+        """Passes records to ``deliver`` until it reaches LSN ``until``, or forever if that is None.
+
+        ``until`` is exclusive: this returns once every record before it has been delivered.
 
         Raises:
             LogTrimmed: the next record was trimmed or survives only in tables. The log resumes at
@@ -345,10 +348,10 @@ class Follower:
             await asyncio.sleep(READER_RETRY_MS / 1000)
 
     async def _poll_until_news(self, wait: WaitTail) -> bool:
-        """Polls a remote replica, in case the local one has stopped receiving records.
+        """Asks a remote replica where the log ends, in case the local replica has fallen behind.
 
-        The remote replica may hang, so a wakeup or timeout cancels the poll. Returns whether the
-        poll completed.
+        The remote replica may hang, so the request is cancelled if it times out or the follower is
+        woken first. Returns False if it was cancelled.
         """
         polling = asyncio.ensure_future(self._poll(wait))
         polling.add_done_callback(lambda _: self._news.wake())

@@ -51,7 +51,11 @@ AckReceiver = Callable[[StoreAck | StoreRefused], None]
 
 
 class LogServer:
-    """Persists the changes that ``ReplicaCore`` makes, and responds only after syncing (I-3)."""
+    """Stores and serves this node's replicas of log segments.
+
+    ``ReplicaCore`` decides how each request changes a replica. This class writes the changes to the
+    write-ahead log, and acknowledges them only once they are synced to disk (I-3).
+    """
 
     def __init__(self, replicas: ReplicaCore, writer: WalWriter) -> None:
         self.replicas = replicas  # exposed for reading only
@@ -88,7 +92,11 @@ class LogServer:
     # --- For sequencers -------------------------------------------------------------------------
 
     def store(self, item: Store, reply: AckReceiver) -> None:
-        """Stores records, and calls ``reply`` after the sync or immediately on rejection."""
+        """Appends a batch of records from a segment's writer to the local replica.
+
+        ``reply`` is called with an acknowledgement once the records are synced. It is called
+        immediately if the batch is rejected or is a duplicate.
+        """
         result = self.replicas.store(item)
         # Even a duplicate or rejected store may have advanced the kgt.
         if self._watchers:
@@ -108,7 +116,10 @@ class LogServer:
         self._writer.after_sync(callback)
 
     def release(self, ref: SegmentRef, kgt: int) -> None:
-        """Applies a new committed tail from the segment's writer."""
+        """Marks the records below offset ``kgt`` as committed, which makes them readable.
+
+        ``kgt`` is the known global tail, as reported by the segment's writer.
+        """
         if self.replicas.release(ref, kgt) and self._watchers:
             self._notify_watchers(ref.key)
 
@@ -123,7 +134,11 @@ class LogServer:
     # --- For recoverers and operators -----------------------------------------------------------
 
     def answer(self, request: Message, respond: Callable[[Any], None]) -> None:
-        """Handles a request to report segment states, confirm a writer, or seal or repair."""
+        """Handles a replica control request, and passes the response to ``respond``.
+
+        The request must be a ``GetSegmentStates``, ``ConfirmWriter``, ``SealSegment`` or
+        ``RepairSegment``. The last two write to disk, so they succeed only after the next sync.
+        """
         match request:
             case GetSegmentStates(refs):
                 states = tuple(map(self.replicas.state_for, refs))
@@ -137,7 +152,7 @@ class LogServer:
                 self._repair(request, respond)
 
     def _seal(self, request: SealSegment, respond: Callable[[Sealed], None]) -> None:
-        """Seals the segment immediately, and responds once the seal is synced."""
+        """Makes the segment reject further appends, and responds once this is recorded on disk."""
         frame = self.replicas.seal(request.ref, request.by_epoch)
         if isinstance(frame, StoreRefused):
             respond(Sealed(None, frame))
@@ -146,7 +161,7 @@ class LogServer:
         self._notify_watchers(request.ref.key)
 
     def _repair(self, request: RepairSegment, respond: Callable[[Repaired], None]) -> None:
-        """Stores copies of records, and responds once they are synced."""
+        """Stores records copied from another replica, and responds once they are synced."""
         ref, first, records = request.ref, request.first_offset, request.records
         frames = self.replicas.repair(ref, request.by_epoch, first, records)
         if isinstance(frames, StoreRefused):
@@ -167,7 +182,11 @@ class LogServer:
     def close_segment(
         self, key: SegmentKey, tail: int, version: int, is_unsafe: bool = False
     ) -> None:
-        """Closes a segment at the tail recorded in the chain, without waiting for the sync."""
+        """Sets the final end of the local replica to offset ``tail``, without waiting for a sync.
+
+        ``version`` is the version of the partition register that recorded this tail. ``is_unsafe``
+        means that the segment was closed by force, which may discard committed records.
+        """
         before = self.replicas.state(key)
         if (frame := self.replicas.close(key, tail, version, is_unsafe=is_unsafe)) is not None:
             self._writer.stage(frame, None)
@@ -211,7 +230,7 @@ class LogServer:
     # --- For readers ----------------------------------------------------------------------------
 
     def tail(self, key: SegmentKey) -> TailState | None:
-        """Returns a segment's readable tail, or None if this node has no replica of it.
+        """Returns how far the local replica of a segment can be read, or None if there is none.
 
         The tail excludes committed records that are still being synced locally. Otherwise, a
         follower would fetch them from another node rather than wait for the sync.
@@ -224,7 +243,10 @@ class LogServer:
         )
 
     def watch(self, key: SegmentKey, on_moved: Callable[[], None]) -> Callable[[], None]:
-        """Calls ``on_moved`` when the tail may have moved. Returns a function to unsubscribe."""
+        """Calls ``on_moved`` whenever the segment may have new readable records or have ended.
+
+        Returns a function that cancels the subscription.
+        """
         self._watchers.setdefault(key, {})[on_moved] = None
         self._tail_caches.setdefault(key, TailCache())
 

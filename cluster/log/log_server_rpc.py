@@ -62,7 +62,7 @@ async def query_replica(
 
 
 class LogServerRpc:
-    """Serves a log server over the transport. The constructor registers the handlers."""
+    """Exposes a ``LogServer`` to other nodes, by registering RPC handlers with ``transport``."""
 
     def __init__(self, server: LogServer, transport: Transport) -> None:
         self._server = server

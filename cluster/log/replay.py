@@ -15,9 +15,9 @@ IsDead = Callable[[SegmentKey, int], bool]
 
 
 def dead_once_applied(chains: dict[int, PartitionMeta], durable_lsns: dict[int, int]) -> IsDead:
-    """Returns the predicate that tells a single node which log records it may delete.
+    """Returns the predicate that tells a standalone server which log records it may delete.
 
-    A record may be deleted once it has been applied and the partition's tables are on disk.
+    A record may be deleted once it has been applied and the resulting tables are on disk.
     """
     bases = {
         (partition, segment.index): segment.base_lsn
@@ -61,7 +61,11 @@ def dead_once_trimmed(replicas: ReplicaCore) -> IsDead:
 
 
 class ReplayIndex:
-    """An index of the frames with unapplied records, built while the log is being opened."""
+    """Remembers where the unapplied records are in the write-ahead log, so they can be replayed.
+
+    Pass ``visit`` as the frame visitor when opening the log, then call ``records`` for each
+    partition.
+    """
 
     def __init__(self, replicas: ReplicaCore, is_dead: IsDead) -> None:
         self._replicas = replicas

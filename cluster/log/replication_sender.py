@@ -49,7 +49,7 @@ REPLICATION_ROUND_MS = 250
 
 
 class WrittenSegment(Protocol):
-    """The sender's interface to a segment that this node writes."""
+    """What ``ReplicationSender`` needs from an open segment. ``SegmentLog`` implements it."""
 
     @property
     def params(self) -> SegmentParams: ...
@@ -114,7 +114,7 @@ class ReplicationSender:
         transport.on_session(self._on_session)
 
     def attach(self, log: WrittenSegment) -> None:
-        """Starts replicating a segment, beginning with a Hello to each connected replica."""
+        """Starts replicating a segment, first asking each connected replica what it already has."""
         self._written[log.params.key] = log
         for member in log.params.nodeset:
             if self.transport.session(member.node) is not None:
@@ -122,7 +122,7 @@ class ReplicationSender:
         self.tick_soon()
 
     def detach(self, log: WrittenSegment) -> None:
-        """Stops replicating a segment, and drops its unsent committed tail updates."""
+        """Stops replicating a segment, and discards its unsent commit notifications."""
         key = log.params.key
         self._unreleased.pop(key, None)
         self._unreleased_deferred.pop(key, None)
@@ -166,9 +166,9 @@ class ReplicationSender:
             self._release_timer = self._loop.call_later(RELEASE_DELAY_MS / 1000, self.release)
 
     def release(self, *, to_deferred: bool = False) -> None:
-        """Sends new committed tails to the replicas.
+        """Tells the replicas of each segment with new commits how far it is now committed.
 
-        Deferred replicas are skipped unless ``to_deferred`` is true.
+        Deferred replicas, which commits don't wait for, are skipped unless ``to_deferred`` is true.
         """
         if self._release_timer is not None:
             self._release_timer.cancel()
@@ -194,7 +194,10 @@ class ReplicationSender:
                 self.transport.send(member.node, message)
 
     def tick_soon(self) -> None:
-        """Switches to the fast tick interval. Call this when records are in flight."""
+        """Makes sure that the next timeout check runs within ``REPLICATION_TICK_MS``.
+
+        An idle sender checks less often, so call this whenever records are about to be sent.
+        """
         if self._tick_timer is not None and self._is_tick_slow:
             self._tick_timer.cancel()
             self._tick_timer = None

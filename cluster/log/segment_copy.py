@@ -55,7 +55,10 @@ class SegmentCopy:
         self._transport = transport
 
     async def run(self, sources: Sequence[Member], targets: Sequence[Member]) -> int:
-        """Copies all untrimmed records to each target. Returns the first untrimmed offset.
+        """Gives each of ``targets`` a complete copy of the segment, except for trimmed records.
+
+        Missing records are read from ``sources`` or from another target. Returns the offset of the
+        first record that hasn't been trimmed.
 
         Raises:
             PerdureError: a target failed, or a record is missing from all responding replicas.

@@ -1,11 +1,11 @@
-"""The leader's side of a partition's log: appends proposals and delivers them once committed.
+"""The leader's side of a partition's log: appends records and reports when they are committed.
 
-``SegmentLog`` drives one sequencer, and queues the proposals that don't fit in its window.
-Committed records are delivered in order from memory, along with the context that their proposer
-passed.
+``SegmentLog`` drives one sequencer, which limits how much may be uncommitted at a time (its
+*window*). Proposed records that don't fit are queued. Committed records are delivered in order from
+memory, each with the context object that was passed to ``append``.
 
-``LogBatcher`` closes the batches of all partitions just before each group commit, so an event loop
-iteration costs one local write and one message per remote node.
+``LogBatcher`` gathers the new records of all partitions just before each group commit, so an event
+loop iteration costs one local write and one message per remote node.
 """
 
 import asyncio
@@ -62,7 +62,7 @@ C = TypeVar("C")
 
 
 class SegmentLogStatistics(msgspec.Struct, frozen=True):
-    """Statistics of an open segment."""
+    """The current position and backlog of the segment that a leader is writing."""
 
     # The LSN of the next record.
     tail_lsn: int
@@ -77,7 +77,7 @@ class SegmentLogStatistics(msgspec.Struct, frozen=True):
 
 
 class LogBatcher:
-    """Collects the partitions that have records for the next group commit."""
+    """Combines the new records of all partitions into one disk write and one send per node."""
 
     def __init__(self, writer: WalWriter, sender: ReplicationSender | None = None) -> None:
         self._writer = writer
@@ -179,9 +179,10 @@ class SegmentLog(Generic[C]):
         wait_for_capacity: bool = False,
         is_urgent: bool = True,
     ) -> None:
-        """Proposes a record. If it commits, it is passed to ``on_committed`` in order.
+        """Appends a record. Once committed, it is passed to ``on_committed`` with ``context``.
 
-        A record that isn't urgent is written with the next urgent one, or after a short delay.
+        Records are delivered in order. If ``is_urgent`` is false, the write is delayed briefly, so
+        that it can share a sync with the next urgent record.
 
         Raises:
             DiskFull: the disk is full and ``wait_for_capacity`` is false.
@@ -223,7 +224,11 @@ class SegmentLog(Generic[C]):
         )
 
     def abandon(self) -> list[C]:
-        """Stops the log. Returns the contexts of the proposals whose outcome is unknown."""
+        """Stops writing immediately, without waiting for pending records to commit.
+
+        Returns the ``context`` of each pending record. These records may or may not end up in the
+        log.
+        """
         self._is_abandoned = True
         if self._deferral is not None:
             self._deferral.cancel()
@@ -259,11 +264,12 @@ class SegmentLog(Generic[C]):
             self._sender.release(to_deferred=True)
 
     def check(self, on_checked: OnChecked) -> None:
-        """Checks that this node was still the writer at the time of the call.
+        """Asks the replicas whether this node is still the leader, for a linearizable read.
 
-        If ``on_checked`` receives True, a read of everything committed at that time is
-        linearizable. The check needs no sync, and concurrent reads share its single round trip. If
-        the only replica is local, the callback runs immediately.
+        If ``on_checked`` receives True, no other node had taken over at the time of this call, so
+        reading everything committed by then is linearizable. The check needs no sync, and
+        concurrent reads share one round trip. If the only replica is local, the callback runs
+        immediately.
         """
         sender = self._sender
         if sender is None or self.is_stopped:
@@ -276,7 +282,7 @@ class SegmentLog(Generic[C]):
         )
 
     async def confirm(self) -> bool:
-        """An awaitable version of ``check``."""
+        """Returns whether this node is still the leader. This is the async form of ``check``."""
         checked: asyncio.Future[bool] = self._loop.create_future()
         self.check(lambda response: None if checked.done() else checked.set_result(response))
         return await checked
@@ -292,7 +298,10 @@ class SegmentLog(Generic[C]):
             self._sender.broadcast(self.params.nodeset, TrimSegment(self.params.ref, up_to))
 
     def stalled_ms(self) -> int:
-        """Returns how long proposals have waited without any commit."""
+        """Returns how long the log has had pending records without committing any of them.
+
+        This is always 0 if the only replica is local.
+        """
         if self._sender is None or self._uncommitted_since is None:
             return 0
         return int((self._now() - self._uncommitted_since) * 1000)

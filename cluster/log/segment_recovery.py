@@ -1,4 +1,7 @@
-"""Runs the segment recovery protocol against local and remote replicas."""
+"""Segment recovery: how a new leader fences off its predecessor and finds the end of the log.
+
+``RecoveryCore`` decides each step. This module sends the requests to local and remote replicas.
+"""
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
@@ -36,13 +39,20 @@ T = TypeVar("T")
 
 
 CheckClaim = Callable[[], Awaitable[RecoveryOverrides]]
-"""Returns the current overrides, or raises if another node has claimed the partition."""
+"""A callback that raises an error if another node has claimed the partition during recovery.
+
+Otherwise, it returns the latest ``RecoveryOverrides``, which may allow a blocked recovery to
+proceed.
+"""
 
 _TIMEOUT_S = RECOVERY_REQUEST_MS / 1000
 
 
 class Recoverer:
-    """Recovers the previous leader's segment for a node that has claimed ``epoch``."""
+    """Stops writes to the previous leader's segment and determines where that segment ends.
+
+    ``epoch`` is the new leader epoch that this node has claimed.
+    """
 
     def __init__(
         self,
@@ -59,10 +69,12 @@ class Recoverer:
         self._sender = sender
 
     async def run(self, check_claim: CheckClaim, permissions: RecoveryOverrides) -> Recovered:
-        """Seals the replicas, finds the tail and repairs under-replicated records.
+        """Seals the replicas, finds the end of the segment and repairs under-replicated records.
 
-        ``permissions`` holds the initial overrides, which ``check_claim`` refreshes before each
-        retry. ``on_waiting`` is called whenever recovery is blocked, and with None at the end.
+        If too few replicas respond, this keeps retrying. ``permissions`` says which quorum
+        requirements may be relaxed, and is refreshed by calling ``check_claim`` before each retry.
+        ``on_waiting`` is called with the reason whenever recovery is blocked, and with None at the
+        end.
         """
         try:
             return await self._run(check_claim, permissions)

@@ -82,9 +82,10 @@ async def take_over(
     durable_lsn: int,
     plan: Plan,
 ) -> Takeover:
-    """Takes over a partition whose local tables contain all records up to ``durable_lsn``.
+    """Makes ``me`` the writer of a partition's log, closing its open segment and opening another.
 
-    If too few of the old segment's replicas respond, this logs a warning and waits until cancelled.
+    ``durable_lsn`` is the last record in the local tables. If too few of the old segment's replicas
+    respond, this logs a warning and keeps waiting.
 
     Raises:
         MetadataConflict: another process has claimed the partition.
@@ -135,7 +136,11 @@ async def take_over(
 
 
 def check_history(partition: int, meta: PartitionMeta, applied_lsn: int, epoch: int) -> None:
-    """Raises ``HistoryForsaken`` if an unsafe close discarded a record already applied here."""
+    """Raises ``HistoryForsaken`` if the local tables include a record that the log has discarded.
+
+    This can happen when an operator forces a segment closed without a quorum (an *unsafe close*).
+    ``applied_lsn`` and ``epoch`` identify the last record that the tables have applied.
+    """
     if (close := segment_chain.close_that_cut_off(meta, applied_lsn, epoch)) is not None:
         raise HistoryForsaken(
             f"partition {partition} has applied record {applied_lsn} here; {close.by} closed its "
@@ -164,10 +169,10 @@ class _ChainRegister:
         self._lost_witnesses: list[Member] = []
 
     async def claim(self, writer: Writer, opens_at: int, above_epoch: int) -> Claim:
-        """Claims the partition and returns the claim.
+        """Increments the partition's leader epoch, and records ``writer`` as the next leader.
 
-        An empty chain has nothing to recover, so the same write also opens its first segment,
-        unless the checks in ``take_over`` would then fail.
+        Returns the stored claim. A log without segments has nothing to recover, so the same write
+        also opens its first segment, unless the checks in ``take_over`` would then fail.
 
         Args:
             opens_at: The lowest LSN at which the segment may start.
@@ -241,7 +246,7 @@ class _ChainRegister:
         return self.meta
 
     async def recover(self, own_claim: Claim, last: SegmentMeta | None) -> Recovered:
-        """Seals the open segment, finds its tail and repairs it."""
+        """Returns where the previous leader's segment ``last`` ends, running recovery if needed."""
         if last is None:
             return Recovered(0)
         tail = stale_chain.known_tail(last, self._sightings)

@@ -88,7 +88,7 @@ class WriterChecks:
             self._send_checks(node)
 
     def _send_checks(self, node: NodeId) -> None:
-        """Sends all of a node's queued checks in one request."""
+        """Asks ``node`` to confirm all the leadership checks queued for it, in a single request."""
         checks = [check for check in self._waiting[node] if not check.is_decided]
         if not checks:
             del self._waiting[node]

@@ -84,7 +84,7 @@ _REJECTION_ADVICE = (
 
 
 class EtcdSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Connection settings for etcd. TLS is used only if ``authority`` is set."""
+    """Connection settings for etcd. TLS is used only if ``authority``, a CA certificate, is set."""
 
     endpoints: Sequence[str]  # host:port
     prefix: str = "perdure/"
@@ -191,7 +191,9 @@ class EtcdMetadata:
         return list(await asyncio.gather(*map(self._endpoint_status, range(len(self._channels)))))
 
     async def check_writable(self) -> None:
-        """Checks that etcd accepts writes, using a transaction that can never succeed.
+        """Checks that etcd accepts writes, without changing any data.
+
+        The probe is a compare-and-set with an expected version that never matches.
 
         Raises:
             MetadataUnavailable: etcd rejects writes or doesn't respond.
@@ -225,10 +227,10 @@ class EtcdMetadata:
         return response
 
     async def _request(self, method: str, request: Any, kind: Any, *, may_repeat: bool) -> Any:
-        """Sends a request to each endpoint in turn, and returns the first response.
+        """Sends a request, failing over to the next endpoint until one responds.
 
-        Returns None on timeout. Unless ``may_repeat`` is set, it also returns None as soon as an
-        attempt has an unknown outcome.
+        Returns the response, or None on timeout. If ``may_repeat`` is false, a failed request that
+        may have reached a server isn't retried, and the result is also None.
         """
         deadline = self._clock.monotonic() + METADATA_CALL_MS / 1000
         while self._clock.monotonic() < deadline:
@@ -329,7 +331,10 @@ class EtcdMetadata:
         await asyncio.sleep(METADATA_PAUSE_MS / 1000)
 
     async def _watch_registers(self) -> None:
-        """Watches the prefix until cancelled, reporting every key after each reconnect."""
+        """Keeps an etcd watch open on all registers until cancelled.
+
+        Changes may be missed while reconnecting, so each new watch reports every key as changed.
+        """
         start = self._prefix.encode()
         create = pb.WatchCreateRequest(key=start, range_end=_end_of(start))
         while True:
@@ -434,7 +439,7 @@ def _was_not_sent(failure: Exception) -> bool:
 
 
 def _explain_rejection(code: str, details: str, user: str | None, prefix: str) -> str | None:
-    """Explains a non-retryable gRPC status and how to fix it. Returns None if it is retryable."""
+    """Returns an error message with advice for an etcd error, or None if the error is retryable."""
     if not details.startswith(_ETCD_ERROR_PREFIX) or not (
         code in _FINAL_CODES or _NO_SPACE in details
     ):

@@ -24,7 +24,7 @@ class Versioned(msgspec.Struct, frozen=True):
 
 
 class Conflict(msgspec.Struct, frozen=True):
-    """The compare-and-set failed.
+    """The result of a compare-and-set whose expected version didn't match. Nothing was written.
 
     ``version`` is the register's current version, or None if the register doesn't exist.
     """
@@ -40,7 +40,7 @@ CasOutcome = Versioned | Conflict | Unknown
 
 
 class MetadataStore(Protocol):
-    """Linearizable registers with compare-and-set."""
+    """A linearizable key-value store with compare-and-set. Each entry is called a *register*."""
 
     async def get(self, key: str) -> Versioned | None:
         """Returns the register's value and version, or None if it was never written.

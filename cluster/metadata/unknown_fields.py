@@ -12,10 +12,11 @@ T = TypeVar("T")
 
 
 def encode_change(stored: bytes | None, before: T | None, after: T) -> bytes:
-    """Encodes ``after``, carrying over any unknown fields from ``stored``.
+    """Encodes a register's new value ``after``, keeping fields that this release doesn't know.
 
-    ``before`` must be the decoded form of ``stored``. Unknown fields are preserved in map-encoded
-    structs, and at the end of the outermost struct if it is array-encoded.
+    ``stored`` is the register's current MessagePack value, and ``before`` must be its decoded form.
+    Unknown fields are preserved in map-encoded structs, and at the end of the outermost struct if
+    it is array-encoded.
     """
     changed = msgspec.msgpack.encode(after)
     if stored is None:

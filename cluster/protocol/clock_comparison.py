@@ -38,7 +38,7 @@ class Median(msgspec.Struct, frozen=True):
 
 
 class ClockComparison:
-    """This node's estimate of every node's clock."""
+    """Tracks every node's wall clock, and flags the clocks that are far from the median."""
 
     def __init__(self, me: NodeId) -> None:
         self._me = me
@@ -75,7 +75,10 @@ class ClockComparison:
 
     @property
     def apart_ms(self) -> int:
-        """The gap between the two middle clocks, or 0 if it is within ``CLOCK_ERROR_MS_MAX``."""
+        """How far the clocks disagree when they are split into two equally large groups.
+
+        This is the gap between the two middle clocks, or 0 if it is within ``CLOCK_ERROR_MS_MAX``.
+        """
         median = self.median()
         apart = median.upper_ms - median.lower_ms if median is not None else 0
         return apart if apart > CLOCK_ERROR_MS_MAX else 0
@@ -101,7 +104,10 @@ class ClockComparison:
         return Median(clocks[(len(clocks) - 1) // 2], clocks[len(clocks) // 2])
 
     def _clock(self, node: NodeId) -> int:
-        """Returns the highest recent reading, since network delay can only lower a reading."""
+        """Estimates a node's wall clock, as an offset from this process's monotonic clock.
+
+        The highest recent reading is the most accurate, because network delay can only lower it.
+        """
         return max(self._readings[node])
 
     def _judge(self) -> None:

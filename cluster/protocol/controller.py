@@ -1,4 +1,4 @@
-"""The cluster controller: places replicas and leaders, and advances drains.
+"""The cluster controller: assigns replicas and leaders to nodes, and drains departing nodes.
 
 The controller is the live admin node with the lowest id, so it needs no election. Two concurrent
 controllers are harmless, because every decision is either tied to an epoch or written by
@@ -53,7 +53,7 @@ class View(msgspec.Struct, frozen=True):
 
 
 class Nominate(msgspec.Struct, frozen=True):
-    """Ask ``node`` to lead the partition. The node declines if it sees a working leader."""
+    """A decision to ask ``node`` to lead a partition. It declines if it sees a working leader."""
 
     partition: int
     node: NodeId
@@ -61,9 +61,10 @@ class Nominate(msgspec.Struct, frozen=True):
 
 
 class MoveLeader(msgspec.Struct, frozen=True):
-    """Ask the leader of ``epoch`` to transfer leadership.
+    """A decision to ask ``leader`` to hand a partition over to the node ``to``.
 
-    If ``to`` is the leader itself, it opens a new segment with a different nodeset.
+    It applies only to leader epoch ``epoch``. If ``to`` is the leader itself, the leader keeps the
+    partition, but continues its log in a new segment with a newly chosen set of disks.
     """
 
     partition: int
@@ -73,7 +74,7 @@ class MoveLeader(msgspec.Struct, frozen=True):
 
 
 class SetReplicas(msgspec.Struct, frozen=True):
-    """Change the partition's replica sets from ``seen`` to ``replicas`` by compare-and-set."""
+    """A decision to set a partition's replica sets to ``replicas``, if they are still ``seen``."""
 
     partition: int
     seen: Replicas
@@ -81,7 +82,7 @@ class SetReplicas(msgspec.Struct, frozen=True):
 
 
 class SetNode(msgspec.Struct, frozen=True):
-    """Change the node's register from ``seen`` to ``value`` by compare-and-set."""
+    """A decision to set a node's metadata to ``value``, if it is still ``seen``."""
 
     node: NodeId
     seen: NodeMeta
@@ -89,7 +90,7 @@ class SetNode(msgspec.Struct, frozen=True):
 
 
 class SetCluster(msgspec.Struct, frozen=True):
-    """Change the cluster's register from ``seen`` to ``value`` by compare-and-set."""
+    """A decision to set the cluster-wide metadata to ``value``, if it is still ``seen``."""
 
     seen: ClusterMeta
     value: ClusterMeta
@@ -108,7 +109,7 @@ def controller(view: View) -> NodeId | None:
 
 
 def acting_leader(view: View, partition: int) -> ReplicaReport | None:
-    """Returns the report of the partition's leader, or None if no leader is known."""
+    """Returns the status last reported by the partition's leader, or None if it has no leader."""
     opened = segment_chain.open_segment(view.partitions[partition])
     if opened is None or view.detector.is_gone(opened.writer):
         return None
@@ -130,7 +131,10 @@ _PlacementInput = tuple[
 
 
 class ControllerCore:
-    """The controller's state machine, which tracks pending nominations and cooldowns."""
+    """Decides which nodes should replicate and lead each partition, without doing any I/O.
+
+    Between calls to ``decide``, it remembers pending nominations and rebalancing cooldowns.
+    """
 
     def __init__(self, me: NodeId) -> None:
         self.me = me
@@ -144,7 +148,7 @@ class ControllerCore:
 
     @property
     def is_active(self) -> bool:
-        """True if this node was the controller in its latest round."""
+        """True if this node was the controller when ``decide`` was last called."""
         return self._active_since is not None
 
     def decide(self, now: int, view: View) -> list[Decision]:
@@ -232,7 +236,7 @@ class ControllerCore:
     def _compute_placement(
         self, now: int, view: View, candidates: list[WorkerCandidate]
     ) -> dict[int, tuple[NodeId, ...]]:
-        """Returns the target placement, which is cached until its input changes."""
+        """Returns the nodes that should replicate each partition. The last result is cached."""
         held: dict[int, tuple[NodeId, ...]] = {}
         pinned: dict[int, NodeId] = {}
         for partition, meta in view.partitions.items():
@@ -251,7 +255,11 @@ class ControllerCore:
     def _continue_change(
         self, now: int, view: View, partition: int, target: tuple[NodeId, ...]
     ) -> Replicas | None:
-        """Returns the next state of a replica set change, or None if none is in progress."""
+        """Returns the updated replica sets of a partition that is moving to other nodes.
+
+        The move completes once the new replicas have caught up. If one of them is lost or no longer
+        eligible, the move is redirected to ``target``. Returns None if the partition isn't moving.
+        """
         sets = view.partitions[partition].replicas
         if sets.following is None:
             return None
@@ -338,10 +346,11 @@ class ControllerCore:
     def _renew_short_nodesets(
         self, view: View, leaders: Mapping[int, NodeId], decisions: list[Decision]
     ) -> None:
-        """Immediately replaces under-replicated open segments if more log servers are available.
+        """Asks leaders whose open segment has too few usable replicas to start a new segment.
 
-        Such a segment may not tolerate another node failure. A segment with outdated zones is
-        sealed even if no successor can be opened, because it might commit within a single zone.
+        Such a segment may not survive another node failure, so it is replaced as soon as enough log
+        servers are available. A segment with outdated zone assignments is sealed even if no new one
+        can be opened, because it might commit records that are stored in only one zone.
         """
         available = len(_writable_log_servers(view))
         copies = view.cluster.replication
@@ -374,9 +383,10 @@ class ControllerCore:
         return now - self._moved_at.get(node, -LEADER_MOVE_PAUSE_MS) >= LEADER_MOVE_PAUSE_MS
 
     def _needs_nodeset(self, now: int, view: View, partition: int) -> bool:
-        """Returns whether to replace the open segment to get a better nodeset.
+        """Returns whether the partition's log should move to a better set of disks now.
 
-        This waits for a replica set change to finish, unless the nodeset contains a lost node.
+        While the partition's replica set is changing, the move is postponed, unless one of the
+        current disks is on a lost node.
         """
         meta = view.partitions[partition]
         is_moving = meta.replicas.following is not None and not any(
@@ -412,7 +422,7 @@ class ControllerCore:
 
 
 class _Nomination(msgspec.Struct):
-    """The current nominee for a partition's epoch, and all nodes nominated so far."""
+    """Tracks which node is being asked to lead a partition, and which were asked before it."""
 
     epoch: int
     node: NodeId | None = None

@@ -127,7 +127,7 @@ class SendGossip(msgspec.Struct, frozen=True):
 
 
 class NodeChanged(msgspec.Struct, frozen=True):
-    """The node has changed state or restarted."""
+    """An event that the failure detector emits when a peer changes state or restarts."""
 
     node: NodeId
     writer: Writer | None
@@ -150,7 +150,10 @@ Effect = SendGossip | NodeChanged | Replaced | UnknownNode
 
 
 class _Peer(msgspec.Struct):
-    """What is known about another node. The pair (generation, count) never decreases."""
+    """The failure detector's record of another node: its latest heartbeat, report and state.
+
+    The pair ``(writer.generation, count)`` never decreases.
+    """
 
     writer: Writer | None = None
     count: int = 0
@@ -196,10 +199,11 @@ class FailureDetector:
 
     @property
     def is_isolated(self) -> bool:
-        """True if this node has stopped receiving gossip, or its heartbeats aren't echoed.
+        """True if this node appears to be cut off from the rest of the cluster.
 
-        The echo detects one-way failures, in which peers can't hear this node. In a two-node
-        cluster this is always False, because neither node can tell which of them is cut off.
+        Either no gossip is arriving, or the gossip lacks this node's recent heartbeats, which means
+        that the peers can't hear it. In a two-node cluster this is always False, because neither
+        node can tell which of them is cut off.
         """
         if len(self._peers) < 2:
             return False
@@ -267,7 +271,10 @@ class FailureDetector:
         self._own.set_report(report)
 
     def replica_report(self, writer: Writer, partition: int) -> ReplicaReport | None:
-        """Returns a process's report on a partition, or None if it is missing or superseded."""
+        """Returns the status that the process ``writer`` last reported for a partition.
+
+        Returns None if there is no such report, or if the node has restarted since.
+        """
         peer = self._find(writer.node)
         return peer.replicas.get(partition) if peer.writer == writer else None
 

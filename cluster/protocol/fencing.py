@@ -1,9 +1,9 @@
-"""Fencing of removed nodes: decides which of two nodes must stop if one has removed the other.
+"""Fencing of removed nodes: makes sure that a node stops once it is removed from the cluster.
 
 A removed node usually finds out from its own register. That fails if the other nodes already reject
-its connections, or if it can still reach a majority of a metadata quorum that they have abandoned.
-Nodes without a session therefore compare the removals that they know about. Node ids are never
-reused, so a removal never becomes outdated.
+its connections, or if it still reads from an old metadata quorum that they have abandoned. Nodes
+that aren't connected therefore exchange their lists of removed nodes. Node ids are never reused, so
+a removal never becomes outdated.
 """
 
 from enum import Enum
@@ -30,13 +30,13 @@ class Removals(Message, frozen=True, tag=0x0331):
 
 
 class CompareRemovals(Request[Removals], frozen=True, tag=0x0330):
-    """Exchanges known removals with another node."""
+    """A request that carries the sender's list of removed nodes, and asks for the receiver's."""
 
     removals: Removals
 
 
 class Verdict(Enum):
-    """The outcome of comparing two nodes' removals."""
+    """Which of two nodes, if either, has been removed from the cluster and must stop."""
 
     NOTHING = "nothing"
     FENCED = "fenced"  # this node was removed
@@ -46,11 +46,12 @@ class Verdict(Enum):
 
 
 def judge(mine: Removals, theirs: Removals) -> Verdict:
-    """Decides whether either node must stop, given the removals that each knows about.
+    """Decides whether this node or its peer must stop, given their lists of removed nodes.
 
-    If both sides of a network partition were recovered, the earlier recovery wins, because the
-    later one ran on nodes that had already been removed. Both sides compare the same two
-    timestamps, so they agree even if their clocks don't. On a tie, both stop.
+    Each may have removed the other, if an operator forced a recovery on both sides of a network
+    partition. The earlier recovery then wins, because the later one ran on nodes that had already
+    been removed. Both sides compare the same two timestamps, so they agree even if their clocks
+    don't. On a tie, both stop.
     """
     if mine.cluster != theirs.cluster or mine.node == theirs.node:
         return Verdict.NOTHING
@@ -63,9 +64,10 @@ def judge(mine: Removals, theirs: Removals) -> Verdict:
 
 
 def addresses_to_ask(nodes: Nodes, connected: set[NodeId], now_ms: int) -> list[str]:
-    """Returns the addresses of disconnected members and of nodes recently removed by force.
+    """Returns the addresses that this node should send ``CompareRemovals`` to.
 
-    ``connected`` must include the calling node.
+    These belong to disconnected members, and to nodes that were recently removed by force and may
+    still be running. ``connected`` must include the calling node.
     """
     addresses = {
         value.addresses.fabric

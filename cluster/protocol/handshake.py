@@ -51,7 +51,7 @@ NONCE_BYTES = 32
 
 
 class Purpose(IntEnum):
-    """The purpose of a new stream."""
+    """What the connecting node will use the stream for once the handshake is complete."""
 
     SESSION = 1
     STREAM = 2
@@ -91,7 +91,7 @@ class Confirm(Message, frozen=True, tag=18):
 
 
 class HandshakeRefused(Message, frozen=True, tag=19):
-    """Rejects the other side. This is the last message on the stream."""
+    """The message that either side sends to reject a handshake, before closing the stream."""
 
     code: str
     reason: str
@@ -139,7 +139,11 @@ class RejectedByPeer(Exception):
 
 
 class Handshake:
-    """One side of the handshake on one stream."""
+    """Builds and validates the handshake messages for one end of a stream.
+
+    The connecting node (the *dialler*) calls ``hello`` and then ``accept_welcome``. The listener
+    calls ``accept_hello`` and then ``accept_confirm``.
+    """
 
     def __init__(self, cluster: ClusterIdentity, admission: Admission, nonce: bytes) -> None:
         self._cluster = cluster
@@ -174,11 +178,12 @@ class Handshake:
         )
 
     def accept_welcome(self, frame: bytes) -> tuple[bytes, Peer]:
-        """Checks the listener's response. Returns the next message and the listener's identity.
+        """Validates the listener's ``Welcome``, and returns the ``Confirm`` frame and the peer.
 
         Raises:
-            RejectedByPeer: close the stream.
-            PerdureError: send ``rejection``, then close the stream.
+            RejectedByPeer: The listener rejected this node. The caller must close the stream.
+            PerdureError: The listener can't be accepted. The caller must send the frame returned by
+                ``rejection(error)``, and then close the stream.
         """
         message = self._unpack(frame)
         if not isinstance(message, Welcome):
@@ -243,11 +248,12 @@ class Handshake:
         )
 
     def accept_confirm(self, frame: bytes) -> tuple[Peer, Purpose]:
-        """Checks the dialler's second message. Returns the dialler and the purpose of the stream.
+        """Validates the dialler's ``Confirm``, and returns the peer and the stream's purpose.
 
         Raises:
-            RejectedByPeer: the dialler refuses this node; close the stream.
-            PerdureError: send ``rejection``, then close the stream.
+            RejectedByPeer: The dialler rejected this node. The caller must close the stream.
+            PerdureError: The dialler can't be accepted. The caller must send the frame returned by
+                ``rejection(error)``, and then close the stream.
         """
         hello = self._hello
         assert hello is not None, "a Hello comes first"

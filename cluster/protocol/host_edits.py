@@ -48,7 +48,10 @@ def check_drain_of(cluster: ClusterMeta, nodes: Nodes, drained: Sequence[NodeId]
 
 
 def is_leaving(nodes: Nodes, host: str) -> bool:
-    """True if all nodes of a host are being removed. They share ports, so they stop together."""
+    """Returns whether every node on the host is being removed from the cluster.
+
+    A host's nodes share its ports, so they have to stop together.
+    """
     return all(nodes[node].is_leaving for node in nodes_of(nodes, host))
 
 

@@ -1,4 +1,4 @@
-"""Leader zone preferences, and the ranking of replicas that they imply.
+"""Ranks a partition's possible leaders by the zones that operators prefer leaders to run in.
 
 Each node publishes its ``cluster.leader-zones`` setting in its register. The effective order is
 derived from all of these registers, so it doesn't depend on which node is the controller.
@@ -37,7 +37,10 @@ def preference(
 
 
 def succession(nodes: Nodes, meta: PartitionMeta) -> list[NodeId]:
-    """Returns the order in which replicas claim a partition when there is no controller."""
+    """Returns a partition's replicas in the order in which they try to replace a failed leader.
+
+    This order is the fallback for when the controller doesn't nominate a successor.
+    """
     zones = leader_zones(nodes)
     return sorted(
         meta.replicas.all_nodes,

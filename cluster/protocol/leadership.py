@@ -85,7 +85,10 @@ class HandOver(Message, frozen=True, tag=0x0203):
 
 
 class Offered(Message, frozen=True, tag=0x0204):
-    """Tells the successor to claim now, because the leader of ``epoch`` has sealed its segment."""
+    """Sent by an outgoing leader to tell its successor to claim the partition immediately.
+
+    The sender led the partition in ``epoch``, and has already sealed its log segment.
+    """
 
     partition: int
     epoch: int
@@ -96,21 +99,25 @@ _WRITING = (ReplicaState.CANDIDATE, ReplicaState.LEADER, ReplicaState.DRAINING)
 
 
 class Bootstrap(msgspec.Struct, frozen=True):
-    """Restore, copy or create the tables, and then call ``on_bootstrapped``."""
+    """Tells the caller to restore, copy or create the tables, and then call ``on_bootstrapped``."""
 
 
 class Follow(msgspec.Struct, frozen=True):
-    """Read the log and apply it, until ``Retire``."""
+    """Tells the caller to start reading the partition's log and applying it to the tables."""
 
 
 class Retire(msgspec.Struct, frozen=True):
-    """Stop following and delete the tables, because this node is no longer a replica."""
+    """Tells the caller to stop following the log and delete the partition's tables.
+
+    This happens once the node is no longer one of the partition's replicas.
+    """
 
 
 class TakeOver(msgspec.Struct, frozen=True):
-    """Run a takeover, provided that the register is still at ``seen_epoch``.
+    """Tells the caller to take over the partition's log, if its epoch is still ``seen_epoch``.
 
-    Then call ``on_claimed`` and ``on_opened``, or ``on_takeover_failed`` at any point.
+    The caller reports progress with ``on_claimed`` and then ``on_opened``, or failure with
+    ``on_takeover_failed``.
     """
 
     seen_epoch: int
@@ -118,23 +125,26 @@ class TakeOver(msgspec.Struct, frozen=True):
 
 
 class Abandon(msgspec.Struct, frozen=True):
-    """Stop the current takeover and ignore its result."""
+    """Tells the caller to cancel the takeover in progress and ignore its result."""
 
 
 class Announce(msgspec.Struct, frozen=True):
-    """Append the announcement of ``epoch`` as the segment's first record."""
+    """Tells the caller to append the record that announces this node as the leader of ``epoch``.
+
+    This is the new segment's first record. Once it has been applied, call ``on_announced``.
+    """
 
     epoch: int
 
 
 class Lead(msgspec.Struct, frozen=True):
-    """Start the leader's work: timers, invocations, the outbox and responses."""
+    """Tells the caller to start a leader's work: timers, invocations, the outbox and responses."""
 
     epoch: int
 
 
 class Pause(msgspec.Struct, frozen=True):
-    """Set whether the leader holds off starting new invocation attempts.
+    """Tells the caller to stop or resume starting new invocation attempts.
 
     A leader pauses while it is cut off from the other nodes or can't commit.
     """
@@ -143,23 +153,27 @@ class Pause(msgspec.Struct, frozen=True):
 
 
 class Drain(msgspec.Struct, frozen=True):
-    """Stop accepting proposals, wait for the pending ones to commit, and seal the segment.
+    """Tells the caller to finish writing, so that leadership can be handed over to ``to``.
 
-    Then call ``on_drained``.
+    The caller stops accepting new records, waits for the pending ones to commit, seals the segment,
+    and then calls ``on_drained``.
     """
 
     to: NodeId
 
 
 class Offer(msgspec.Struct, frozen=True):
-    """Invite the successor to claim the partition, which this node led in ``epoch``."""
+    """Tells the caller to send ``Offered`` to the node ``to``, inviting it to take over."""
 
     to: NodeId
     epoch: int
 
 
 class StepDown(msgspec.Struct, frozen=True):
-    """Stop leading and follow the log. The outcome of pending proposals is unknown."""
+    """Tells the caller to stop leading and become a follower.
+
+    Records that are still pending may or may not be committed.
+    """
 
     epoch: int
     reason: str
@@ -182,6 +196,8 @@ Effect = (
 
 class LeadershipCore:
     """The leadership state machine for one partition on this node.
+
+    It does no I/O. Its event methods return effects, which the caller must carry out.
 
     Times are monotonic milliseconds, and ``draw`` arguments are random numbers in [0, 1) for
     jitter. ``nodes`` is a live view of the node registers, whose zones determine which replica
@@ -218,7 +234,7 @@ class LeadershipCore:
     # --- Status ---------------------------------------------------------------------------------
 
     def report(self, applied_lsn: int, durable_lsn: int) -> ReplicaReport:
-        """Returns this replica's status for gossip."""
+        """Returns this replica's role and log position, to be sent to peers with heartbeats."""
         if self.state in _WRITING:
             role = Role.CANDIDATE if self.state is ReplicaState.CANDIDATE else Role.LEADER
             return ReplicaReport(self.partition, role, self.epoch, applied_lsn, durable_lsn)
@@ -365,7 +381,7 @@ class LeadershipCore:
         return [Announce(epoch)]
 
     def on_announced(self, epoch: int) -> list[Effect]:
-        """Starts leading once the announcement of ``epoch`` has been applied."""
+        """Starts leading. Call this once the leader announcement for ``epoch`` has been applied."""
         # The node may have stepped down since, or be replaying an earlier epoch's announcement.
         # Only the current announcement proves that all earlier records have been applied (I-14).
         if self.state is not ReplicaState.CANDIDATE or epoch != self.epoch:
@@ -375,7 +391,7 @@ class LeadershipCore:
         return [Lead(epoch)]
 
     def on_takeover_failed(self, now: int, draw: float) -> list[Effect]:
-        """Returns to following, and backs off exponentially before the next claim."""
+        """Makes this node a follower again, with exponential backoff before its next claim."""
         if self.state not in _TAKING_OVER:
             return []
         if self.state is ReplicaState.RECOVERING:
@@ -497,7 +513,10 @@ class LeadershipCore:
         return [*self._step_down(reason), *self._match_replica_sets()]
 
     def on_hand_over(self, now: int, to: NodeId, epoch: int) -> list[Effect]:
-        """Starts a handover. To change its nodeset, a leader hands over to itself."""
+        """Starts transferring leadership to the node ``to``, if this node leads in ``epoch``.
+
+        A leader can also hand over to itself, in order to continue its log on different disks.
+        """
         if self.state is not ReplicaState.LEADER or epoch != self.epoch:
             return []
         self.state = ReplicaState.DRAINING

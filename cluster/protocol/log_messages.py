@@ -1,4 +1,4 @@
-"""Messages that sequencers, recoverers and readers exchange with remote replicas.
+"""The wire messages for writing, recovering and reading log segments on remote replicas.
 
 Frequent messages batch items from many segments, because most of the cost is per message.
 """
@@ -30,7 +30,7 @@ class StoreReplies(Message, frozen=True, tag=0x0102):
 
 
 class Releases(Message, frozen=True, tag=0x0103):
-    """Sent by a sequencer to tell a replica that committed tails have advanced."""
+    """Sent by a leader to tell a replica how far each of the listed segments is now committed."""
 
     items: tuple[Release, ...]
 
@@ -60,7 +60,7 @@ class Sealed(Message, frozen=True, tag=0x0107):
 
 
 class SealSegment(Request[Sealed], frozen=True, tag=0x0106):
-    """Makes the replica reject all further stores to the segment."""
+    """Asks a replica to reject all further appends to a segment, which fences off its writer."""
 
     ref: SegmentRef
     by_epoch: int
@@ -83,7 +83,10 @@ class RepairSegment(Request[Repaired], frozen=True, tag=0x0108):
 
 
 class CloseSegment(Message, frozen=True, tag=0x010A):
-    """Announces that the segment ends at ``tail`` in the given version of the chain."""
+    """Tells a replica that a segment has been closed, and ends at the offset ``tail``.
+
+    ``version`` is the version of the partition's metadata register that recorded this.
+    """
 
     partition: int
     segment: int
@@ -128,10 +131,10 @@ class Records(Message, frozen=True, tag=0x010F):
 
 
 class ReadSegment(Request[Records], frozen=True, tag=0x010E):
-    """Streams the readable records in ``[lower, upper)``.
+    """Asks a replica to stream a segment's readable records at the offsets ``[lower, upper)``.
 
     When sent as a plain request, it returns only the first chunk, and fails with ``Unreachable`` if
-    that chunk is too large for the session.
+    that chunk is large enough to require a stream.
     """
 
     partition: int
@@ -155,7 +158,7 @@ class TailState(Message, frozen=True, tag=0x0111):
 
 
 class WatchTail(Request[TailState], frozen=True, tag=0x0110):
-    """Streams the current tail of a segment, and then each change."""
+    """Asks a replica to report how far a segment can be read, now and whenever that changes."""
 
     partition: int
     segment: int
@@ -170,7 +173,11 @@ class Extent(Message, frozen=True, tag=0x0113):
 
 
 class DigestSegment(Request[Extent], frozen=True, tag=0x0112):
-    """Streams the extents stored in ``[lower, upper)``, split at multiples of ``step``."""
+    """Asks a replica for checksums of its records at the offsets ``[lower, upper)``.
+
+    The replica streams one ``Extent`` per run of consecutive records. Runs are split at multiples
+    of ``step``, so that the results from different replicas can be compared.
+    """
 
     partition: int
     segment: int

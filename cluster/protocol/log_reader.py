@@ -1,11 +1,11 @@
 """The log reader: reads a partition's log across segments, from any replica that has the records.
 
 ``step`` returns the next action, and the caller performs it and feeds the result back in. The
-reader requests only committed records, which lie below a closed segment's tail or below a kgt that
-a replica has learned from the writer (I-10). It never seals a segment.
+reader requests only committed records: those in a closed segment, or below the commit position
+(``kgt``) that a replica has learned from the writer (I-10). It never seals a segment.
 
-If one replica has a hole, the reader tries another. A record that is on no replica is reported as
-lost, and is never skipped (I-12).
+If one replica lacks a record, the reader tries another. A record that is on no replica is reported
+as lost, and is never skipped (I-12).
 """
 
 import msgspec
@@ -23,20 +23,20 @@ from perdure.storage.wal_format import Record, decode_record
 
 
 class ReadChain(msgspec.Struct, frozen=True):
-    """Read the partition's register to get its chain of segments.
+    """Tells the caller to read the log's list of segments from metadata, and call ``on_chain``.
 
-    The reader either has no chain yet, or needs to know which segment follows a sealed one.
+    The reader either has no list yet, or its copy may be out of date.
     """
 
 
 class WaitTail(msgspec.Struct, frozen=True):
-    """The reader has caught up. Wait for the open segment's tail to advance."""
+    """Tells the caller to wait for new commits in ``segment``, because the reader has caught up."""
 
     segment: SegmentMeta
 
 
 class Fetch(msgspec.Struct, frozen=True):
-    """Read the offsets ``[lower, upper)`` of a segment from ``source``."""
+    """Tells the caller to read a segment's offsets ``[lower, upper)`` from replica ``source``."""
 
     segment: SegmentMeta
     source: Member
@@ -45,7 +45,7 @@ class Fetch(msgspec.Struct, frozen=True):
 
 
 class WaitReplica(msgspec.Struct, frozen=True):
-    """Wait and retry, because every replica that may have the next record is unreachable."""
+    """Tells the caller to retry later: no replica that may have record ``lsn`` is reachable."""
 
     lsn: int
     members: tuple[Member, ...]
@@ -58,13 +58,16 @@ class TrimGap(msgspec.Struct, frozen=True):
 
 
 class Missing(msgspec.Struct, frozen=True):
-    """The record was committed and not trimmed, but no replica has it (I-12)."""
+    """Reports data loss: record ``lsn`` is committed and untrimmed, but on no replica (I-12)."""
 
     lsn: int
 
 
 class HistoryCutOff(msgspec.Struct, frozen=True):
-    """An unsafe close removed the last record that was read. The reader can't continue from it."""
+    """Reports that reading can't continue, because the last record read is no longer in the log.
+
+    This happens when an operator forces a segment to close before that record (an *unsafe close*).
+    """
 
     lsn: int
     epoch: int
@@ -125,9 +128,10 @@ class ReaderCore:
         return True
 
     def on_records(self, fetch: Fetch, chunk: Records | None) -> list[Record]:
-        """Returns the records that can be delivered now, in order and without gaps.
+        """Handles a replica's response to ``fetch``, and returns the decoded records to deliver.
 
-        ``chunk`` is None if the source failed to respond.
+        The records are consecutive, and ``next_lsn`` advances past them. Pass None as ``chunk`` if
+        the replica failed to respond.
         """
         base = fetch.segment.base_lsn
         if chunk is None:
@@ -168,13 +172,14 @@ class ReaderCore:
         self._unavailable.clear()
 
     def invalidate_chain(self) -> None:
-        """Makes the next step read the chain again."""
+        """Marks the cached list of segments as stale, so that ``step`` returns ``ReadChain``."""
         self._is_stale = True
 
     def on_tail_unchanged(self, segment: SegmentMeta) -> None:
-        """Handles an idle period by rereading the chain if ``segment`` may have a successor.
+        """Handles a timeout while waiting for new records in ``segment``.
 
-        That is the case if the segment is sealed, or if no replica has reported it.
+        If the segment is sealed or no replica has reported it, the log may have continued in a new
+        segment, so the next step rereads the list of segments.
         """
         state = self._tails.get(segment.index)
         if state is None or state.is_sealed:
@@ -237,10 +242,11 @@ class ReaderCore:
         return Fetch(segment, available[0], lower, min([upper, *ends]))
 
     def _ordered(self, segment: SegmentMeta) -> list[Member]:
-        """Orders a segment's replicas for reading: local first, then the writer's, then by id.
+        """Returns a segment's replicas in the order in which to try reading from them.
 
-        The writer of a closed segment comes last, after the rest of its zone. It may have lost its
-        leadership by hanging, or by being cut off together with that zone.
+        The local replica comes first, then the writer's, then the others by node id. For a closed
+        segment, the writer comes last instead, after the other nodes in its zone: it may have lost
+        leadership because it hung, or because that zone was cut off.
         """
         if self._order[0] is segment:
             return self._order[1]

@@ -118,11 +118,11 @@ class Checkpoint(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ReplicaCore:
-    """The state machine of all replicas on one node.
+    """Tracks the state of every log segment stored on one node, and validates requests to them.
 
     ``member`` identifies the node and its disk in responses. A disk that has lost data or is out of
-    service isn't *authoritative*. It rejects both sequencers and recoverers, because they would
-    rely on it for records that it no longer has.
+    service isn't *authoritative*. It rejects both appends and recovery requests, because their
+    senders would rely on it for records that it no longer has.
     """
 
     def __init__(self, member: Member, *, is_authoritative: bool = True) -> None:
@@ -134,15 +134,15 @@ class ReplicaCore:
         self._versions: dict[int, int] = {}
 
     def epoch_seen(self, partition: int) -> int:
-        """Returns the highest epoch seen in the log file or in an accepted request, or 0."""
+        """Returns the highest leader epoch that this node has seen for the partition, or 0."""
         return self._epochs.get(partition, 0)
 
     def version_seen(self, partition: int) -> int:
-        """Returns the partition's highest chain version applied on this node, or 0."""
+        """Returns the latest version of the partition's register applied on this node, or 0."""
         return self._versions.get(partition, 0)
 
     def segment(self, key: SegmentKey) -> Segment | None:
-        """Returns the replica of a segment, for statistics and checks."""
+        """Returns the in-memory state of a segment, or None if this node has no replica of it."""
         return self._segments.get(key)
 
     def segment_keys(self) -> list[SegmentKey]:
@@ -268,10 +268,10 @@ class ReplicaCore:
     # --- Requests from recoverers ---------------------------------------------------------------
 
     def seal(self, ref: SegmentRef, by_epoch: int) -> Frame | StoreRefused:
-        """Makes the segment reject all further stores. This is idempotent.
+        """Makes the segment reject all further appends, and returns the frame that records this.
 
-        Send ``seal_reply`` only after the frame is synced, or a crash could undo a seal that
-        recovery relies on.
+        Sealing is idempotent. Send ``seal_reply`` only after the frame is synced, or a crash could
+        undo a seal that recovery relies on.
         """
         rejected = self._reject_recoverer(ref)
         if rejected is not None:
@@ -317,10 +317,10 @@ class ReplicaCore:
     def repair(
         self, ref: SegmentRef, by_epoch: int, first_offset: int, records: tuple[bytes, ...]
     ) -> list[Frame] | StoreRefused:
-        """Accepts copies of records from a recoverer, and seals the segment first if necessary.
+        """Accepts records copied from another replica, and returns the frames to write.
 
-        Neither kgt nor the tail at the seal changes. Call ``on_repaired`` once the frames are
-        synced.
+        The segment is sealed first if necessary. A repair doesn't commit the records, so ``kgt``
+        and ``tail_at_seal`` don't advance. Call ``on_repaired`` once the frames are synced.
         """
         rejected = self._reject_recoverer(ref)
         if rejected is not None:
@@ -458,7 +458,7 @@ class ReplicaCore:
         return Frame(FrameType.CHECKPOINT, 0, 0, 0, 0, 0, 0, 0, (body,))
 
     def restore(self, header: FrameHeader, body: bytes) -> None:
-        """Replays a frame at startup. Frames must be passed in log order."""
+        """Rebuilds replica state from one write-ahead log frame. Pass the frames in log order."""
         if header.type == FrameType.CHECKPOINT:
             self._restore_checkpoint(msgspec.msgpack.decode(body, type=Checkpoint))
             return

@@ -1,4 +1,4 @@
-"""Data types shared by the log protocol's sequencers, replicas and recoverers."""
+"""Data types shared by the code that writes, stores and recovers log segments."""
 
 from typing import Generic, NewType, TypeVar
 
@@ -81,7 +81,7 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
 
 class CommittedRecord(msgspec.Struct, Generic[C], frozen=True):
-    """A committed record, with the context that its proposer passed."""
+    """A committed record, with the ``context`` object that was passed when it was appended."""
 
     lsn: int
     proposal: Proposal
@@ -140,7 +140,7 @@ class Release(msgspec.Struct, frozen=True, array_like=True):
 
 
 class SegmentState(msgspec.Struct, frozen=True, array_like=True):
-    """A replica's reported state. See ``log_replica.Segment`` for the fields."""
+    """The wire format of a segment's state on one replica, as kept in ``log_replica.Segment``."""
 
     ref: SegmentRef
     local_tail: int
@@ -152,9 +152,10 @@ class SegmentState(msgspec.Struct, frozen=True, array_like=True):
 
 
 class SealOk(msgspec.Struct, frozen=True, array_like=True):
-    """A replica's confirmation to a recoverer that the segment is durably sealed.
+    """A replica's confirmation that a segment is sealed, and that the seal is on disk.
 
-    ``held`` lists the replica's records at or above ``kgt``.
+    ``held`` lists the replica's records that aren't known to be committed: those at or above
+    ``kgt``. The new leader uses these lists to decide where the segment ends.
     """
 
     member: Member

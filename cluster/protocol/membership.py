@@ -102,7 +102,7 @@ _WORKER_STEPS = {
 
 
 class ClusterMeta(msgspec.Struct, frozen=True):
-    """The value of the ``cluster`` register."""
+    """The cluster's identity and replication settings, as stored in the ``cluster`` register."""
 
     format: int
     name: str
@@ -129,7 +129,10 @@ class Addresses(msgspec.Struct, frozen=True):
 
 
 class NodeMeta(msgspec.Struct, frozen=True):
-    """The value of a ``nodes/<id>`` register. A single node omits the optional fields."""
+    """A node's identity, addresses and state, as stored in its ``nodes/<id>`` register.
+
+    A standalone server leaves the optional fields at their defaults.
+    """
 
     name: str
     generation: int
@@ -162,12 +165,12 @@ class NodeMeta(msgspec.Struct, frozen=True):
         return self.leaving_at_ms > 0
 
     def peer(self, node: NodeId) -> Peer:
-        """Returns the handshake identity of the node's latest published process."""
+        """Returns the ``Peer`` that identifies the node's latest process in a handshake."""
         disk = bytes.fromhex(self.storage_uuid)
         return Peer(node, self.generation, self.incarnation, disk)
 
     def writer(self, node: NodeId) -> Writer:
-        """Returns the writer identity of the node's latest published process."""
+        """Returns the ``Writer`` that identifies the node's latest process in the log protocol."""
         return Writer(node, self.generation, self.incarnation)
 
     def member(self, node: NodeId) -> Member:
@@ -321,7 +324,7 @@ def begin_leave(node: NodeMeta, now_ms: int) -> NodeMeta:
 def check_remaining(
     nodes: Nodes, node: NodeId, replication: int, along_with: Collection[NodeId] = ()
 ) -> None:
-    """Checks that the cluster can work without a node and the nodes in ``along_with``.
+    """Checks that enough nodes would remain after draining ``node`` and those in ``along_with``.
 
     Raises:
         MembershipRefused: no other node accepts partitions, or the others can't keep
@@ -363,10 +366,10 @@ def undrain(node: NodeMeta) -> NodeMeta:
 
 
 def advance_drain(nodes: Nodes, node: NodeId, partitions: Partitions) -> NodeMeta | None:
-    """Returns the node's register after the next drain step, or None if no step is due.
+    """Returns a draining node's metadata for the next stage, or None if it can't advance yet.
 
-    The partitions move away first. The storage then becomes read-only, and is disabled once no
-    chain lists the node.
+    The partitions move away first. The node's log storage then becomes read-only, and is disabled
+    once no log segment has a replica on it.
     """
     value = nodes[node]
     if value.is_removed or value.worker is WorkerState.ACTIVE:
@@ -483,7 +486,7 @@ def _log_blockers(node: NodeId, partitions: Partitions) -> list[str]:
 
 
 def _partition_list(what: str, partitions: list[int]) -> list[str]:
-    """Returns a single line that lists the partitions, or an empty list if there are none."""
+    """Returns a list such as ``["it leads partitions 1, 2"]``, or ``[]`` for no partitions."""
     if not partitions:
         return []
     numbers = ", ".join(str(partition) for partition in sorted(partitions))
