@@ -206,7 +206,7 @@ class SegmentLog(Generic[C]):
                 or self._waiting_bytes >= WAITING_BYTES_MAX
             ):
                 raise Overloaded(
-                    f"{len(self._waiting)} proposals wait for partition "
+                    f"{len(self._waiting)} proposals are waiting for partition "
                     f"{self._core.params.partition}: try again shortly"
                 )
             self._waiting.append((proposal, context))

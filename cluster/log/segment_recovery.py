@@ -202,7 +202,7 @@ async def read_sealed(
             except Unreachable:  # The chunk is too large, or the peer runs an earlier release.
                 chunk = await first_of(transport.stream(source.node, request))
     except TimeoutError as late:
-        raise Unreachable(f"node {source.node} doesn't respond") from late
+        raise Unreachable(f"node {source.node} didn't respond") from late
     if chunk is None or chunk.first_offset != lower or not chunk.records:
         raise Unreachable(f"node {source.node} doesn't have record {lower} of segment {key}")
     return chunk.records

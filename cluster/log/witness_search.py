@@ -62,7 +62,7 @@ class WitnessSearch:
             seal = SealSegment(sighting.ref, self._epoch)
             sealed = await query_replica(self._server, self._transport, member, seal)
             if sealed is None or sealed.reply is None:
-                raise Unreachable(f"node {member.node} doesn't seal segment {sighting.ref.key}")
+                raise Unreachable(f"node {member.node} didn't seal segment {sighting.ref.key}")
             lower, upper = 0, max(state.local_tail, state.kgt)
             while lower < upper:
                 chunk = await self._read(member, sighting.ref, lower, upper)
@@ -84,4 +84,4 @@ class WitnessSearch:
             async with asyncio.timeout(RECOVERY_REQUEST_MS / 1000):
                 return await first_of(self._transport.stream(member.node, request))
         except TimeoutError as late:
-            raise Unreachable(f"node {member.node} doesn't respond") from late
+            raise Unreachable(f"node {member.node} didn't respond") from late

@@ -127,7 +127,7 @@ class ClusterIdentity(msgspec.Struct, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         shortest, longest = limits.FABRIC_SECRET_BYTES_MIN, limits.FABRIC_SECRET_BYTES_MAX
         if self.secret is not None and not shortest <= len(self.secret.reveal()) <= longest:
-            raise InvalidConfiguration(f"a cluster secret has {shortest} to {longest} bytes")
+            raise InvalidConfiguration(f"a cluster secret must have {shortest} to {longest} bytes")
 
 
 class RejectedByPeer(Exception):
@@ -312,8 +312,8 @@ class Handshake:
             is_guest and b"" in (fingerprint, own.fingerprint)
         ):
             raise WrongCluster(
-                f"there are two clusters named {name!r}: the fingerprint of this node's is "
-                f"{own.fingerprint.hex() or 'none'}, the other's {fingerprint.hex() or 'none'}"
+                f"there are two clusters named {name!r}: this node's cluster has fingerprint "
+                f"{own.fingerprint.hex() or 'none'}, the other has {fingerprint.hex() or 'none'}"
             )
 
     def _accept_nonce(self, nonce: bytes) -> None:
