@@ -18,7 +18,7 @@ class Batcher:
         self._is_batching = False
 
     def join(self, send: Callable[[], None]) -> None:
-        """Adds ``send`` to the next batch."""
+        """Schedules the callback ``send`` to run once, as part of the next batch."""
         self._due.append(send)
         if not self._is_batching:
             self._is_batching = True

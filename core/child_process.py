@@ -30,7 +30,10 @@ _WATCHDOG = "trap '' HUP INT QUIT TERM; exec 3<&0; (read line <&3; kill -s KILL 
 _POLL_S = 0.01
 
 _lifelines = set["Lifeline"]()
-"""Open lifelines. A forked child closes its copies, which would keep its siblings alive."""
+"""All open lifelines, so that a forked child can close its inherited copies of their pipes.
+
+Otherwise, the child's siblings wouldn't be killed when the parent dies.
+"""
 
 
 class Child:
@@ -50,7 +53,7 @@ class Child:
         self._reaping = threading.Lock()
 
     def signal(self, number: int) -> None:
-        """Sends a signal to the child alone, unless it has exited."""
+        """Sends a signal to the child, but not its descendants. Does nothing if it has exited."""
         if self.exit_code is None:
             with suppress(ProcessLookupError):
                 os.kill(self.pid, number)
@@ -200,10 +203,10 @@ def fork_child() -> Child | None:
 
 
 def fork_with_lifeline(theirs: int) -> Child | None:
-    """Forks a child that is killed when the process that created a ``Lifeline`` dies.
+    """Like ``fork_child``, but uses an existing ``Lifeline``, which another process may own.
 
-    ``theirs`` is the child's end of the lifeline's pipe. Returns a ``Child`` in the parent, and
-    None in the child.
+    ``theirs`` is the child's end of the lifeline's pipe. The child is killed when the lifeline's
+    owner dies. Returns a ``Child`` in the parent, and None in the child.
     """
     if pid := os.fork():
         return Child(pid, None)
@@ -232,7 +235,7 @@ def arm_lifeline() -> bool:
 
 
 def reset_signals_in_forks(numbers: Sequence[int]) -> None:
-    """Gives future forks of this process the default handlers for these signals.
+    """Arranges for forked children to restore the default handlers for the given signals.
 
     Otherwise a child of ``multiprocessing`` would ignore SIGTERM, and forward it to this process
     through the event loop's wakeup descriptor.
@@ -265,7 +268,7 @@ def is_shortage(error: OSError) -> bool:
 
 
 def describe_exit(code: int) -> str:
-    """Returns text such as ``exit code 1`` or ``SIGKILL``."""
+    """Formats a child's exit status for a message, such as ``exit code 1`` or ``SIGKILL``."""
     with suppress(ValueError):
         if code < 0:
             return signal.Signals(-code).name

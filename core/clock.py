@@ -47,5 +47,5 @@ class SystemClock:
 
 
 def sleep(seconds: float) -> None:
-    """Blocks the calling thread. Don't use this in code that is simulated."""
+    """Blocks the calling thread in real time. Don't use this in code that runs in simulations."""
     time.sleep(seconds)

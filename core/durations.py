@@ -32,7 +32,7 @@ DURATION_MS_MAX = 1_000 * 365 * 86_400_000
 
 
 def parse_duration(text: str) -> int:
-    """Parses a duration with units or in ISO 8601 into milliseconds. ``0`` needs no unit.
+    """Parses a duration such as ``1m 30s``, ``PT90S`` (ISO 8601) or ``0`` into milliseconds.
 
     Raises:
         ValueError: The duration is malformed, isn't a whole number of milliseconds, or exceeds a
@@ -47,7 +47,7 @@ def parse_duration(text: str) -> int:
 
 
 def format_duration(milliseconds: int) -> str:
-    """Returns the compact form, such as ``1d 2h`` or ``0s``, which ``parse_duration`` accepts."""
+    """Formats a duration as text such as ``1d 2h``. This is the inverse of ``parse_duration``."""
     if milliseconds == 0:
         return "0s"
     parts: list[str] = []

@@ -11,7 +11,7 @@ from typing import ClassVar, Protocol
 
 
 class Entropy(Protocol):
-    """A source of unpredictable bytes and of jitter."""
+    """A source of random numbers, used to generate ids and to add jitter to delays."""
 
     def bits(self, count: int) -> int:
         """Returns a uniformly distributed integer in ``[0, 2**count)``."""

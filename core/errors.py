@@ -51,7 +51,10 @@ class AddressInUse(PerdureError):
 
     @classmethod
     def at(cls, address: object, failure: Exception, setting: str) -> "AddressInUse":
-        """Builds the error for a failed bind, suggesting ``setting`` to change the address."""
+        """Builds the error for a failure to listen on ``address``.
+
+        ``setting`` names the option with which the user can choose another address.
+        """
         reason = failure.strerror if isinstance(failure, OSError) else None
         advice = f"stop the process that is using it, or choose another address with {setting}"
         return cls(f"can't listen on {address} ({reason or failure}): {advice}")
@@ -493,7 +496,10 @@ class TooManyRequests(PerdureError):
 
 
 class QueueFull(PerdureError):
-    """A limit's queue is full. ``retry_after_seconds`` estimates when it will accept a call."""
+    """A call was rejected because too many calls are already queued behind a flow control limit.
+
+    ``retry_after_seconds`` estimates how long it will take for the queue to have room again.
+    """
 
     code = "REQ0016"
     title = "the queue is full"

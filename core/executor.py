@@ -30,7 +30,10 @@ class Executor(Protocol):
         ...
 
     def close(self) -> None:
-        """Shuts down. A single thread finishes its queued jobs, while a pool drops them."""
+        """Shuts down the executor.
+
+        ``SingleThreadExecutor`` finishes its queued jobs first, while ``PoolExecutor`` drops them.
+        """
         ...
 
 
@@ -176,7 +179,7 @@ def _run(
 
 
 def start_thread(name: str, job: Callable[[], None]) -> None:
-    """Runs a job in a daemon thread. Don't use this in code that is simulated.
+    """Runs ``job`` in a new daemon thread. Don't use this in code that runs in simulations.
 
     Raises:
         RuntimeError: The system can't start another thread.
@@ -185,7 +188,10 @@ def start_thread(name: str, job: Callable[[], None]) -> None:
 
 
 def watch_thread_starts(on_start: Callable[[threading.Thread], None]) -> None:
-    """Patches ``Thread.start`` to call ``on_start`` first, in the calling thread."""
+    """Monkey-patches ``Thread.start`` to call ``on_start(thread)`` before any thread is started.
+
+    The callback runs in the thread that calls ``start``, not in the new one.
+    """
     start = threading.Thread.start
 
     def start_watched(thread: threading.Thread) -> None:
@@ -220,7 +226,7 @@ def submit_to_executor(executor: Executor, job: Callable[[], T]) -> "asyncio.Fut
 
 
 async def wait_for_answer(answer: Future[T]) -> T:
-    """Awaits a library's concurrent future, shielding it from cancellation.
+    """Awaits a ``concurrent.futures.Future``, without cancelling it if the caller is cancelled.
 
     If the future fails after the caller has been cancelled, its exception is marked as retrieved so
     that the event loop doesn't log it.

@@ -18,10 +18,10 @@ class ServerMissing(ImportError):
 
 @contextmanager
 def needing_server(what: str) -> Iterator[None]:
-    """Wraps imports that require the ``server`` extra. ``what`` describes the feature.
+    """Turns a failed import of a server dependency into an error with installation instructions.
 
-    Garbage collection is paused in the block, because it would slow down the imports and find
-    nothing.
+    ``what`` names the feature that needs the ``server`` extra, for the message. Garbage collection
+    is paused in the block, because it would slow down the imports and find nothing to collect.
 
     Raises:
         ServerMissing: One of the server's dependencies isn't installed.

@@ -11,7 +11,7 @@ _armed: dict[str, Callable[[], None]] = {}
 
 
 def failpoint(name: str) -> None:
-    """Calls the function that is armed under ``name``, if any."""
+    """Marks a place where tests can inject a failure, by passing the same name to ``arm``."""
     if _armed and (action := _armed.get(name)) is not None:
         action()
 

@@ -18,12 +18,12 @@ _supplied: HashSeed | None = None
 
 
 def is_set_by_user() -> bool:
-    """Returns whether the user has chosen a seed, which takes precedence over the server's."""
+    """Returns whether the user has set ``PYTHONHASHSEED``, which overrides the server's seed."""
     return bool(os.environ.get(VARIABLE))
 
 
 def to_environment(seed: HashSeed | None) -> dict[str, str]:
-    """Returns the variables that start a child process with this seed."""
+    """Returns the environment variables that make a child interpreter use the given hash seed."""
     return {} if seed is None else {VARIABLE: str(seed), _SUPPLIED: "1"}
 
 

@@ -30,7 +30,7 @@ _SEED_PREFIX = (24).to_bytes(8, "little")
 
 
 def hash_parts(*parts: str | int) -> int:
-    """Returns the u64 partition hash of a sequence of strings and u64s."""
+    """Hashes a sequence of strings and unsigned 64-bit integers into a 64-bit partition key."""
     stream = b"".join(
         part.encode() + b"\xff" if isinstance(part, str) else part.to_bytes(8, "little")
         for part in parts
@@ -47,14 +47,22 @@ def key_partition_key(key: str) -> int:
 
 
 def idempotent_service_partition_key(service: str, idempotency_key: str) -> int:
-    """Returns the partition key of a plain service's call with an idempotency key."""
+    """Returns the partition key for an idempotent call to a plain (unkeyed) service.
+
+    The idempotency key selects one of the service's buckets, so duplicates of a call always reach
+    the same partition.
+    """
     bucket = key_partition_key(idempotency_key) % SERVICE_BUCKETS  # Reduce first, to hit the cache.
     return service_bucket_partition_key(service, bucket)
 
 
 @lru_cache(maxsize=8 * SERVICE_BUCKETS)
 def service_bucket_partition_key(service: str, bucket: int) -> int:
-    """Returns the partition key of one of a plain service's 512 buckets (``bucket`` modulo 512)."""
+    """Returns the partition key for a call to a plain (unkeyed) service.
+
+    Such a service has no object key to hash, so its calls are spread over 512 fixed partition keys,
+    called buckets. ``bucket`` selects one of them, modulo 512.
+    """
     return hash_parts(service, _SERVICE_DOMAIN, bucket % SERVICE_BUCKETS)
 
 
@@ -123,15 +131,18 @@ def idempotent_invocation_id(
 
 
 def run_uuid(schedule: str, created_lsn: int, planned_ms: int) -> int:
-    """Returns the u128 uuid of a schedule's run. Like a ULID, it starts with a timestamp."""
+    """Derives the u128 uuid of the invocation that a schedule starts at ``planned_ms``.
+
+    Like a ULID, the uuid begins with that timestamp.
+    """
     parts = (schedule, str(created_lsn), str(planned_ms))
     return planned_ms << 80 | _sha_uuid("schedule", *parts) >> 48
 
 
 def source_record_uuid(created_at_ms: int, *parts: str) -> int:
-    """Returns the u128 uuid of the invocation for the source record identified by ``parts``.
+    """Derives the u128 uuid of the invocation that handles a Kafka record or an outbox row.
 
-    Like a ULID, it starts with a timestamp.
+    ``parts`` must identify the record. Like a ULID, the uuid begins with a timestamp.
     """
     return (created_at_ms & 0xFFFF_FFFF_FFFF) << 80 | _sha_uuid("source", *parts) >> 48
 
@@ -207,7 +218,7 @@ def _native_siphash13(message: bytes) -> int:
 
 
 def _choose_siphash13() -> Callable[[bytes], int]:
-    """Returns the native implementation if it is available and correct, and otherwise ours."""
+    """Returns CPython's built-in SipHash if it passes a self-test, or else the pure Python one."""
     samples = (b"", b"perdure", bytes(range(32)))
     try:
         is_same = all(_native_siphash13(each) == siphash13(each) for each in samples)

@@ -1,4 +1,4 @@
-"""Validates and normalizes workers' host names, and encodes them for the host header."""
+"""Host names in the ``x-perdure-host`` header, which routes a call to workers on a given host."""
 
 from collections.abc import Mapping
 from urllib.parse import quote, unquote
@@ -12,12 +12,12 @@ _HOST_CHARACTERS_MAX = 255  # as in DNS
 
 
 def normalize_host(name: str) -> str:
-    """Returns the form in which host names are compared. As in DNS, case doesn't matter."""
+    """Normalizes a host name for comparison. As in DNS, case and trailing dots are ignored."""
     return name.strip().rstrip(".").lower()
 
 
 def check_host(name: object) -> str:
-    """Returns a normalized host name.
+    """Validates a user-supplied host name, and returns it in normalized form.
 
     Raises:
         TypeError, ValueError: The name is invalid.
@@ -34,15 +34,15 @@ def check_host(name: object) -> str:
 
 
 def format_host(name: str) -> str:
-    """Returns the header value for a host name. Raises the same errors as ``check_host``."""
+    """Validates a host name with ``check_host``, and percent-encodes it for ``x-perdure-host``."""
     return quote(check_host(name), safe="")
 
 
 def host_parts(headers: Mapping[str, str]) -> tuple[str, ...]:
-    """Returns the name and normalized value of the host header, or ``()`` if it is missing.
+    """Returns ``("x-perdure-host", normalized_host)``, or ``()`` if a call lacks that header.
 
-    They are added to a call's coalescing group or unique key, so that calls for different hosts
-    don't share an invocation.
+    The tuple becomes part of the key by which calls are debounced, batched or deduplicated, so that
+    calls for different hosts don't share an invocation.
     """
     text = headers.get(HOST_HEADER)
     return () if text is None else (HOST_HEADER, normalize_host(unquote(text)))

@@ -13,7 +13,10 @@ from functools import lru_cache
 from typing import NewType
 
 InvocationId = NewType("InvocationId", bytes)
-"""24 bytes: partition key (u64) and uuid (u128), big-endian. SDKs rely on this layout."""
+"""An invocation's binary id: a u64 partition key followed by a u128 uuid, both big-endian.
+
+SDKs rely on this 24-byte layout.
+"""
 
 PartitionId = NewType("PartitionId", int)
 """A zero-based partition number."""
@@ -55,7 +58,7 @@ def partition_of(partition_key: int, partition_count: int) -> PartitionId:
 
 
 def first_partition_key(partition: int, partition_count: int) -> int:
-    """Returns the lowest key of a partition."""
+    """Returns the lowest partition key in the range that the given partition owns."""
     return -(-(partition << 64) // partition_count)
 
 

@@ -28,7 +28,7 @@ _DATE = re.compile(r"[0-9]{4}-")
 
 
 def is_absolute_deadline(text: str) -> bool:
-    """Returns whether the value of a deadline header is a time rather than a duration."""
+    """Returns whether an ``x-perdure-deadline`` value is a timestamp rather than a duration."""
     return _DATE.match(text) is not None
 
 
@@ -68,7 +68,9 @@ def format_labels(labels: Iterable[tuple[str, str]]) -> str:
 
 
 def parse_labels(text: str) -> Labels:
-    """Parses encoded labels, including any with an empty value.
+    """Parses text such as ``team=billing,user=a%20b`` into sorted (name, value) pairs.
+
+    Pairs with an empty value are kept, because in an update they remove the label.
 
     Raises:
         ValueError: The text or one of its labels is invalid.

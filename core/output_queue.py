@@ -1,4 +1,4 @@
-"""Writes output without ever waiting for its reader.
+"""Non-blocking output for logs, so that a slow or dead reader can't affect the process.
 
 A stuck log collector must not stall a process, and a closed pipe must not end it. Lines therefore
 go through a bounded queue to a thread, and are dropped and counted if they can't be written. A
@@ -34,7 +34,11 @@ _queues = list["OutputQueue"]()
 
 
 class OutputQueue(io.RawIOBase):
-    """A binary stream for a file descriptor. ``write`` never blocks and never fails."""
+    """A binary stream that writes to a file descriptor from a background thread.
+
+    ``write`` never waits for the reader and never raises. Lines that can't be written are counted
+    in ``dropped_lines``. Regular files bypass the thread and are written directly.
+    """
 
     def __init__(self, descriptor: int, bytes_max: int = OUTPUT_QUEUE_BYTES_MAX) -> None:
         self.name = descriptor
@@ -49,7 +53,7 @@ class OutputQueue(io.RawIOBase):
         _queues.append(self)
 
     def write(self, data: Any) -> int:
-        """Queues whole lines, or drops them if the queue is full."""
+        """Queues ``data``, which should consist of whole lines. Drops it if the queue is full."""
         lines = bytes(data)
         if self._is_file:
             self._write_now(lines)
@@ -125,12 +129,15 @@ def queue_stderr() -> None:
 
 
 def count_dropped_lines() -> int:
-    """Returns the number of lines that this process has dropped."""
+    """Returns how many lines of output this process has lost to full queues or write errors."""
     return sum(queue.dropped_lines for queue in _queues)
 
 
 @atexit.register
 def flush_output() -> None:
-    """Gives the queues a short time to empty. Call it before ``os._exit``."""
+    """Waits for queued output to be written, for up to ``OUTPUT_FLUSH_MS`` per queue.
+
+    This runs automatically at exit. Call it explicitly before ``os._exit``, which skips ``atexit``.
+    """
     for queue in _queues:
         queue.wait_written()

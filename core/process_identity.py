@@ -25,7 +25,10 @@ def pid_namespace() -> str:
 
 
 def has_exited(pid: int) -> bool:
-    """Returns whether a process in this pid namespace is certainly gone."""
+    """Returns True if the process has exited, and False if it is running or we can't tell.
+
+    ``pid`` must come from the same pid namespace as this process (see ``pid_namespace``).
+    """
     try:
         os.kill(pid, 0)
         return sys.platform == "linux" and _stat(pid)[0] == "Z"  # its parent hasn't reaped it yet

@@ -74,7 +74,10 @@ class RestartBackoff:
         self._delay_ms = 0.0
 
     def next_delay_ms(self, lifetime_s: float) -> float:
-        """Counts an exit or a failed start, and returns the delay before the next start."""
+        """Records that the process exited or failed to start, and returns the restart delay.
+
+        ``lifetime_s`` is how long the process ran.
+        """
         self.failures = 1 if lifetime_s * 1000 >= self._max_ms else self.failures + 1
         self._delay_ms = self._initial_ms if self.failures == 1 else 2 * self._delay_ms
         self._delay_ms = min(self._delay_ms, self._max_ms)
@@ -82,5 +85,5 @@ class RestartBackoff:
 
 
 def with_jitter(delay_ms: float, entropy: Entropy) -> float:
-    """Adds random jitter to a delay."""
+    """Lengthens a delay by a random amount of up to 30% or 3 ms, whichever is greater."""
     return delay_ms + entropy.jitter(max(delay_ms * _JITTER_SHARE, _JITTER_MS_MIN))

@@ -19,7 +19,7 @@ STATUS_WORDS = {
     "cancelled": "cancelled",
     "killed": "killed",
 }
-"""A completed invocation is shown with its outcome."""
+"""Maps each status to its display name. Outcomes such as "failed" stand in for "completed"."""
 
 SYNONYMS: dict[str, tuple[str, ...]] = {
     **{word: (name,) for name, word in STATUS_WORDS.items() if word != name},

@@ -87,7 +87,10 @@ _process_fields: dict[str, object] = {}
 
 
 def name_process(**fields: object) -> None:
-    """Adds fields to every event, to distinguish processes that share stderr."""
+    """Adds the given fields to every event that this process logs from now on.
+
+    They show which process wrote a line when several processes share stderr.
+    """
     _process_fields.update(fields)
 
 

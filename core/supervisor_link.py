@@ -1,7 +1,8 @@
-"""A worker's end of the socket to its supervisor, usually a ``WorkerGroup``.
+"""The worker's side of the control socket between a worker process and its supervisor.
 
-The worker sends one JSON array per line: a ``Report`` and its text. The supervisor sends single
-bytes. A worker that sends nothing is still restarted when it exits, and killed with its supervisor.
+The supervisor, usually a ``WorkerGroup``, sends single-byte commands. The worker sends reports, one
+JSON array per line, such as ``["ready", "Greeter Cart"]``. A worker that never reports is still
+restarted when it exits, and killed when its supervisor dies.
 """
 
 import asyncio
@@ -13,11 +14,14 @@ from contextlib import suppress
 from enum import StrEnum
 
 DRAIN = b"D"
-"""Finish the running steps, however long they take, and exit."""
+"""Tells the worker to finish its running steps, however long they take, and then exit."""
 CONNECTION = b"+"
-"""Serve the attached connection. Report ``RECEIVED``, and send an empty line when it closes."""
+"""Passes a client connection to the worker, as a file descriptor attached to this byte.
+
+The worker replies with ``Report.RECEIVED``, and sends an empty line when the connection closes.
+"""
 PING = b"?"
-"""Report ``ALIVE``, which shows that the event loop is running."""
+"""Asks the worker to reply with ``Report.ALIVE``, to show that its event loop isn't blocked."""
 
 _SEND_S = 5.0
 
@@ -35,7 +39,10 @@ class Report(StrEnum):
 
 
 class SupervisorLink:
-    """Sends reports from any thread, and receives the supervisor's commands on the event loop."""
+    """A worker's control connection to its supervisor.
+
+    Reports can be sent from any thread. The supervisor's commands are handled on the event loop.
+    """
 
     current: "SupervisorLink | None" = None
 
@@ -90,7 +97,7 @@ class SupervisorLink:
                 return
 
     def close(self) -> None:
-        """Reports that the worker is about to exit."""
+        """Tells the supervisor that this worker is about to exit, and closes the socket."""
         SupervisorLink.current = None
         self.report(Report.STOPPED)
         self._loop.remove_reader(self._receiver.fileno())

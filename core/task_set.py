@@ -1,9 +1,9 @@
-"""The background tasks that an object owns.
+"""A container that keeps background tasks alive, and cancels them when their owner closes.
 
-The event loop holds only weak references to tasks, so their owner has to keep them alive, and has
-to cancel them when it closes. Tasks are cancelled in the order in which they were added, which
-keeps simulations reproducible. A ``TaskSet`` doesn't handle failures: for tasks whose failure must
-stop the process, see ``task_supervisor``.
+The event loop holds only weak references to tasks, so an unreferenced task may be garbage
+collected. Tasks are cancelled in the order in which they were added, which keeps simulations
+reproducible. A ``TaskSet`` doesn't handle failures: for tasks whose failure must stop the process,
+see ``task_supervisor``.
 """
 
 import asyncio

@@ -30,7 +30,7 @@ class Supervisor:
         self.failure: BaseException | None = None
 
     def start(self, name: str, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
-        """Runs ``work`` as a background task with this name."""
+        """Runs ``work`` in a named background task, whose failure ``wait_failed`` will report."""
         task = asyncio.create_task(work, name=name)
         self._tasks[task] = name
         task.add_done_callback(self._on_done)
@@ -87,7 +87,7 @@ async def run_together(*works: Awaitable[T]) -> list[T]:
 
 
 def _fix_timeout_errors() -> None:
-    """Patches ``asyncio.timeout`` so that it always raises TimeoutError.
+    """Patches ``asyncio.timeout`` so that an expired timeout reliably raises TimeoutError.
 
     Before Python 3.11.4 (Debian 12 has 3.11.2), it raises CancelledError in a task that has
     survived an earlier cancellation, as happens with task groups. A loop that waits with a timeout

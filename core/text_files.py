@@ -20,17 +20,17 @@ _MARKS = (
 
 
 def read_text(path: Path, bytes_max: int = TEXT_FILE_BYTES_MAX) -> str:
-    """Returns the text of a file, with ``\\n`` as its line ending.
+    r"""Reads a UTF-8, UTF-16 or UTF-32 text file, and converts its line endings to ``\\n``.
 
     Raises:
-        OSError: the file can't be read.
-        ValueError: it is too large, or isn't text in a supported encoding.
+        OSError: The file can't be read.
+        ValueError: The file is too large, or isn't text in a supported encoding.
     """
     return decode_text(read_bytes(path, bytes_max))
 
 
 def read_utf8(path: Path, bytes_max: int = TEXT_FILE_BYTES_MAX) -> bytes:
-    """Reads a file, and converts it with ``to_utf8``. Raises the same errors as ``read_text``."""
+    """Like ``read_text``, but returns the bytes from ``to_utf8``, with line endings unchanged."""
     return to_utf8(read_bytes(path, bytes_max))
 
 

@@ -3,11 +3,17 @@
 from datetime import UTC, datetime
 
 _TIME_MS_MAX = 253_402_300_799_999
-"""The end of the year 9999. Later times, such as those from a long retention, are clamped."""
+"""The last millisecond of the year 9999, which is the latest that RFC 3339 can express.
+
+Later times, which a very long retention period can produce, are clamped to it.
+"""
 
 
 def format_time(time_ms: int) -> str:
-    """Formats a time as RFC 3339 in UTC, with the ``Z`` suffix that clients expect."""
+    """Formats milliseconds since the epoch as RFC 3339, such as ``2026-01-31T12:00:00.000Z``.
+
+    Clients expect the ``Z`` suffix rather than ``+00:00``.
+    """
     seconds, rest_ms = divmod(min(time_ms, _TIME_MS_MAX), 1000)
     stamp = datetime.fromtimestamp(seconds, UTC).replace(microsecond=rest_ms * 1000)
     return stamp.isoformat(timespec="milliseconds").replace("+00:00", "Z")

@@ -35,7 +35,10 @@ _OF_IMAGE = {
 
 
 def find_node_variables(environment: Mapping[str, str]) -> list[str]:
-    """Returns the sorted names of the variables that a user has set for a node."""
+    """Returns the sorted names of the ``PERDURE_…`` variables that would configure a node.
+
+    The Docker image's defaults are left out, because the user didn't set them.
+    """
     defaults = _OF_IMAGE if _OF_IMAGE.keys() <= environment.keys() else {}
     return sorted(
         name

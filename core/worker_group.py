@@ -38,7 +38,7 @@ class WorkerFailed(Exception):
 
 
 class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """A worker's shutdown grace period, recycling limits and service filter."""
+    """Settings for a worker: its shutdown grace period, when to recycle it, and what it serves."""
 
     grace_s: float = limits.STEP_GRACE_MS / 1000
     invocations_max: int | None = None
@@ -57,7 +57,11 @@ class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class WorkerGroup:
-    """Supervises ``count`` workers. See ``WorkerProcess`` for ``command`` and ``outputs``."""
+    """Keeps ``count`` worker processes running, restarting or replacing them as needed.
+
+    Each worker runs ``command``. ``outputs`` maps the file descriptors to capture (1, 2 or both) to
+    callbacks that receive the workers' output.
+    """
 
     def __init__(
         self,
@@ -75,7 +79,7 @@ class WorkerGroup:
         self.fetch_environment: Callable[[], Awaitable[Mapping[str, str]]] = _no_variables
         """Returns extra environment variables for the next worker, or raises ``WorkerFailed``."""
         self.shares_stdin = False
-        """If true, only the next worker inherits stdin, which debuggers need."""
+        """Set this to let the next worker inherit stdin, as debuggers need. It is then reset."""
         self._command, self._env, self._outputs = command, env or {}, outputs
         self._grace_s = grace_s
         self._clock = clock
@@ -95,13 +99,14 @@ class WorkerGroup:
 
     @property
     def serving(self) -> list[WorkerProcess]:
-        """The workers that take new work."""
+        """The workers that are ready for new work, as opposed to starting or draining."""
         return [worker for worker in self._current.values() if worker.is_ready]
 
     def fork_first(self) -> int | None:
-        """Forks the first worker, which avoids starting another interpreter.
+        """Starts the first worker by forking, which saves launching another interpreter.
 
-        Call this before creating an event loop. See ``WorkerProcess.fork`` for the return value.
+        Call this before creating an event loop. Returns None in the parent. In the child, it
+        returns the file descriptor to pass to ``SupervisorLink``.
         """
         with suppress(OSError):  # ``start`` retries
             worker = WorkerProcess(next(iter(self._backoffs)), self._outputs)
@@ -250,7 +255,11 @@ class WorkerGroup:
                 return
 
     async def _replace(self, names: Sequence[str], timeout_s: float) -> list[WorkerProcess]:
-        """Replaces either all of the named workers or, if any candidate fails, none of them."""
+        """Starts replacements for the named workers, and returns them once all are ready.
+
+        Only then are the old workers told to drain. If any replacement fails, all of the old
+        workers keep serving, and ``WorkerFailed`` is raised.
+        """
         candidates = list[WorkerProcess]()
 
         def find_failure() -> str:

@@ -82,7 +82,10 @@ class WorkerProcess:
     def spawn(
         self, command: Sequence[str], env: Mapping[str, str], *, shares_stdin: bool = False
     ) -> None:
-        """Runs a command, with the descriptor for its ``SupervisorLink`` as the last argument."""
+        """Starts the worker by running ``command`` in a child process.
+
+        The file descriptor for the worker's ``SupervisorLink`` is appended as the last argument.
+        """
         with self._theirs, ExitStack() as on_failure:
             on_failure.push(self._ours)
             channel = self._their_channel.fileno()
@@ -97,7 +100,10 @@ class WorkerProcess:
             on_failure.pop_all()
 
     def fork(self) -> int | None:
-        """Forks. Returns the ``SupervisorLink`` descriptor in the child, None in the parent."""
+        """Starts the worker by forking this process.
+
+        Returns None in the parent, and the file descriptor for ``SupervisorLink`` in the child.
+        """
         with self._theirs, self._ours:
             if (child := fork_child()) is not None:
                 self.child, self._ours = child, self._ours.pop_all()
@@ -212,7 +218,10 @@ class WorkerProcess:
 
 
 class _LineReader:
-    """Reads lines on the event loop, splitting any that exceed ``line_bytes_max``."""
+    """Reads a pipe or socket on the event loop, and passes complete lines to ``on_lines``.
+
+    An unfinished line is passed on early once it reaches ``line_bytes_max``.
+    """
 
     def __init__(
         self,
@@ -230,7 +239,7 @@ class _LineReader:
         asyncio.get_running_loop().add_reader(self._descriptor, self._read)
 
     def finish(self) -> None:
-        """Reads what is left, without waiting for the end of the stream."""
+        """Delivers the remaining output, including a partial line, without waiting for EOF."""
         for _ in range(_FINAL_READS):
             if not self._read():
                 break

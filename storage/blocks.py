@@ -27,7 +27,7 @@ _LEVEL = -1  # rows repeat whole ids and names, so entropy coding would only dou
 
 Row = tuple[bytes, bytes]
 Block = tuple[Sequence[bytes], Sequence[bytes]]
-"""Keys in ascending order, and their values."""
+"""A decompressed block, as two parallel sequences: its sorted keys, and their values."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(tuple[tuple[bytes, ...], tuple[bytes, ...]]).decode
@@ -59,10 +59,11 @@ def unpack(value: bytes) -> Block:
 
 
 def pack(keys: Sequence[bytes], values: Sequence[bytes]) -> list[Row]:
-    """Packs sorted rows into entries.
+    """Compresses sorted rows into blocks, and returns the (key, value) pairs to store in LMDB.
 
-    The first byte of a key identifies its table. Rows of table 0 are never packed together, so that
-    every release can read the file's metadata.
+    A row with a large value is stored on its own. The first byte of a key identifies its table, and
+    a block never spans tables. Rows of table 0 are never packed together, so that every release can
+    read the file's metadata.
     """
     if not keys:
         return []

@@ -44,10 +44,12 @@ class Compaction(Protocol):
         ...
 
     def copy(self) -> None:
-        """Writes and syncs the copy. Run this on a separate thread, so that commits continue.
+        """Copies the store's live data to a new file, and syncs that file.
+
+        Don't run this on the storage thread, where it would block commits.
 
         Raises:
-            OSError: the disk is full or failed, or the copy was cancelled.
+            OSError: The disk is full or has failed, or the copy was cancelled.
         """
         ...
 
@@ -91,16 +93,22 @@ class CompactableStore(Protocol):
         ...
 
     def begin_compaction(self) -> Compaction:
-        """Pins the last commit and starts tracking changes. Runs on the storage thread."""
+        """Starts compacting the store as of its last commit. Call this on the storage thread.
+
+        Keys that later commits change are tracked, so that ``switch`` can update the copy.
+        """
         ...
 
     def refresh(self) -> None:
-        """Makes the last commit visible, and moves reads to the current file."""
+        """Makes the last commit visible to reads, which move to the new file after a ``switch``."""
         ...
 
 
 class MissedChanges:
-    """The keys changed since a compaction started. Their values aren't held in memory."""
+    """Tracks the keys that change during a compaction, so that the copy can catch up later.
+
+    Only keys are held in memory. Their values are read from the store when they are needed.
+    """
 
     def __init__(self) -> None:
         self._cleared: set[Range] = set()
@@ -121,7 +129,10 @@ class MissedChanges:
     def commits(
         self, get: Callable[[bytes], bytes | None]
     ) -> Iterator[tuple[list[Range], list[bytes], list[Row]]]:
-        """Yields commits that bring the copy up to date. ``get`` returns a key's current value."""
+        """Yields the ``(cleared, deleted, written)`` batches that bring the copy up to date.
+
+        ``get`` must return a key's current value in the original store, or None if it was deleted.
+        """
         cleared = sorted(self._cleared)
         deleted: list[bytes] = []
         written: list[Row] = []

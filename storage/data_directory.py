@@ -83,9 +83,9 @@ def lock_folder(root: Path) -> FolderLock:
 
 
 def nodes_beside(root: Path) -> list[str]:
-    """Returns the names of other nodes with data in the same base directory.
+    """Returns the names of other nodes whose data directories are siblings of ``root``.
 
-    A machine's engine processes, such as ``n1`` and ``n1-p2``, don't list each other.
+    Engine processes of the same server, such as ``n1`` and ``n1-p2``, don't count as other nodes.
     """
     try:
         entries = sorted(root.parent.iterdir())
@@ -132,11 +132,11 @@ def open_disk(root: Path) -> OsDisk:
 
 
 def read_marker(disk: Disk) -> Marker | None:
-    """Returns the marker, or None if the directory was never used.
+    """Reads and verifies the ``MARKER`` file. Returns None if the data directory was never used.
 
     Raises:
-        DataDirectoryTooNew: a later release wrote the marker.
-        DataDirectoryDamaged: the marker can't be read, or there is data without one.
+        DataDirectoryTooNew: A later release wrote the file.
+        DataDirectoryDamaged: The file is corrupt, or is missing although the directory has data.
     """
     if not disk.exists(MARKER):
         if any(disk.exists(folder) for folder in ("wal", PARTITIONS_FOLDER)):
@@ -164,10 +164,10 @@ def read_marker(disk: Disk) -> Marker | None:
 
 
 def write_marker(disk: Disk, marker: Marker) -> None:
-    """Replaces the marker atomically and durably.
+    """Writes the data directory's ``MARKER`` file atomically and durably, with a checksum.
 
     Raises:
-        DiskFull: there is no space. The old marker remains.
+        DiskFull: The disk is full. The existing file is left unchanged.
     """
     document = {**asdict(marker), "checksum": _checksum(marker)}
     try:
@@ -200,12 +200,13 @@ def check_not_clustered(disk: Disk) -> None:
 
 
 def check_promoted(disk: Disk, number: int | None) -> None:
-    """Checks that a cluster node may use the data directory.
+    """Prevents a cluster node from starting on a single node's data that hasn't been promoted.
 
-    ``number`` is the node's 1-based position in ``cluster.members``.
+    ``perdure cluster promote`` must convert such a directory first. ``number`` is the node's
+    1-based position in ``cluster.members``, and only affects the advice in the error message.
 
     Raises:
-        DataDirectoryForeign: the directory belongs to a single node that hasn't been promoted.
+        DataDirectoryForeign: The directory belongs to a single node that hasn't been promoted.
     """
     if disk.exists(SINGLE_NODE_REGISTER) and not disk.exists(PROMOTION_PLAN):
         advice = (

@@ -28,7 +28,7 @@ _UNSUPPORTED = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.E
 
 
 class DiskFullError(OSError):
-    """Raised if there is no space for new blocks."""
+    """Raised if a write fails because the disk is full or the user's quota is exhausted."""
 
 
 class File(Protocol):
@@ -61,10 +61,13 @@ class File(Protocol):
 
 
 class Disk(Protocol):
-    """A directory tree. Names are relative to its root, with ``/`` between folders."""
+    """File operations within one directory tree, which may be real, in memory or simulated.
+
+    Names are paths relative to the root of the tree, with ``/`` as the separator.
+    """
 
     def make_folder(self, name: str) -> None:
-        """Creates the folder and its parents durably, unless they exist."""
+        """Creates a folder and any missing parents, like ``mkdir -p``, and syncs them to disk."""
         ...
 
     def list_folder(self, name: str) -> list[str]:
@@ -267,9 +270,9 @@ class FolderLock:
         self._fd = os.open(root / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, _FILE_MODE)
 
     def try_acquire(self) -> bool:
-        """Acquires the lock and writes the process id into the file.
+        """Tries to take the lock without blocking. Returns False if another process holds it.
 
-        Returns False if another process has the lock.
+        On success, this process's id is written to the lock file, where ``holder`` can read it.
         """
         try:
             fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -315,7 +318,10 @@ def avoid_copy_on_write(folder: Path) -> None:
 
 
 def copies_on_write(folder: Path) -> bool:
-    """Returns False if ``avoid_copy_on_write`` is in effect for new files in the folder."""
+    """Returns True unless the folder has the no-copy-on-write flag (see ``avoid_copy_on_write``).
+
+    This doesn't check whether the file system uses copy-on-write at all.
+    """
     fd = os.open(folder, os.O_RDONLY | os.O_CLOEXEC)
     try:
         return not _read_flags(fd) & _NO_COPY_ON_WRITE
@@ -347,7 +353,7 @@ def _raise_if_full(error: OSError, path: Path) -> None:
 
 
 def sync_path(path: Path) -> None:
-    """Syncs a folder's entries or a file's content."""
+    """Flushes a file's content or a folder's directory entries to disk, like ``fsync``."""
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         sync_descriptor(fd)

@@ -46,23 +46,27 @@ class SealedStore:
         return next(iter(self._keys), b"").hex()
 
     def over(self, store: ObjectStore) -> "SealedStore":
-        """Wraps another store with the same keys."""
+        """Returns a new ``SealedStore`` that wraps ``store`` and uses the same encryption keys."""
         return SealedStore(store, list(self._keys.values()), self._entropy)
 
     @property
     def key_ids(self) -> Sequence[str]:
-        """The ids of all keys, in key file order."""
+        """The ids of all encryption keys, in the order in which the key file lists them."""
         return [id.hex() for id in self._keys]
 
     def key_id_of(self, key: str) -> str:
-        """Returns the id of an object's encryption key, or "" if it is unencrypted or missing."""
+        """Returns the id of the encryption key that was used for the object named ``key``.
+
+        Returns an empty string if the object is unencrypted or doesn't exist.
+        """
         stored = self.inner.get(key)
         return _read_key_id(stored.content) if stored is not None else ""
 
     def reencrypt(self, key: str) -> bool:
-        """Re-encrypts a small object with the primary key, if it currently uses a secondary key.
+        """Re-encrypts the object named ``key`` with the current encryption key, after a rotation.
 
-        Returns True if the object was rewritten. A concurrent write or deletion takes precedence.
+        Returns True if the object was rewritten. It is left alone unless it uses one of the older
+        keys, and a concurrent write or deletion takes precedence. This is meant for small objects.
         """
         stored = self.inner.get(key)
         if stored is None or _read_key_id(stored.content) not in self.key_ids[1:]:
@@ -120,10 +124,12 @@ class SealedStore:
 
 
 def read_sealing_keys(path: Path) -> list[bytes]:
-    """Reads a file with one base64-encoded 32-byte key per line. ``#`` starts a comment line.
+    """Reads the encryption keys from the file that ``snapshots.key-file`` names.
+
+    Each line holds one base64-encoded 32-byte key. Blank lines and ``#`` comment lines are ignored.
 
     Raises:
-        InvalidConfiguration: the file is unreadable, is malformed or contains no keys.
+        InvalidConfiguration: The file is unreadable, is malformed or contains no keys.
     """
     try:
         lines = read_text(path).splitlines()

@@ -59,7 +59,7 @@ class MapFull(Exception):
 
 
 class Snapshot(Protocol):
-    """A read-only view of one commit, for use by one thread at a time.
+    """A read-only view of the store as of one commit, for use by one thread at a time.
 
     If the store's memory map grows, the snapshot may advance to the latest commit.
     """
@@ -75,22 +75,23 @@ class Snapshot(Protocol):
     def scan(
         self, lower: bytes, upper: bytes, rows_max: int, bytes_max: int
     ) -> list[tuple[bytes, bytes]]:
-        """Returns the first entries in ``[lower, upper)``, up to ``rows_max`` and ``bytes_max``.
+        """Returns one page of the (key, value) pairs in ``[lower, upper)``, in ascending order.
 
-        At least one entry is returned, unless the range is empty.
+        The page ends once it has ``rows_max`` rows or its values total at least ``bytes_max``. It
+        is empty only if the range is empty.
 
         Raises:
-            PartitionUnavailable: the store was closed.
+            PartitionUnavailable: The store was closed.
         """
         ...
 
     def scan_back(
         self, lower: bytes, upper: bytes, rows_max: int, bytes_max: int
     ) -> list[tuple[bytes, bytes]]:
-        """Returns the last entries with keys in ``[lower, upper)``, in descending order.
+        """Like ``scan``, but starts at the end of the range and goes in descending order.
 
         Raises:
-            PartitionUnavailable: the store was closed.
+            PartitionUnavailable: The store was closed.
         """
         ...
 
@@ -152,15 +153,18 @@ class KeyValueStore(Protocol):
     def refresh(self) -> None:
         """Makes the last commit visible to ``get`` and ``scan``.
 
-        No commit may be running, unless a compaction is in progress.
+        Don't call this during a commit, because it may reopen the file. It never does so while a
+        compaction is in progress, so the restriction doesn't apply then.
         """
         ...
 
     def snapshot(self) -> Snapshot:
-        """Returns a snapshot of the last commit. Close it promptly, because it pins pages.
+        """Returns a read-only view of the store as of the last commit.
+
+        Close it promptly: while it is open, the store can't reuse the pages that it refers to.
 
         Raises:
-            PartitionUnavailable: too many snapshots are open.
+            PartitionUnavailable: Too many snapshots are open.
         """
         ...
 
@@ -290,7 +294,10 @@ class LmdbStore:
         return LmdbSnapshot(self._env, self._snapshots, self._snapshots_lock, self._report_damage)
 
     def begin_backup(self) -> "LmdbBackup":
-        """Pins the last commit so that it can be copied. Don't call this during a commit."""
+        """Opens a read transaction from which the store can be copied while writes continue.
+
+        Don't call this during a commit, because it may have to grow the memory map first.
+        """
         info = self._env.info()
         used = (info["last_pgno"] + 1) * self._env.stat()["psize"]
         # The map can't grow during a backup, and pages that the backup uses can't be reused.
@@ -301,7 +308,7 @@ class LmdbStore:
             return LmdbBackup(self._env, self._end_backup)
 
     def begin_compaction(self) -> "LmdbCompaction":
-        """Pins the last commit and starts tracking changes. Runs on the storage thread."""
+        """Starts compacting the store as of its last commit. Call this on the storage thread."""
         # LMDB refuses to open a path twice, and the last copy is still open under its old path.
         self._compaction_count += 1
         folder = self._path.with_name(f"{COMPACTION_PREFIX}{self._compaction_count}")
@@ -347,9 +354,10 @@ class LmdbStore:
                 self._close_files()
 
     def start_over(self, remove_file: Callable[[], None]) -> bool:
-        """Closes the file, calls ``remove_file`` to dispose of it, and opens an empty one.
+        """Replaces a damaged store with an empty one. Don't call this during a commit.
 
-        Returns False if the file still has readers. No commit may be running.
+        ``remove_file`` is called to dispose of the old file once it is closed. Returns False, and
+        keeps the file, if a snapshot, backup or compaction is still using it.
         """
         if (compaction := self._compaction) is not None:
             compaction.cancel("the tables are damaged")
@@ -415,7 +423,10 @@ class LmdbStore:
         failpoint("compaction.after_rename")
 
     def _end_compaction(self) -> bool:
-        """Closes the replaced file, which frees its space. Returns False while it is being read."""
+        """Closes the file that a compaction has replaced, which frees its disk space.
+
+        Returns False, and leaves the file open, if a snapshot or backup may still be reading it.
+        """
         with self._snapshots_lock:
             self._compaction = None
             replaced = self._replaced
@@ -552,7 +563,7 @@ class LmdbBackup:
         yield batch
 
     def release(self) -> None:
-        """Unpins the commit. This is idempotent."""
+        """Ends the backup's read transaction. Calling this again does nothing."""
         reader, self._reader = self._reader, None
         if reader is not None:
             self._end(reader)
@@ -675,13 +686,13 @@ class LmdbCompaction:
 
 
 def read_value(folder: Path, key: bytes, entry_count: int | None = None) -> bytes | None:
-    """Reads one value from an LMDB file that isn't being written, and checks its entry count.
+    """Checks that an LMDB file is complete, and returns the value of ``key`` in it, if any.
 
-    The count recorded in the file must equal ``entry_count``. If that is None, the entries are
-    counted with a full scan instead.
+    The number of entries recorded in the file must equal ``entry_count`` or, if that is None, the
+    number found by a full scan. The file is opened without locking, so nothing may write to it.
 
     Raises:
-        SnapshotDamaged: the file is unreadable or incomplete.
+        SnapshotDamaged: The file is unreadable or incomplete.
     """
     try:
         with (

@@ -35,7 +35,7 @@ T = TypeVar("T")
 
 
 class Layout(Enum):
-    """How a file stores its rows."""
+    """Whether an LMDB file stores its rows individually, in compressed blocks, or as a mixture."""
 
     PLAIN = b""  # one entry per row, readable by every release
     MIGRATING = b"migrating"  # commits write blocks, but older rows aren't packed yet
@@ -108,9 +108,10 @@ class RowReader:
                 has_entry = cursor.next()
 
     def scan_back(self, lower: bytes, upper: bytes, *, has_values: bool = True) -> Generator[Row]:
-        """Yields the rows in ``[lower, upper)``, descending.
+        """Yields the rows in ``[lower, upper)`` in descending order.
 
-        Without ``has_values``, rows outside of blocks are yielded with an empty value.
+        Pass ``has_values=False`` if only the keys are needed. Rows that aren't in a block are then
+        yielded with an empty value, which avoids copying large values.
         """
         with self.txn.cursor() as cursor:
             has_entry = cursor.set_range(upper) or cursor.last()
@@ -135,10 +136,10 @@ def write_rows(
     written: Sequence[Row],
     may_pack: bool,
 ) -> Layout:
-    """Deletes the ranges and keys, and then writes the rows. Returns the file's new layout.
+    """Deletes the ``cleared`` ranges and ``deleted`` keys, then stores the ``written`` rows.
 
-    ``may_pack`` switches a plain file to blocks. The file reverts to the plain layout only if all
-    its rows are cleared.
+    Returns the file's resulting layout. If ``may_pack`` is true, a file with the plain layout
+    starts using compressed blocks. It reverts to the plain layout only if all its rows are cleared.
     """
     layout = stored_layout = read_layout(txn)
     with txn.cursor() as cursor:
@@ -196,7 +197,10 @@ def _merge(
     cursor: "lmdb.Cursor[memoryview]",
     changes: dict[bytes, bytes | None],
 ) -> None:
-    """Applies the changes, rewriting each affected entry once. A value of None deletes a row."""
+    """Merges changed rows into the file's blocks, rewriting each affected block only once.
+
+    ``changes`` maps each key to its new value, or to None if the row is to be deleted.
+    """
     changed, start = sorted(changes), 0
     while start < len(changed):
         last, block, upper = _find_entry(cursor, changed[start])

@@ -107,7 +107,7 @@ def folder_of(name: str) -> str:
 
 
 class _Rows(NamedTuple):
-    """The immutable entries of one commit, along with their sorted keys."""
+    """The store's entire contents as of one commit, with the keys sorted for range scans."""
 
     values: Mapping[bytes, bytes]
     keys: Sequence[bytes]
@@ -125,7 +125,7 @@ class MemoryTables:
 
     @property
     def committed(self) -> Mapping[bytes, bytes]:
-        """The entries of the last commit."""
+        """All of the store's keys and values, as of the last commit."""
         return self.rows.values
 
     @committed.setter

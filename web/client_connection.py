@@ -100,7 +100,7 @@ class ClientConnection(asyncio.Protocol):
         return self.is_responsive and not self.is_retired() and self.codec.can_open()
 
     def has_capacity(self) -> bool:
-        """Like ``can_open``, but ignores whether the peer is responding to pings."""
+        """Returns whether there is room for another stream, even if a ping is overdue."""
         return not self.is_retired() and self.codec.can_open()
 
     def is_retired(self) -> bool:
@@ -254,9 +254,10 @@ class ClientConnection(asyncio.Protocol):
         self._abort()
 
     def drop_if_silent(self, received_bytes: int) -> None:
-        """Aborts the connection if its byte counter still equals the given ``received_bytes``.
+        """Aborts the connection if nothing has arrived since ``received_bytes`` was sampled.
 
-        Does nothing while reading is paused.
+        Pass an earlier value of ``self.received_bytes``. This cleans up a dead connection after its
+        worker has reconnected. Does nothing while reading is paused.
         """
         if self.received_bytes == received_bytes and self.is_reading and not self.is_closed:
             self.drop("the worker has replaced this connection, which had gone silent")

@@ -22,14 +22,15 @@ class ClientLimits(msgspec.Struct, frozen=True):
     idle_ms: int = CONNECTION_IDLE_MS
     connect_retry_ms: int = CONNECT_RETRY_MS
     pause_ms_max: int | None = None
-    """The longest process pause after which queued output is still sent. Only clusters set this.
+    """How long output may wait for a flush before the connection is aborted instead.
 
-    After a longer pause, another node may have taken over.
+    A longer wait means that this process was paused, and another node may have taken over as leader
+    in the meantime. Only clusters set this.
     """
     is_kept: bool = False
     """Whether idle connections are kept open and pinged."""
     is_peer_delaying: bool = True
-    """Whether the peer may use Nagle's algorithm. See ``acknowledgement_of``."""
+    """Whether the peer may use Nagle's algorithm, in which case we send TCP ACKs immediately."""
     delivery_ms_max: int | None = None
     """The maximum time for sent data to reach the peer. See ``DeliveryDeadline``."""
     read_rest_ms: int = 0

@@ -49,10 +49,10 @@ def check_size(headers: Headers, size_max: int | None) -> None:
 
 
 def check_fields(headers: Headers) -> None:
-    """Guards against header injection.
+    """Rejects headers with control characters, such as line breaks, to prevent header injection.
 
     Raises:
-        ValueError: A name or value contains control characters.
+        ValueError: A name or value contains a control character other than a tab.
     """
     for name, value in headers:
         if any(byte < 0x20 and byte != 0x09 for byte in name + value):
@@ -99,7 +99,7 @@ class Reset(msgspec.Struct, frozen=True):
 
 
 def describe_code(code: int) -> str:
-    """Formats an HTTP/2 error code with its name."""
+    """Formats an HTTP/2 error code for a message, such as ``REFUSED_STREAM, code 7``."""
     name = _ERROR_CODES[code] if code < len(_ERROR_CODES) else "unknown error"
     return f"{name}, code {code}"
 
@@ -240,10 +240,13 @@ class ServerCodec(Protocol):
         ...
 
     def respond(self, stream: int, status: int, headers: Headers, body: bytes) -> list[Event]:
-        """Queues a complete response, and returns the events of the next pipelined request.
+        """Queues a complete response to the request on the given stream.
 
-        If the request is still arriving, the remainder is discarded. HTTP/2 then resets the stream
-        after the response, and HTTP/1.1 closes the connection.
+        If an HTTP/1.1 client has already pipelined its next request, that request's events are
+        returned.
+
+        If the request being answered is still arriving, the remainder is discarded. HTTP/2 then
+        resets the stream after the response, and HTTP/1.1 closes the connection.
 
         Raises:
             ValueError: A header is invalid. Nothing is queued.
@@ -263,9 +266,10 @@ class ServerCodec(Protocol):
         ...
 
     def end(self, stream: int, trailers: Headers | None = None) -> list[Event]:
-        """Ends a streamed response, and returns the events of the next pipelined request.
+        """Ends a streamed response. Only HTTP/2 sends the trailers.
 
-        Only HTTP/2 sends the trailers.
+        If an HTTP/1.1 client has already pipelined its next request, that request's events are
+        returned.
         """
         ...
 

@@ -28,10 +28,11 @@ if TYPE_CHECKING:  # Imported lazily to speed up startup.
 
 
 class HttpClient:
-    """Manages all of a node's HTTP connections to services.
+    """An asynchronous HTTP/1.1 and HTTP/2 client, with a connection pool for each origin.
 
     ``in_process`` maps host names to applications in this process, which are called without a
-    socket. ``make_tls`` is called again whenever the result of ``tls_version`` changes.
+    socket. ``make_tls`` creates TLS contexts, which are cached until ``tls_version`` returns a
+    different value, for example because a certificate file has changed.
     """
 
     def __init__(
@@ -74,8 +75,9 @@ class HttpClient:
     ) -> RequestStream:
         """Starts a request, and returns a stream to write its body to.
 
-        If ``worker_id`` is given, only that connected worker may receive the request. See
-        ``RequestStream`` for ``may_resume``.
+        The response is delivered to ``listener``. If ``worker_id`` is given, only that connected
+        worker may receive the request. ``may_resume`` is called before sending data that flow
+        control has held back, and can return False to delay it further.
         """
         server = self._in_process.get(origin.host)
         if server is not None:

@@ -48,15 +48,15 @@ class DeliveryDeadline:
         reset_on_close(transport)  # Otherwise, the kernel would keep retransmitting.
 
     def on_sent(self) -> None:
-        """Starts monitoring. Call this after each write to the transport."""
+        """Starts watching for the peer's TCP ACK. Call this after each write to the transport."""
         if self._timer is None:
             self._unacknowledged_since = None
             self._arm()
 
     def on_close(self) -> None:
-        """Allows the final bytes to be delivered. Call this before a graceful close.
+        """Prepares the socket for a graceful close, so that the last bytes written are delivered.
 
-        If earlier data is still unacknowledged, the connection is reset anyway.
+        If earlier data is still unacknowledged, closing the socket still resets the connection.
         """
         if ack_silence(self._transport) is None:
             deliver_on_close(self._transport)

@@ -152,7 +152,10 @@ class Exchange:
             self._connection.respond(self._stream, status, headers, body)
 
     def reject(self, status: int, message: str) -> None:
-        """Sends a JSON error on behalf of the server. ``message`` isn't escaped."""
+        """Responds with a JSON error of the form ``{"code": status, "message": message}``.
+
+        ``message`` is inserted without escaping, so it must be safe inside a JSON string.
+        """
         body = f'{{"code":{status},"message":"{message}"}}'.encode()
         self.respond(status, [_JSON], body)
 

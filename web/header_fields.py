@@ -37,10 +37,11 @@ def decode_text(value: bytes) -> str:
 
 
 def combine(headers: Headers) -> dict[str, str]:
-    """Merges repeated headers, preserving the order in which they were received.
+    """Converts a header list to a dictionary of strings, merging repeated headers.
 
-    Values are joined with commas (RFC 9110, 5.3). Cookies, which HTTP/2 may split, are joined with
-    semicolons (RFC 9113, 8.2.3).
+    Values are joined with commas (RFC 9110, 5.3), in the order received. Cookies, which HTTP/2 may
+    split, are joined with semicolons (RFC 9113, 8.2.3). Single-valued headers, such as Host, keep
+    only their first value.
     """
     fields: dict[str, str] = {}
     for raw_name, raw_value in headers:

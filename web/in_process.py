@@ -20,8 +20,9 @@ _ENDED = StreamFailure("lost", "the application has ended")
 class InProcessServer:
     """Serves an application to clients in the same process.
 
-    ``on_head`` works as in ``HttpServer``. Without it, exchanges are half-duplex. ``caller`` is the
-    identity to assign to every exchange, if known.
+    ``on_head`` is called as soon as a request's headers arrive, and may choose to stream the body.
+    Without it, the application sees only complete requests. ``caller`` is the client's identity, if
+    known, and becomes ``Exchange.caller`` for every request.
     """
 
     def __init__(
@@ -62,7 +63,10 @@ class InProcessServer:
             stream.fail(_ENDED)
 
     def pass_on(self, client: "ClientSide", event: Callable[[], None], data: bytes = b"") -> None:
-        """Schedules a response event for the client. ``data`` is its body chunk, if any."""
+        """Schedules ``event``, a callback that delivers part of a response to the client.
+
+        ``data`` is the body chunk being delivered, if any, for subclasses to inspect.
+        """
         client.call_soon(event)
 
     def forget(self, stream: RequestStream) -> None:
@@ -216,7 +220,7 @@ class _ServerSide:
             self.release()
 
     def release(self) -> None:
-        """Releases the exchange once the response has ended."""
+        """Drops the exchange and its callbacks after the response, to break reference cycles."""
         if self._exchange is not None:
             self._exchange.release()
             self._exchange = None

@@ -91,9 +91,10 @@ class Pool:
             self._add_connections()
 
     def on_capacity(self, connection: ClientConnection) -> None:
-        """Opens queued streams when a connection may have gained capacity.
+        """Called when a connection may have room for more streams. Opens any that are queued.
 
-        A retired connection is instead closed once its last stream has finished.
+        If the connection no longer accepts new streams, it is closed once its last one has
+        finished.
         """
         if connection.is_closed:
             return

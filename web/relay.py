@@ -1,6 +1,6 @@
-"""Splices pairs of connections, so that a worker can reach another node through this one.
+"""A TCP relay that lets a worker reach another node through this one.
 
-A node's requests must reach the worker before another node could take over, so the relay has only
+A leader's requests must reach the worker before another node could take over, so the relay has only
 a short time to forward them. Data that arrived while this process was paused may be stale, and
 causes both connections to be closed.
 """
@@ -19,7 +19,7 @@ _CHECKS = 4  # The number of checks per ``RELAY_PAUSE_MS_MAX``.
 
 
 class Relay:
-    """Forwards bytes between services and other nodes."""
+    """Forwards bytes in both directions between workers and other nodes of the cluster."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -30,7 +30,7 @@ class Relay:
     def join(
         self, service: asyncio.Transport, number: int, node: asyncio.Transport, data: bytes
     ) -> None:
-        """Splices two connections until either one closes.
+        """Starts forwarding between a worker (``service``) and a node, until either disconnects.
 
         ``number`` identifies the node, and ``data`` contains any bytes already received from it.
         """
@@ -83,7 +83,7 @@ class Relay:
 
 
 class _End(asyncio.Protocol):
-    """One of the two connections in a spliced pair."""
+    """One side of a relayed connection. It writes everything that it receives to ``other``."""
 
     other: "_End"
 
@@ -122,7 +122,7 @@ class _End(asyncio.Protocol):
 
 
 class _ServiceEnd(_End):
-    """The connection to the service, which is subject to a delivery deadline."""
+    """The relay's connection to the worker. It is aborted if data isn't acknowledged in time."""
 
     def __init__(
         self, transport: asyncio.Transport, clock: Clock, on_end: "Callable[[_ServiceEnd], object]"
@@ -146,7 +146,10 @@ class _ServiceEnd(_End):
 
 
 class _NodeEnd(_End):
-    """The connection to the other node."""
+    """The relay's connection to the other node.
+
+    It is aborted if data is read just after this process was paused, since the data may be stale.
+    """
 
     def __init__(self, transport: asyncio.Transport, was_paused: Callable[[], bool]) -> None:
         super().__init__(transport)

@@ -190,7 +190,10 @@ class RequestStream:
         self.listener.on_body(data)
 
     def fail(self, failure: StreamFailure) -> None:
-        """Fails a stream that has no connection."""
+        """Closes the stream and calls the listener's ``on_failed``, unless it is already closed.
+
+        This is for streams without a network connection, such as those still queued in a pool.
+        """
         if not self._is_closed:
             self._is_closed = True
             self.listener.on_failed(failure)
@@ -198,7 +201,8 @@ class RequestStream:
     def finish(self) -> int:
         """Closes the stream, and returns the number of received bytes not yet consumed.
 
-        The caller must release these bytes, because the listener no longer can.
+        The connection must subtract these bytes from its backpressure count, because ``consumed``
+        has no effect on a closed stream.
         """
         self._is_closed = True
         self._connection = None  # Break the reference cycle.

@@ -11,7 +11,7 @@ from perdure.web.codec_interface import Headers
 
 
 class SendBuffer:
-    """A queue of body chunks."""
+    """The body chunks of one HTTP/2 stream that are waiting for the flow control window."""
 
     __slots__ = ("_chunks", "is_ended", "size", "trailers")
 

@@ -208,10 +208,10 @@ class HttpServer:
             incoming.exchange.reject(503, "the server is receiving too much data: try again later")
 
     def stop_accepting(self) -> None:
-        """Closes the listener, but keeps serving existing connections.
+        """Closes the listening socket, but keeps serving existing connections.
 
-        This includes connections in the kernel's backlog. They would otherwise be reset, and their
-        clients couldn't tell whether a request had been processed.
+        Connections in the kernel's backlog are accepted and served too. They would otherwise be
+        reset, and their clients couldn't tell whether a request had been processed.
         """
         if self._listener is None:
             return
@@ -220,11 +220,12 @@ class HttpServer:
         self._adopting.start(self._close_listener(listener))
 
     async def retire(self, idle_seconds: float) -> None:
-        """Lets clients move to another server without losing any requests.
+        """Stops listening and winds down connections, so clients can move to another server.
 
-        Each connection closes after its next response. Idle HTTP/1.1 connections stay open for
-        ``idle_seconds``, because a request may be in flight. A client that has just connected is
-        about to send a request and won't retry it, so it gets at least ``LAST_REQUEST_MS``.
+        To avoid losing requests, each connection closes only after its next response. Idle HTTP/1.1
+        connections stay open for ``idle_seconds``, because a request may be in flight. A client
+        that has just connected is about to send a request and won't retry it, so it gets at least
+        ``LAST_REQUEST_MS``.
         """
         self.stop_accepting()
         self.is_retiring = True

@@ -317,7 +317,10 @@ class ServerConnection(asyncio.Protocol):
         return self._unsent.size
 
     def check(self, now: float) -> None:
-        """Enforces the timeouts. The server calls this periodically."""
+        """Enforces the timeouts for stalled requests, stalled readers and idle connections.
+
+        The server calls this periodically, passing the event loop's current time.
+        """
         if self._head_since is not None and now - self._head_since > self._limits.head_ms / 1000:
             self.abort()
             return

@@ -52,14 +52,14 @@ def acknowledge(transport: asyncio.Transport) -> None:
 
 
 def do_nothing() -> None:
-    """A no-op for connections that don't support an option."""
+    """Stands in for the quick-ACK function on connections that don't support ``TCP_QUICKACK``."""
 
 
 def dont_delay(transport: asyncio.WriteTransport) -> None:
-    """Makes ``write`` pass its data to the kernel before returning.
+    """Configures a transport so that its ``write`` passes data to the kernel before returning.
 
     uvloop normally defers writes until the end of the loop iteration, but writes immediately if the
-    data exceeds the buffer limit.
+    data exceeds the write buffer limit. This function sets that limit to zero.
     """
     transport.set_write_buffer_limits(0)
 
@@ -73,7 +73,7 @@ def reset_on_close(transport: asyncio.Transport) -> None:
 
 
 def deliver_on_close(transport: asyncio.Transport) -> None:
-    """Restores the default: bytes written before the close are still delivered."""
+    """Undoes ``reset_on_close``, so that unsent data is still delivered after the socket closes."""
     _set_linger(transport, _DELIVER_ON_CLOSE)
 
 

@@ -21,7 +21,7 @@ _READ_BYTES = 256 * 1024
 
 
 class HandshakeQueue:
-    """Runs one handshake step per event loop iteration.
+    """Throttles TLS handshakes, by running only one handshake step per event loop iteration.
 
     Each step takes up to a few milliseconds of CPU time, so a burst of new clients would otherwise
     stall requests on existing connections.
@@ -131,7 +131,7 @@ class TlsProtocol(asyncio.Protocol):
         self._flush()
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
-        """Replaces the protocol above TLS."""
+        """Replaces the protocol that receives the decrypted data, as after an HTTP upgrade."""
         self._protocol = cast(asyncio.Protocol, protocol)
 
     def end(self) -> None:

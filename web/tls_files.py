@@ -20,9 +20,10 @@ _ALPN = ["h2", "http/1.1"]
 
 
 class CurrentContext:
-    """A TLS context that is rebuilt whenever the result of ``version`` changes.
+    """Caches an ``SSLContext``, and rebuilds it when its certificates are rotated.
 
-    This lets new connections use rotated certificates. If the new files are unusable, the previous
+    ``make`` builds the context. ``version`` returns any value that changes when a rebuild is
+    needed, such as the files' modification times. If the new files are unusable, the previous
     context remains in use.
     """
 
@@ -57,7 +58,7 @@ class CurrentContext:
 def certificate_of_server(
     certificate: Path, key: Path, client_authority: Path | None = None
 ) -> CurrentContext:
-    """Returns a server context that reloads when its files change.
+    """Returns a server-side TLS context that is reloaded when its certificate or key files change.
 
     If ``client_authority`` is given, clients may present a certificate signed by that CA.
     """
@@ -133,10 +134,10 @@ def explaining_failures(path: Path) -> Iterator[None]:
 
 
 def read_stamps(paths: Iterable[Path]) -> tuple[FileStamp, ...]:
-    """Returns a value that changes when one of the files is replaced.
+    """Returns each file's modification time, size and inode, for detecting changes to the files.
 
     Raises:
-        InvalidConfiguration: a file is missing.
+        InvalidConfiguration: A file is missing or inaccessible.
     """
     return tuple(map(_read_stamp, paths))
 

@@ -69,7 +69,11 @@ async def send_alone(
 async def upgrade_to_websocket(
     url: str, target: str, subprotocol: bytes, headers: Headers
 ) -> Answer:
-    """Like ``send_alone``, but upgrades to WebSocket. The returned transport does the framing."""
+    """Opens a new connection to ``url``, and performs a WebSocket handshake on it.
+
+    If the server accepts, the response's ``transport`` carries a byte stream in WebSocket frames.
+    If it declines, its HTTP response is returned without a transport.
+    """
     from perdure.web import websocket  # most connections use the plain upgrade
 
     handshake = websocket.request_headers(subprotocol)
@@ -201,7 +205,7 @@ class SingleRequest(asyncio.Protocol):
 
 
 class _EarlyData(asyncio.Protocol):
-    """Collects the data that arrives together with a handshake."""
+    """A temporary protocol that saves any data received along with the WebSocket handshake."""
 
     data = b""
 
@@ -210,10 +214,11 @@ class _EarlyData(asyncio.Protocol):
 
 
 def _follow_link(path: str) -> tuple[str, int | None]:
-    """Returns a symlink's target, because the link's path may be too long for a socket address.
+    """Resolves a symlink to a Unix socket, and returns ``(socket_path, expected_uid)``.
 
-    Other paths are returned unchanged. The second value is the uid of the link's owner if the
-    target is in a world-writable directory, and None otherwise.
+    The link's own path may be too long for a socket address. A path that isn't a symlink is
+    returned unchanged. If the socket is in a world-writable directory, ``expected_uid`` is the
+    link's owner, who must also own the listening process. Otherwise it is None.
     """
     link = Path(path)
     if not link.is_symlink():

@@ -6,7 +6,7 @@ from perdure.web.codec_interface import Broken, Headers, RequestHead
 from perdure.web.error_responses import HEAD_TOO_LARGE
 
 STATUS_MAX = 599
-"""The highest status that zttp can send, although HTTP allows three digits."""
+"""The highest status code that zttp can send, although HTTP's syntax allows up to 999."""
 
 
 def request_head(event: zttp.Request, stream: int) -> RequestHead:

@@ -297,9 +297,10 @@ class Server:
             return events
 
     def _find_end(self, data: bytes, events: list[Event]) -> None:
-        """Determines whether ``data`` ends at a request boundary.
+        """Records whether the input so far ends at a request boundary, which zttp doesn't report.
 
-        Headers and chunked bodies end with an empty line. Other bodies are measured by length.
+        A request can be handed over to h11 only if we know where it starts. Headers and chunked
+        bodies end with an empty line, and other bodies are measured by length.
         """
         self._last_bytes = (self._last_bytes + data[-4:])[-4:]
         size = 0
