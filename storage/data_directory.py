@@ -173,7 +173,7 @@ def write_marker(disk: Disk, marker: Marker) -> None:
     try:
         disk.replace(MARKER, json.dumps(document, indent=2).encode() + b"\n")
     except DiskFullError as error:
-        raise DiskFull(f"there is no disk space for the file {MARKER}: free some") from error
+        raise DiskFull(f"there is no disk space for the file {MARKER}: free some space") from error
 
 
 def check_owner(marker: Marker, cluster: str, node: str) -> None:

@@ -222,8 +222,8 @@ class LmdbStore:
         self.usage = self._measure()
         if self._env.max_key_size() < LMDB_KEY_BYTES_MAX:
             raise StoreUnreadable(
-                f"this build of LMDB supports keys of {self._env.max_key_size()} bytes, perdure "
-                f"needs {LMDB_KEY_BYTES_MAX}: install the lmdb package from the registry"
+                f"this build of LMDB supports keys of {self._env.max_key_size()} bytes, but "
+                f"perdure needs {LMDB_KEY_BYTES_MAX}: install the lmdb package from PyPI"
             )
 
     def get(self, key: bytes) -> bytes | None:

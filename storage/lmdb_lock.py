@@ -54,7 +54,7 @@ def _link_memory(path: Path) -> int | None:
 def _create_in_memory() -> int:
     """Creates an anonymous in-memory file, and returns its descriptor."""
     if sys.platform != "linux":
-        raise OSError("only Linux has them")
+        raise OSError("anonymous in-memory files require Linux")
     if hasattr(os, "memfd_create"):
         return os.memfd_create("perdure-lock", os.MFD_CLOEXEC)
     # conda-forge builds Python for older systems, without memfd_create.

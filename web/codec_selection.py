@@ -77,7 +77,7 @@ def load_native_codec() -> None:
 @cache
 def _load(name: str, version: str) -> _CodecModule:
     if name not in CODEC_NAMES:
-        raise ValueError(f"unknown HTTP core {name!r}: use one of {', '.join(CODEC_NAMES)}")
+        raise ValueError(f"unknown HTTP codec {name!r}: use one of {', '.join(CODEC_NAMES)}")
     if name == "auto":
         name = "zttp" if find_spec("zttp") is not None else "hyper"
     version = "HTTP/2.0" if version == "HTTP/2.0" else "HTTP/1.1"
