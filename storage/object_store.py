@@ -52,7 +52,7 @@ class StoredObject(msgspec.Struct, frozen=True):
 
 
 class ListedObject(msgspec.Struct, frozen=True):
-    """An entry in a listing. ``modified_ms`` comes from the store's clock."""
+    """An object's key, size and modification time (by the store's clock), as found in a listing."""
 
     key: str
     size: int
@@ -60,7 +60,7 @@ class ListedObject(msgspec.Struct, frozen=True):
 
 
 class ObjectStore(Protocol):
-    """Stores objects under a fixed prefix, with ``/`` as the separator in keys.
+    """A blob store, such as an S3 bucket. Keys are ``/``-separated paths below a fixed prefix.
 
     Any call may raise ``ObjectStoreUnavailable``, in which case a write may have taken effect or
     may still do so later. ``ObjectStoreRefused`` means that nothing was written and that the error
@@ -72,12 +72,13 @@ class ObjectStore(Protocol):
         ...
 
     def put(self, key: str, content: bytes, condition: Condition | None = None) -> str:
-        """Writes an object atomically and durably, and returns its new entity tag.
+        """Writes an object atomically and durably, and returns its new ETag.
 
         Objects larger than ``OBJECT_WHOLE_BYTES_MAX`` can't be replaced conditionally (``Match``).
 
         Raises:
-            ConditionFailed, Contended: nothing was written.
+            ConditionFailed: ``condition`` isn't met. Nothing was written.
+            Contended: the write conflicted with a concurrent one. Nothing was written.
         """
         ...
 

@@ -53,7 +53,10 @@ _Credentials = tuple[str, str, str | None]
 _FAILURES = ConditionFailed, Contended, ObjectStoreRefused, ObjectStoreUnavailable
 
 _DIRECTORY_BUCKET = "--x-s3"
-"""The name suffix of directory buckets. They reject MD5, the only checksum many stores accept."""
+"""The suffix that identifies an S3 directory bucket by its name.
+
+Directory buckets reject MD5 checksums, whereas many S3-compatible stores accept nothing else.
+"""
 
 T = TypeVar("T")
 
@@ -63,7 +66,7 @@ class _Missing(ConditionFailed):
 
 
 class S3Options(msgspec.Struct, frozen=True, kw_only=True):
-    """Location of the bucket. Options that are None are taken from the environment."""
+    """Connection settings for an S3 bucket. Options left as None come from the environment."""
 
     bucket: str
     prefix: str = ""
@@ -278,7 +281,7 @@ class S3Store:
 
 
 def _credentials_in_files(session: Any) -> _Credentials | None:
-    """Returns file-based credentials, or None if they come from any other source."""
+    """Returns a boto3 session's credentials if they were read from an AWS file, otherwise None."""
     credentials = session.get_credentials()
     if credentials is None or credentials.method not in _FILE_METHODS:
         return None
@@ -302,7 +305,10 @@ def _is_directory(target: dict[str, str]) -> bool:
 
 
 def _checksum(target: dict[str, str], content: bytes) -> dict[str, str]:
-    """Returns a checksum parameter that the bucket supports. Object Lock requires one."""
+    """Returns the boto3 keyword argument that attaches a checksum of ``content`` to an upload.
+
+    Buckets with S3 Object Lock reject uploads that have no checksum.
+    """
     if _is_directory(target):
         return {"ChecksumCRC32": b64encode(crc32(content).to_bytes(4)).decode()}
     return {"ContentMD5": b64encode(md5(content, usedforsecurity=False).digest()).decode()}

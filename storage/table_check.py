@@ -41,10 +41,10 @@ async def find_damage(folder: Path) -> str | None:
 
 
 def _visit_pages(env: lmdb.Environment) -> str | None:
-    """Scans the whole file, and returns a description of its damage or None.
+    """Reads every page of an LMDB file, and returns a description of any corruption, or None.
 
-    Some damage shows only on writes, so every row is also deleted, in transactions that are then
-    rolled back.
+    Some corruption only shows up on writes, so every row is also deleted, in transactions that are
+    then rolled back.
     """
     count, last = 0, b""
     while True:

@@ -58,7 +58,7 @@ _CHANGED = "a frame has changed since it was written"
 log = logger("wal")
 
 SegmentKey = tuple[int, int]
-"""Partition and segment index."""
+"""Identifies one segment of a partition's log, as ``(partition, segment index)``."""
 
 
 class WalIdentity(msgspec.Struct, frozen=True, kw_only=True):
@@ -121,7 +121,7 @@ class WalTail(NamedTuple):
 
 
 class WalStatistics(msgspec.Struct, frozen=True):
-    """Counters since the log was opened. ``disk_bytes`` is the current size of all files."""
+    """The write-ahead log's current disk usage, and how much it has written since it was opened."""
 
     files: int
     spares: int
@@ -137,12 +137,12 @@ def file_name(seq: int) -> str:
 
 
 def index_name(seq: int) -> str:
-    """Returns the path of the index file that lists the extents of a full log file."""
+    """Returns the path of the index file that is written when log file ``seq`` fills up."""
     return f"{FOLDER}/{seq:016d}.idx"
 
 
 class Wal:
-    """An open log, positioned at its end. ``open_wal`` (wal_recovery.py) creates it."""
+    """An open write-ahead log, ready for appending. Use ``wal_recovery.open_wal`` to get one."""
 
     def __init__(
         self,
@@ -270,15 +270,19 @@ class Wal:
         return bool(self._spares)
 
     def must_roll(self, size: int) -> bool:
-        """Returns whether a group of this size needs a new file, which costs several syncs."""
+        """Returns whether appending ``size`` bytes would require rolling over to a new file.
+
+        Rolling over is slow, because it takes several syncs.
+        """
         file = self._files[-1]
         return self._tail.position + size > file.size or file.seq == self._ended_seq
 
     def discard_files(self) -> int:
-        """Finishes the current file, and marks all existing files for deletion instead of reuse.
+        """Marks all existing log files to be deleted, rather than reused, once they are obsolete.
 
-        A recycled file would retain old records until they are overwritten. Returns the current
-        file's sequence number. Call this on the same thread as ``recycle``.
+        A reused file would keep old records on disk until they are overwritten. The next append
+        starts a new file. Returns the sequence number of the last file marked. Call this on the
+        same thread as ``recycle``.
 
         Raises:
             DiskFullError: there is no space for the next file.
@@ -323,7 +327,10 @@ class Wal:
         return freed
 
     def ensure_spare(self) -> None:
-        """Creates the zero-filled spare file and the reserve file, if they are missing.
+        """Preallocates the next log file (the spare) and the reserve file, if they are missing.
+
+        The reserve file only takes up space, so that there is something to free when the disk fills
+        up.
 
         Raises:
             DiskFullError: the last file is nearly full and there is no space for a spare, or there
@@ -357,7 +364,10 @@ class Wal:
                 self._disk.remove(self._spares.pop()[0])
 
     def shorten_last_file(self) -> None:
-        """Truncates most of the last file's unused space. Call this before the first write."""
+        """Frees disk space by truncating most of the preallocated, unused end of the last file.
+
+        This may only be called before the first append.
+        """
         file, size = self._files[-1], self._tail.position + self._sizes.small_file
         if size < file.size:
             file.file.truncate(size)
@@ -533,7 +543,7 @@ def free_space_for_start(disk: Disk) -> None:
 
 
 def activate_spare(disk: Disk, spare: str, handle: File, header: FileHeader) -> WalFile:
-    """Turns a spare file into the log file ``header.file_seq``.
+    """Turns a preallocated spare file into a log file, by writing ``header`` and renaming it.
 
     The header is synced before the rename, so a crash never leaves a log file without a valid
     header.
@@ -546,16 +556,19 @@ def activate_spare(disk: Disk, spare: str, handle: File, header: FileHeader) -> 
 
 
 def encode_index(file: WalFile) -> bytes:
-    """Encodes a log file's extents as an index file, with a leading CRC."""
+    """Returns the content of a log file's index file: a CRC, then each segment's end offset.
+
+    The index lets recovery skip a log file whose records are no longer needed.
+    """
     extents = sorted((*segment, end) for segment, end in file.extents.items())
     body = msgspec.msgpack.encode((file.seq, extents))
     return zlib.crc32(body).to_bytes(4, "little") + body
 
 
 def decode_index(content: bytes, seq: int) -> dict[SegmentKey, int] | None:
-    """Returns the extents in an index file.
+    """Decodes the index file for log file ``seq``, and returns each segment's end offset.
 
-    Returns None if the content is damaged or belongs to another log file.
+    Returns None if the content is corrupt or belongs to another log file.
     """
     if len(content) <= 4 or int.from_bytes(content[:4], "little") != zlib.crc32(content[4:]):
         return None

@@ -63,8 +63,8 @@ class FrameType(IntEnum):
 class Frame(msgspec.Struct, frozen=True):
     """A frame to be written. The log adds the sequence number, nonce and checksums.
 
-    ``kgt`` and ``first_offset`` are offsets within the segment and, like ``record_count``, must fit
-    in 32 bits. The parts of ``body`` are concatenated.
+    ``kgt`` (the known global tail) and ``first_offset`` are offsets within the segment and, like
+    ``record_count``, must fit in 32 bits. The parts of ``body`` are concatenated.
     """
 
     type: int
@@ -268,7 +268,10 @@ def encode_own_record(
     key_hash: int,
     payload: bytes,
 ) -> bytes:
-    """A faster ``encode_record`` for the common case of the leader's own records."""
+    """Encodes a record produced by the partition's own leader, without building a ``Record``.
+
+    This is a fast path for the most common case of ``encode_record``.
+    """
     length = _OWN_RECORD_BYTES + len(payload)
     head = _OWN_RECORD.pack(length, 0, kind, lsn, epoch, created_at_ms, 0, sequence, key_hash)
     return b"".join((head, payload, _U32.pack(zlib.crc32(payload, zlib.crc32(head)))))

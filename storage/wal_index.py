@@ -33,7 +33,7 @@ SegmentKey = tuple[int, int]
 
 
 class FrameIndex(msgspec.Struct):
-    """The positions of the record frames in one file, by segment."""
+    """A sparse in-memory index of where each segment's records are stored in one log file."""
 
     # The offset after the segment's last record in this file.
     extents: dict[SegmentKey, int] = msgspec.field(default_factory=dict[SegmentKey, int])
@@ -126,10 +126,10 @@ def split_records(body: bytes) -> list[bytes]:
 
 
 class FoundRecords(msgspec.Struct, frozen=True):
-    """Consecutive records, starting at ``first_offset``.
+    """The result of reading a segment: consecutive encoded records, starting at ``first_offset``.
 
-    If ``records`` is empty, ``first_offset`` is the next offset in the log, or None if there is
-    none.
+    If the first requested record is missing, ``records`` is empty, and ``first_offset`` is the next
+    available offset in the requested range, or None if there is none.
     """
 
     first_offset: int | None
@@ -137,7 +137,10 @@ class FoundRecords(msgspec.Struct, frozen=True):
 
 
 class RecordSearch:
-    """Collects a run of a segment's records across successive files."""
+    """Collects a segment's consecutive records in ``[lower, upper)``, up to about ``bytes_max``.
+
+    Call ``search_file`` for each log file in order, and then ``found`` for the result.
+    """
 
     def __init__(self, key: SegmentKey, lower: int, upper: int, bytes_max: int) -> None:
         self._key = key

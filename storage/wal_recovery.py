@@ -63,7 +63,10 @@ FrameVisitor = Callable[[int, int, FrameHeader, bytes], None]
 
 
 class Recovered(msgspec.Struct, frozen=True):
-    """Result of ``open_wal``. ``torn_at`` is the position of a torn tail, if there was one."""
+    """The result of ``open_wal``: the open log, and the number of frames that were replayed.
+
+    If the log ended in a partially written group (a torn tail), ``torn_at`` describes where.
+    """
 
     wal: Wal
     frames: int
@@ -78,10 +81,11 @@ def open_wal(
     is_dead: Callable[[SegmentKey, int], bool],
     sizes: WalSizes | None = None,
 ) -> Recovered:
-    """Opens or creates the log on a disk, and syncs its last group.
+    """Opens or creates the write-ahead log, and replays its frames by calling ``visit`` on each.
 
-    A file is skipped if its index shows that all its records are dead (see ``Wal.recycle``) and a
-    later file has a checkpoint, which supersedes the file's other frames.
+    A file is skipped if ``is_dead`` reports that none of its records are needed (see
+    ``Wal.recycle``) and a later file has a checkpoint, which supersedes the file's other frames.
+    The last group is synced before this returns.
 
     Raises:
         LogDamaged: synced data is missing or corrupt.
@@ -337,9 +341,10 @@ class _GroupReader:
 
 
 def _find_later_group(file: WalFile, position: int, expected: int) -> int | None:
-    """Searches for an intact frame whose group id is later than ``expected``.
+    """Returns the position of an intact frame from a group after ``expected``, or None.
 
-    Returns the frame's position, or None if there is no such frame.
+    The search starts at ``position``. Such a frame proves that group ``expected`` was synced, which
+    is how recovery tells corruption from a torn tail.
     """
     while position < file.size:
         window = file.file.read(_WINDOW_BYTES, position)

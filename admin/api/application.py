@@ -231,7 +231,11 @@ class AdminApplication:
         context.registry.on_change(partial(context.activity.change_feed.add, REGISTRY))
 
     def on_head(self, exchange: Exchange) -> None:
-        """Serves a web UI page, or authenticates the caller before the body is buffered."""
+        """Handles a request's headers, before the HTTP server reads its body.
+
+        Web UI pages are served right away. API requests are authenticated, so that an unauthorized
+        request is rejected without buffering its body.
+        """
         self._remove_path(exchange)
         try:
             self._guard.check(exchange.method, exchange.target, exchange.headers)
@@ -311,7 +315,11 @@ class AdminApplication:
         check_request(caller, match)
 
     def _remove_path(self, exchange: Exchange) -> None:
-        """Strips the advertised address's path prefix, unless a reverse proxy already did."""
+        """Strips the path prefix of the admin port's public URL from the request target.
+
+        For example, with an advertised address of ``https://example.com/ops``, ``/ops/services``
+        becomes ``/services``. Nothing changes if a reverse proxy has already removed the prefix.
+        """
         own = exchange.target.removeprefix(self._path)
         if own == exchange.target or own[:1] not in ("", "/", "?"):
             return
@@ -452,7 +460,7 @@ class AdminApplication:
 
 
 def _check_unread(match: Match[Endpoint], exchange: Exchange) -> list[str]:
-    """Returns warnings about fields and query parameters that the endpoint ignores.
+    """Returns warnings for any body fields or query parameters that the endpoint would ignore.
 
     Raises:
         Unprocessable: Ignoring one of them would be unsafe.
@@ -491,7 +499,10 @@ def _forward_request(exchange: Exchange) -> ForwardRequest:
 
 
 async def _write(exchange: Exchange, data: bytes) -> None:
-    """Waits until the connection is writable, then writes. A disconnect cancels the task."""
+    """Writes part of a streaming response, first waiting for room in the send buffer.
+
+    If the client disconnects in the meantime, the calling task is cancelled.
+    """
     while not exchange.is_writable:
         capacity_freed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         exchange.on_writable = partial(_resolve, capacity_freed)

@@ -1,4 +1,4 @@
-"""Endpoints for the caller's permissions and each port's authentication mode."""
+"""Endpoints that show the caller's permissions, and turn authentication on or off per port."""
 
 import msgspec
 from msgspec import UNSET

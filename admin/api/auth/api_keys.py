@@ -106,7 +106,7 @@ class KeyRequest(KeyLimits, kw_only=True):
 
 
 class KeyRotation(msgspec.Struct, kw_only=True):
-    """A key rotation. `overlap_ms` is how long the previous secret remains valid."""
+    """A request to rotate an API key. `overlap_ms` is how long the old secret remains valid."""
 
     overlap_ms: _OverlapMs = 0
 
@@ -207,7 +207,10 @@ async def delete_key(context: Context, request: Request) -> None:
 
 
 def _draw(context: Context, lifetime_ms: int | None) -> tuple[str, KeyDigest]:
-    """Generates a secret, and returns it with the digest to store."""
+    """Generates a new API key secret, and returns it along with the digest to store.
+
+    ``lifetime_ms`` is capped at the configured maximum key lifetime, if there is one.
+    """
     limit_ms = context.config.auth.key_lifetime_ms_max
     if limit_ms is not None:
         lifetime_ms = min(lifetime_ms or limit_ms, limit_ms)

@@ -40,10 +40,10 @@ class AuditLines(msgspec.Struct):
 
 
 class AuditPage(msgspec.Struct, kw_only=True):
-    """Raw audit log lines, oldest first, for verifying the hash chain.
+    """A page of raw audit log lines, oldest first, for verifying the log's hash chain.
 
-    `next` is the start of the next page, or null on the last page. `published` is the last line
-    that the node had written before it read this page.
+    Pass `next` as the `after` parameter to get the next page. It is null on the last page.
+    `published` identifies the last line that the node had written before it read this page.
     """
 
     node: str

@@ -1,4 +1,8 @@
-"""Endpoints for identity sources (token issuers, client certificates, a proxy) and their rules."""
+"""Endpoints for configuring identity sources, which authenticate callers without an API key.
+
+A source is a token issuer, TLS client certificates or an authenticating proxy. Each source has
+rules that map a caller's claims to permissions.
+"""
 
 from typing import Annotated, Any
 
@@ -70,9 +74,10 @@ class SourceSettings(msgspec.Struct, kw_only=True):
 
 
 class IdentitySource(SourceSettings, kw_only=True):
-    """An identity source: `certificates`, `proxy` or the name of an issuer.
+    """A way to authenticate callers without an API key, and the rules for their permissions.
 
-    If `is_in_file` is true, it is defined in this node's access file and can only be changed there.
+    `name` is `certificates`, `proxy` or the name of a token issuer. If `is_in_file` is true, the
+    source is defined in this node's access file and can only be changed there.
     """
 
     name: str
@@ -104,7 +109,7 @@ async def list_sources(context: Context, request: Request) -> IdentitySources:
     errors=_CHANGE_ERRORS,
 )
 async def put_source(context: Context, request: Request) -> IdentitySource:
-    """Trust an issuer, or update the settings of an issuer or the proxy. Rules are unchanged."""
+    """Add or update a trusted token issuer or the authenticating proxy, keeping its rules."""
     name, body = request.parameters["source"], request.json(SourceSettings)
     _check_changeable(context, name)
     if name == CERTIFICATES:
@@ -154,7 +159,10 @@ async def put_source(context: Context, request: Request) -> IdentitySource:
 
 @ROUTES.add("DELETE", f"{_AT}/{{source}}", permission=Permission.OWN, errors=(404, 409, 503))
 async def delete_source(context: Context, request: Request) -> None:
-    """Remove an issuer, or all certificate or proxy rules. Affected callers are rejected."""
+    """Remove a token issuer, or all the rules for client certificates or the proxy.
+
+    Callers that authenticate through this source are rejected from then on.
+    """
     name = request.parameters["source"]
     _check_changeable(context, name)
     await context.authenticators.store.change(lambda access: remove_source(access, name))
@@ -193,7 +201,10 @@ async def create_rule(context: Context, request: Request) -> IdentityRule:
     "DELETE", f"{_AT}/{{source}}/rules/{{rule}}", permission=Permission.OWN, errors=(404, 409, 503)
 )
 async def delete_rule(context: Context, request: Request) -> None:
-    """Remove a rule. Callers are then rejected unless they match another rule."""
+    """Remove a rule from an identity source.
+
+    Callers that matched the rule are rejected from then on, unless they also match another.
+    """
     name, id = request.parameters["source"], request.parameters["rule"]
     _check_changeable(context, name)
     await context.authenticators.store.change(lambda access: remove_rule(access, name, id))

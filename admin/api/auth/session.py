@@ -38,7 +38,7 @@ ROUTES = Routes("node")
 
 
 class ExternalLink(msgspec.Struct):
-    """A link to an external tool. Placeholders in braces are filled in by the current page."""
+    """A web UI link to an external tool. The UI fills in any `{placeholders}` in `url`."""
 
     name: str
     url: str

@@ -67,7 +67,7 @@ class SignInIssuers(msgspec.Struct):
 
 
 class SignInAttempt(msgspec.Struct):
-    """The issuer to sign in with, and the URL of the requesting page."""
+    """A request to start single sign-on with `issuer`. `page` is the URL to return to."""
 
     issuer: str
     page: str
@@ -206,7 +206,7 @@ def _read_attempt(context: Context, request: Request) -> Attempt:
 
 
 def _forget(attempt: Attempt) -> tuple[bytes, bytes]:
-    """Returns a header that clears a finished attempt's cookie."""
+    """Returns a ``Set-Cookie`` header that deletes the cookie for a finished sign-in attempt."""
     is_https = attempt.page.startswith("https:")
     return sign_in_cookie_header(attempt.state, "", is_secure=is_https)
 

@@ -23,7 +23,11 @@ class Token(msgspec.Struct):
 
 
 class RuleMatch(msgspec.Struct, kw_only=True):
-    """A rule and whether it matches. `missed` lists the claims that differ from `when`."""
+    """The result of checking a token against one access rule.
+
+    `fits` is true if the rule matches. Otherwise, `missed` lists the claims that differ from
+    `when`.
+    """
 
     when: dict[str, Any]
     fits: bool

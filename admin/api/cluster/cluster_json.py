@@ -60,7 +60,7 @@ class Node(msgspec.Struct, kw_only=True):
 
 
 class NodeDetail(Node, kw_only=True):
-    """A node, including anything that blocks its removal."""
+    """A node's details. `held_by` lists the reasons why the node can't be removed yet."""
 
     held_by: list[str]
 
@@ -164,7 +164,10 @@ class Cluster(msgspec.Struct, kw_only=True):
 
 
 def cluster_json(status: ClusterStatus) -> Cluster:
-    """Returns the status of nodes and partitions. ``status_merge`` adds the problems."""
+    """Converts the cluster's status to its API representation, leaving ``problems`` empty.
+
+    The functions in ``status_merge`` fill in the problems.
+    """
     cluster, controller = status.cluster, status.controller
     seen_by = status.name_of(status.seen_by)
     return Cluster(

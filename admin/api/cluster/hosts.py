@@ -47,7 +47,7 @@ async def get_host(context: Context, request: Request) -> Host:
 
 @ROUTES.add("PATCH", f"{_AT}/drain", permission=Permission.RUN, errors=_CHANGED)
 async def drain_host(context: Context, request: Request) -> Host:
-    """Drain all nodes on a host."""
+    """Drain all nodes on a host, moving their work and data to other hosts."""
     await _refresh(context, request)
     membership, host = plane_of(context).membership, request.parameters["host"]
     cluster = context.cluster.status().cluster

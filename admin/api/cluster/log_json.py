@@ -51,7 +51,10 @@ class Segment(msgspec.Struct, kw_only=True):
 
 
 class UnsafeClose(msgspec.Struct, kw_only=True):
-    """A segment that was closed without a quorum of its replicas."""
+    """A record of a log segment that an operator forced closed after disk loss.
+
+    Too few replicas remained for a quorum, so acknowledged records may have been lost.
+    """
 
     segment: Count
     tail_lsn: Count
@@ -131,7 +134,7 @@ class LogSeal(msgspec.Struct, kw_only=True):
 
 
 class RemainingReplica(msgspec.Struct):
-    """A surviving replica, with the LSNs of its last committed and last stored records."""
+    """A log replica that survived disk loss, with its last committed and last stored LSNs."""
 
     name: str
     committed_lsn: Count
@@ -146,7 +149,7 @@ class RemainingTables(msgspec.Struct):
 
 
 class LogUnsafeClose(msgspec.Struct, kw_only=True):
-    """An assessment of whether an open segment can be closed unsafely after disk loss.
+    """What remains of a log's open segment after disk loss, and whether it can be forced closed.
 
     If the segment can't be closed, `refusal` is the reason. Once it has been closed, `done`
     describes the outcome.
@@ -230,9 +233,9 @@ def seal_json(part: PartitionStatus, done: SealResult, status: ClusterStatus) ->
 def unsafe_close_json(
     part: PartitionStatus, examination: UnsafeCloseAssessment, status: ClusterStatus
 ) -> LogUnsafeClose:
-    """Converts the assessment of an unsafe close to its API representation.
+    """Builds the response that says whether a segment can be forced closed after disk loss.
 
-    If the segment has already been closed unsafely, the ``done`` field describes the outcome.
+    If that has already happened, the ``done`` field describes the outcome.
     """
     segment = examination.segment
     done = unsafe_close_of(part.meta, segment.index)

@@ -1,7 +1,8 @@
 """Endpoints for inspecting, verifying, sealing and closing partition logs.
 
-Ending a segment triggers a takeover, which opens the next segment. These endpoints write to a
-register only to authorize a takeover without the lost replicas.
+A log is a chain of segments, and only the last one is open for writing. These endpoints don't edit
+the chain themselves. They trigger a leader takeover, which opens the next segment. Their only
+metadata write is for an unsafe close, to let that takeover proceed without the lost replicas.
 """
 
 import asyncio
@@ -70,7 +71,10 @@ async def get_log(context: Context, request: Request) -> LogDetail:
     errors=(404, 503),
 )
 async def verify_log(context: Context, request: Request) -> LogVerification:
-    """Start verifying a log's replicas, unless a verification is already running."""
+    """Start checking a log's replicas for missing or mismatched records.
+
+    If a verification is already running, its progress is returned instead.
+    """
     logs, part = await _refreshed(context, request)
     verification = logs.verify(part.partition, part.meta)
     return verification_json(verification, context.cluster.status())
@@ -84,7 +88,7 @@ async def verify_log(context: Context, request: Request) -> LogVerification:
     errors=(404, 503),
 )
 async def get_log_verification(context: Context, request: Request) -> LogVerification:
-    """Get the latest verification of a log started on this node. It may still be running."""
+    """Get the progress or result of this node's most recent verification of a log."""
     seen = context.cluster.status()
     part = find_partition(seen, request)
     verification = _logs(context).verification(part.partition)
@@ -98,7 +102,10 @@ async def get_log_verification(context: Context, request: Request) -> LogVerific
 
 @ROUTES.add("PATCH", "/perdure/logs/{partition}/seal", permission=Permission.RUN, errors=_CHANGED)
 async def seal_log(context: Context, request: Request) -> LogSeal:
-    """Seal the open segment, even if its leader is hung. The next leader opens a new segment."""
+    """Seal a log's open segment, so that the current leader can no longer write to it.
+
+    This works even if the leader is hung. The next leader opens a new segment.
+    """
     # This raises an error on a single node.
     plane_of(context)
     logs, part = await _refreshed(context, request)
@@ -159,7 +166,10 @@ async def examine_unsafe_close(context: Context, request: Request) -> LogUnsafeC
     errors=(400, *_CHANGED),
 )
 async def close_log_unsafely(context: Context, request: Request) -> Response:
-    """Close the open segment using its remaining copies. Acknowledged records may be lost."""
+    """Force a log's open segment closed after disk loss, using the replicas that remain.
+
+    Acknowledged records may be lost.
+    """
     plane = plane_of(context)
     logs, part = await _refreshed(context, request)
     segment = request.get(SEGMENT)
@@ -191,9 +201,9 @@ async def _examine(
 
 
 def _tables(part: PartitionStatus) -> dict[NodeId, int]:
-    """Returns the applied LSN of each live replica.
+    """Returns the last LSN applied to each live node's copy of the partition's tables.
 
-    After an earlier unsafe close, replicas without usable tables are omitted, because they may have
+    After an earlier unsafe close, nodes without usable tables are omitted, because they may have
     applied records that the close discarded.
     """
     without = ("gone", "unknown", "absent") if part.meta.unsafe else ("gone", "unknown")

@@ -35,7 +35,7 @@ async def get_metadata(context: Context, request: Request) -> Metadata:
     "GET", "/perdure/metadata/registers", permission=Permission.OWN, query=(PREFIX,), errors=(503,)
 )
 async def list_registers(context: Context, request: Request) -> Registers:
-    """List registers with their versions and values, sorted by key."""
+    """List the metadata store's registers (versioned key-value entries), sorted by key."""
     registers = await _inspector(context).registers(request.get(PREFIX) or "")
     return Registers([register_json(each) for each in registers])
 
@@ -44,14 +44,14 @@ async def list_registers(context: Context, request: Request) -> Registers:
     "GET", "/perdure/metadata/registers/{register}", permission=Permission.OWN, errors=(404, 503)
 )
 async def get_register(context: Context, request: Request) -> Register:
-    """Get a register. Slashes in its key must be percent-encoded."""
+    """Get a metadata register's version and value. Slashes in its key must be percent-encoded."""
     register = await _inspector(context).get(request.parameters["register"])
     return register_json(register)
 
 
 @ROUTES.add("GET", "/perdure/metadata/backup", permission=Permission.OWN, errors=(503,))
 async def back_up_metadata(context: Context, request: Request) -> MetadataBackup:
-    """Get a point-in-time backup of all registers."""
+    """Get a point-in-time backup of the metadata store."""
     content = await _inspector(context).backup()
     cluster = context.cluster.status().cluster
     return MetadataBackup(cluster.name, cluster.fingerprint, base64.b64encode(content).decode())

@@ -12,7 +12,10 @@ Backend = Annotated[str, msgspec.Meta(extra_json_schema={"enum": ["local", "memb
 
 
 class MetadataMemberStatus(msgspec.Struct):
-    """A metadata member or an etcd server. `term` is the latest term that it has seen."""
+    """The status of one server in the metadata store: a built-in Raft member or an etcd server.
+
+    `place` is the server's name, and `term` is the latest Raft term that it has seen.
+    """
 
     place: str
     state: Literal["leader", "up", "unreachable"]
@@ -55,7 +58,7 @@ class MetadataBackup(msgspec.Struct):
 
 
 class Voters(msgspec.Struct, kw_only=True):
-    """The metadata voters. `following` lists the nodes that the metadata is moving to.
+    """The nodes in the metadata quorum. During a change, `following` lists the new voters.
 
     If `is_automatic` is true, the cluster adds and replaces voters automatically.
     """

@@ -44,8 +44,8 @@ async def examine_recovery(context: Context, request: Request) -> ClusterRecover
 async def recover_cluster(context: Context, request: Request) -> ClusterRecovery:
     """Permanently remove lost nodes, and reopen every log on the remaining nodes.
 
-    Repeat the request until `waiting_for` is empty. It needs a metadata quorum, which
-    `perdure cluster recover` restores first if necessary.
+    Repeat the request until `waiting_for` is empty. This endpoint needs a working metadata quorum.
+    If that was lost too, use `perdure cluster recover`, which restores it first.
     """
     plane, logs = plane_of(context), context.cluster.logs
     assert logs is not None

@@ -42,7 +42,7 @@ class Split(msgspec.Struct):
 
 @ROUTES.add("GET", _AT, permission=Permission.LOOK, is_filtered=True, errors=(503,))
 async def get_split(context: Context, request: Request) -> Split:
-    """Get the progress of the latest split."""
+    """Get the progress of the most recent partition split."""
     return await _describe(context, await read_split(context.metadata))
 
 
@@ -54,7 +54,10 @@ async def get_split(context: Context, request: Request) -> Split:
     errors=(400, 409, 501, 503),
 )
 async def start_split(context: Context, request: Request) -> Split:
-    """Start increasing the number of partitions. All nodes restart twice, and calls pause."""
+    """Start splitting partitions to increase their number.
+
+    Every node restarts twice, and calls are rejected while the split is in progress.
+    """
     if (target := request.get(PARTITIONS)) is None:
         raise BadRequest("specify the new number with ?partitions=N")
     known = await read_split(context.metadata)

@@ -46,7 +46,7 @@ ROUTES = Routes("metadata")
     errors=(409, 503),
 )
 async def get_voters(context: Context, request: Request) -> Voters:
-    """List the metadata voters, and the nodes that the metadata is moving to."""
+    """List the current metadata voters and, if a change is in progress, the new ones."""
     store = plane_of(context).membership.store
     quorums = await read_quorum_register(store)
     return _voters(context, quorums, is_auto=await is_automatic(store, quorums))
@@ -64,9 +64,10 @@ async def get_voters(context: Context, request: Request) -> Voters:
     errors=(400, 404, 409, 503),
 )
 async def set_voters(context: Context, request: Request) -> Response:
-    """Move the metadata to one, three or five running nodes.
+    """Make the given nodes the metadata voters. Specify one, three or five running nodes.
 
-    It stays on these nodes unless `auto` is true. With `auto`, the names are optional.
+    The voters then stay fixed, unless `auto` is true, which lets the cluster add and replace them
+    as needed. With `auto`, `names` is optional.
     """
     store = plane_of(context).membership.store
     names = [name for name in (request.get(NAMES) or "").split(",") if name]
@@ -97,9 +98,10 @@ async def set_voters(context: Context, request: Request) -> Response:
 
 
 async def move_voters(context: Context, chosen: list[NodeStatus]) -> bool:
-    """Moves the metadata to the chosen nodes, without changing the voter policy.
+    """Makes the ``chosen`` nodes the metadata voters, and waits for the change to complete.
 
-    Returns False if the move is still in progress.
+    Returns False if it is still in progress after ``QUORUM_MOVE_MS``. This doesn't affect whether
+    the cluster manages its voters automatically.
     """
     store, target = plane_of(context).membership.store, _plan(context, chosen)
     known = await read_quorum_register(store)

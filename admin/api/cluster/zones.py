@@ -24,14 +24,14 @@ _VOTERS = 3
 
 
 class ZoneQuorumChanged(msgspec.Struct):
-    """The state of the zone quorum, and the zones that store the log."""
+    """Whether records must reach two zones to be committed, and which zones store the log."""
 
     state: str
     zones: list[str]
 
 
 class ZoneContinued(msgspec.Struct):
-    """The result of continuing in a single zone.
+    """The result of shrinking the cluster to its one surviving zone.
 
     `removed` lists the removed nodes, and `replication` is the number of copies of each new record.
     """
@@ -43,7 +43,10 @@ class ZoneContinued(msgspec.Struct):
 
 @ROUTES.add("PATCH", f"{_AT}/enable", permission=Permission.RUN, errors=(409, 503))
 async def enable_zone_quorum(context: Context, request: Request) -> ZoneQuorumChanged:
-    """Require two zones for each commit, even if losing one node could then stop writes."""
+    """Require every record to be stored in two zones before it is committed.
+
+    This applies even if the loss of a single node could then block writes.
+    """
     plane = plane_of(context)
     await plane.membership.refresh()
     changed = await plane.membership.edit_cluster(
@@ -95,7 +98,7 @@ async def continue_in_zone(context: Context, request: Request) -> ZoneContinued:
 
 
 async def give_up_nodes(context: Context, lost: Nodes) -> None:
-    """Moves the metadata off dead nodes, and removes them by force."""
+    """Forcibly removes the ``lost`` nodes, first choosing new voters if any of them is a voter."""
     plane = plane_of(context)
     if any(plane.membership.nodes[node].metadata is MemberState.VOTER for node in lost):
         await _move_metadata(context)

@@ -71,9 +71,10 @@ class SlowInvocation(msgspec.Struct, kw_only=True):
 
 
 class Sampled(TimeSpent, kw_only=True):
-    """The total time spent by `count` sampled invocations of similar duration.
+    """A breakdown of where time was spent, summed over `count` invocations of similar duration.
 
-    `duration_class` is the index of their bucket in the handler's `durations` histogram.
+    The invocations are a sample. `duration_class` is the index of their bucket in the handler's
+    `durations` histogram.
     """
 
     duration_class: Count
@@ -81,7 +82,7 @@ class Sampled(TimeSpent, kw_only=True):
 
 
 class StepTotals(msgspec.Struct, kw_only=True):
-    """Totals for all steps with the same name.
+    """Timing statistics for the sampled executions of the step called `name`.
 
     `duration_ms` is their total duration. `slowest` is the ID of the invocation in which the step
     took longest.
@@ -131,10 +132,11 @@ class HistoryPoint(msgspec.Struct, kw_only=True):
 
 
 class History(msgspec.Struct, kw_only=True):
-    """Finished invocations, by handler and by time. Empty intervals are omitted.
+    """Statistics on finished invocations, per handler and as a time series.
 
-    No data is available before `since`, because a node started at that time. `missing` lists the
-    partitions of nodes that didn't respond.
+    `points` omits intervals in which nothing finished. The data begins at `since`, which is later
+    than the start of the requested range if a node started recently. `missing` lists the partitions
+    led by nodes that didn't respond.
     """
 
     since: Time
@@ -229,7 +231,7 @@ def _count(totals: HandlerTotals, history: HandlerHistory, start_ms: int) -> Non
 
 
 def _sampled(samples: Iterable[Sample], start_ms: int) -> list[Sampled]:
-    """Sums samples by duration bucket."""
+    """Sums the time breakdowns of invocations sampled since ``start_ms``, per duration bucket."""
     by_class: dict[int, Sampled] = {}
     for sample in samples:
         if sample.at_ms >= start_ms:
@@ -240,7 +242,7 @@ def _sampled(samples: Iterable[Sample], start_ms: int) -> list[Sampled]:
 
 
 def _steps(samples: Iterable[StepSample], start_ms: int) -> list[StepTotals]:
-    """Sums step samples by step name."""
+    """Returns timing statistics per step name, from the steps sampled since ``start_ms``."""
     by_name: dict[str, StepTotals] = {}
     for sample in samples:
         if sample.at_ms >= start_ms:

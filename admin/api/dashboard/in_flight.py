@@ -40,8 +40,8 @@ ROUTES = Routes("reading")
 class InFlightHistory(msgspec.Struct, kw_only=True):
     """Per-minute counts of in-flight invocations by status for the last hour.
 
-    `now` contains the current counts for `partition`. Callers with restricted permissions receive
-    no points.
+    If the request specifies a `partition`, `now` holds that partition's current counts. `points` is
+    empty for callers with restricted permissions.
     """
 
     points: list[InFlightPoint]
@@ -63,7 +63,7 @@ async def get_in_flight_history(context: Context, request: Request) -> InFlightH
 
 
 async def poll_forever(context: Context) -> None:
-    """Records a cluster-wide sample once a minute, until cancelled."""
+    """Records the cluster's in-flight invocation counts once a minute, until cancelled."""
     while True:
         try:
             await _record_point(context)
@@ -75,7 +75,9 @@ async def poll_forever(context: Context) -> None:
 
 
 async def _record_point(context: Context) -> None:
-    """Records the current counts, and fills gaps in the history from the other leaders.
+    """Adds the cluster's current in-flight invocation counts to this node's history.
+
+    Other leaders include their own histories in their responses, which are used to fill any gaps.
 
     Raises:
         PerdureError: A partition has no leader, or its leader runs an older release.
@@ -127,7 +129,10 @@ async def _count(context: Context, partition: int) -> dict[PublicStatus, int]:
 def _shown_status(
     context: Context, store: PartitionStore, status: Status, id: InvocationId
 ) -> PublicStatus:
-    """Returns the user-facing status, reading the row or session only if necessary."""
+    """Maps an invocation's stored status to the status shown to users.
+
+    Only queued and invoked invocations need an extra lookup, to tell whether they are failing.
+    """
     if status is Status.QUEUED and (row := store.invocations.get(id)) is not None:
         return status_of(row, None)
     run = context.gateway.session_of(id) if status is Status.INVOKED else None

@@ -66,7 +66,10 @@ def find_in_cluster(context: Context, text: str, caller: Caller) -> Iterator[tup
 
 
 async def find_streams(context: Context, text: str, caller: Caller) -> list[tuple[Kind, str]]:
-    """Returns matching streams. There may be millions, so only prefixes are matched."""
+    """Returns the first few streams whose names start with ``text``.
+
+    There may be millions of streams, which is too many for a substring search.
+    """
     if not caller.may(Permission.LOOK):
         return []
     streams = await context.streams.access.list(text, "", FIND_KIND_MAX)
@@ -100,7 +103,11 @@ def _best(names: Iterable[str], text: str) -> list[str]:
 
 
 def _near(table: Rows[Any], text: str) -> Iterator[bytes]:
-    """Yields a bounded number of candidate keys, starting with the prefix matches."""
+    """Yields the keys in ``table`` to check against the search term ``text``.
+
+    To avoid a full scan, these are just the first few keys that start with ``text``, followed by
+    the table's last ``FIND_NAMES_MAX`` keys as candidates for a substring match.
+    """
     first = text.encode()
     yield from (key for key, _ in table.scan(first, FIND_KIND_MAX) if key.startswith(first))
     yield from islice(table.keys_back(b"", _LAST), FIND_NAMES_MAX)

@@ -165,9 +165,10 @@ async def list_deployment_uses(context: Context, request: Request) -> Deployment
 
 
 async def _overview(context: Context, shared_ms: int, viewer: Caller | None) -> Overview:
-    """Returns the totals of all partitions, cached for ``shared_ms``.
+    """Returns the cluster-wide overview, reusing a cached one up to ``shared_ms`` old.
 
-    Callers with the same restrictions share a cache entry.
+    If ``viewer`` is given, only the invocations visible to that caller are counted. Callers with
+    the same restrictions share a cache entry.
     """
     name = "overview" if viewer is None else f"overview {viewer.grants}"
     return await context.shared.get(name, shared_ms / 1000, lambda: _collect(context, viewer))
@@ -247,10 +248,10 @@ async def _count(context: Context, partition: int, viewer: Caller | None) -> Tot
 def _inspect_holders(
     context: Context, tally: TotalsAccumulator, viewer: Caller | None
 ) -> list[Deadlock]:
-    """Adds details about each queue's lock holder, and returns any deadlocks among holders.
+    """Annotates each queue in ``tally`` with what its lock holder is doing, and finds deadlocks.
 
-    A deadlock is a cycle of invocations that each hold an object's lock or a unique key, and wait
-    for another.
+    Returns the deadlocks: cycles of invocations in which each holds an object's lock or a unique
+    key, and waits for another's.
     """
     deadlocks: dict[tuple[str, ...], Deadlock] = {}
     reader = InvocationReader(context)

@@ -81,8 +81,8 @@ class Hit(msgspec.Struct, kw_only=True):
 class Hits(msgspec.Struct, kw_only=True):
     """Search results, with exact matches first.
 
-    `is_complete` is true if all leaders responded. If there are very many names, only prefix
-    matches are returned.
+    `is_complete` is true if all partition leaders responded. For a kind of resource with a very
+    large number of names, matches in the middle of a name may be missed.
     """
 
     hits: list[Hit]
@@ -164,7 +164,11 @@ async def _find_invocations(
 
 
 def _candidates(registry: Registry, text: str) -> Iterator[tuple[InvocationId, Hit]]:
-    """Yields the invocation IDs that a search term could refer to."""
+    """Yields each invocation ID that ``text`` could refer to, with the hit to show if it exists.
+
+    ``text`` is tried as an invocation ID, as an awakeable ID, and as an idempotency key for every
+    handler of an unkeyed service.
+    """
     with contextlib.suppress(IdError):
         yield parse_invocation_id(text), Hit(kind="invocation", name=text, is_exact=True)
     try:

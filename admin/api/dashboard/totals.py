@@ -68,9 +68,10 @@ class FailureGroup(msgspec.Struct, kw_only=True):
 
 
 class KeyQueue(msgspec.Struct, kw_only=True):
-    """A key with queued invocations, and the invocation that holds its lock.
+    """The queue of invocations waiting for one virtual object's lock.
 
-    `held_by` is the holder's target, and `why` briefly explains its status.
+    `holder` is the ID of the invocation that holds the lock, `held_by` is its target, and `why`
+    briefly explains why it hasn't finished.
     """
 
     service: str
@@ -127,7 +128,10 @@ class CountedInvocation(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TotalsAccumulator:
-    """Counts the unfinished invocations of a partition."""
+    """Builds one partition's ``Totals`` while its unfinished invocations are being scanned.
+
+    Every invocation is passed to ``count``. Those whose rows were read are also passed to ``add``.
+    """
 
     def __init__(self) -> None:
         self.statuses = {status: StatusTotal(status=status) for status in STATUSES[:-1]}
@@ -167,7 +171,7 @@ class TotalsAccumulator:
             self._oldest[status] = created_at_ms, id
 
     def end_early(self, statuses: Iterable[PublicStatus]) -> None:
-        """Marks the counts for these statuses as lower bounds."""
+        """Records that the scan hit its limit, so the counts for ``statuses`` are lower bounds."""
         self.is_complete = False
         for status in statuses:
             self.statuses[status].is_more = True
@@ -188,7 +192,6 @@ class TotalsAccumulator:
         )
 
     def totals(self) -> Totals:
-        """Returns the totals so far."""
         for status, (created_at_ms, id) in self._oldest.items():
             total = self.statuses[status]
             total.oldest_at, total.oldest = format_time(created_at_ms), format_invocation_id(id)

@@ -25,7 +25,7 @@ class ViewContent(msgspec.Struct):
 
 
 class View(msgspec.Struct, kw_only=True):
-    """A shared view, with its name, content and modification time."""
+    """A saved web UI filter or SQL query that is shared with all users."""
 
     name: str
     content: str
@@ -40,7 +40,7 @@ class Views(msgspec.Struct):
 
 @ROUTES.add("GET", "/perdure/views", permission=Permission.LOOK, errors=(503,))
 async def list_views(context: Context, request: Request) -> Views:
-    """List shared views, sorted by name."""
+    """List the web UI's shared views (saved filters and SQL queries), sorted by name."""
     _, views = await _read(context.metadata)
     return Views([views[name] for name in sorted(views)])
 

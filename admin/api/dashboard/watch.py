@@ -1,4 +1,4 @@
-"""Change notifications as server-sent events, which tell open pages what to reload."""
+"""A stream of server-sent events that tells the web UI when to reload its data."""
 
 import asyncio
 from collections.abc import AsyncGenerator
@@ -97,8 +97,8 @@ async def _visible(context: Context, caller: Caller, topics: list[Topic]) -> lis
 async def events(change_feed: ChangeFeed, topics: list[Topic]) -> AsyncGenerator[bytes, None]:
     """Yields change notifications as server-sent events, with keep-alive comments when idle.
 
-    The delay between batches grows while the totals keep changing. A change to any other topic cuts
-    the delay short.
+    The ``overview`` and ``service`` topics change with every invocation, so the delay between
+    batches grows while they keep changing. A change to any other topic cuts the delay short.
     """
     changed, is_urgent = asyncio.Event(), asyncio.Event()
 

@@ -50,7 +50,7 @@ StatePreloadPolicy = Literal["All"] | PartialState
 
 
 class RetryPolicy(msgspec.Struct, kw_only=True):
-    """The retry policy for attempts. `max_attempts` is null if there is no limit."""
+    """How failed invocation attempts are retried. `max_attempts` is null if there is no limit."""
 
     max_attempts: Count | None
     initial_interval: Given[Duration] = UNSET
@@ -60,7 +60,7 @@ class RetryPolicy(msgspec.Struct, kw_only=True):
 
 
 class Handler(msgspec.Struct, kw_only=True):
-    """A handler and its own settings. Other settings are inherited from its service."""
+    """A handler, with the settings that it overrides. It inherits the rest from its service."""
 
     name: str
     public: bool

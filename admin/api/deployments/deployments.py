@@ -72,7 +72,7 @@ class Registration(msgspec.Struct):
 
 
 class DeploymentUpdate(msgspec.Struct):
-    """The fields to update. Omitted fields are unchanged."""
+    """A request to update a deployment. Omitted fields are left unchanged."""
 
     uri: str | None = None
     arn: str | None = None
@@ -128,7 +128,10 @@ async def get_deployment(context: Context, request: Request) -> DeploymentDetail
     errors=(400, 409, 415, 422, 500, 501),
 )
 async def register_deployment(context: Context, request: Request) -> Response:
-    """Discover and register an endpoint's services. Use `force` to overwrite a deployment."""
+    """Register a deployment by discovering the services at an HTTP URL or AWS Lambda function.
+
+    Use `force` to overwrite an existing deployment at the same address.
+    """
     body = request.json(Registration)
     endpoint = _endpoint(body)
     _warn_about_other_kind(request, body, endpoint)
@@ -241,7 +244,10 @@ def _detail(context: Context, request: Request, deployment: Deployment) -> Deplo
 
 
 def _without_secrets(caller: Caller, deployment: D) -> D:
-    """Masks header values, which may be credentials, unless the caller has ``own`` permission."""
+    """Masks the values of a deployment's additional headers, which may contain credentials.
+
+    Callers with the ``own`` permission see the real values.
+    """
     if isinstance(deployment.additional_headers, dict) and not caller.may(Permission.OWN):
         deployment.additional_headers = dict.fromkeys(deployment.additional_headers, "***")
     return deployment

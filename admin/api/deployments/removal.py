@@ -1,6 +1,6 @@
 """Endpoints for removing deployments, and for checking whether they are still in use.
 
-Recording its first step pins an invocation to a deployment, and the pin lasts until the invocation
+An invocation is pinned to a deployment when it records its first step, and stays pinned until it
 completes. An unpinned invocation with a running attempt also keeps the deployment in use, because
 it may be about to record that step.
 """
@@ -181,7 +181,7 @@ async def get_deployment_uses(context: Context, request: Request) -> DeploymentU
     errors=(400, 404, 409),
 )
 async def delete_deployment(context: Context, request: Request) -> None:
-    """Remove an unused deployment, or any deployment with `force`."""
+    """Remove a deployment. This fails if it is still in use, unless `force` is set."""
     deployment_id = check_deployment_id(request.parameters["id"])
     is_forced = request.get(FORCE)
     if not is_forced:

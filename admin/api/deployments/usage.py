@@ -29,7 +29,10 @@ class DeploymentUse(DeploymentTotal, kw_only=True):
 
 
 class DeploymentUsage(msgspec.Struct, kw_only=True):
-    """The usage of all deployments. If `is_complete`, all in-flight invocations were counted."""
+    """The invocations, services and workers that use each deployment.
+
+    `is_complete` is true if all in-flight invocations were counted.
+    """
 
     deployments: list[DeploymentUse]
     at: Time

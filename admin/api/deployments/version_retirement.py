@@ -1,4 +1,7 @@
-"""Garbage collection of unused program versions. Only the leader of partition 0 runs it."""
+"""Garbage collection of the deployments that workers registered for old versions of their code.
+
+Only the leader of partition 0 runs it.
+"""
 
 import asyncio
 from functools import partial
@@ -19,7 +22,7 @@ VERSION_CHECK_MS = 1_800_000
 
 
 async def poll_forever(context: Context) -> None:
-    """Removes unused versions every half hour, until cancelled."""
+    """Removes the deployments of unused code versions every half hour, until cancelled."""
     while True:
         await asyncio.sleep(VERSION_CHECK_MS / 1000)
         if not context.forwarder.is_local(PartitionId(0)):
@@ -31,7 +34,7 @@ async def poll_forever(context: Context) -> None:
 
 
 async def retire(context: Context) -> None:
-    """Removes the versions that have been unused for a day.
+    """Removes the deployments of code versions that no worker or invocation has used for a day.
 
     Raises:
         PerdureError: A partition's usage is unknown, or the registry can't be written.

@@ -1,4 +1,7 @@
-"""Exposes the workers' hash seed, so that ``perdure check`` can replay as a worker would."""
+"""An endpoint that returns the workers' ``PYTHONHASHSEED``.
+
+``perdure check`` replays with the same seed, so that sets iterate in the same order as on a worker.
+"""
 
 import msgspec
 
@@ -21,7 +24,7 @@ class WorkerHashSeed(msgspec.Struct):
 
 @ROUTES.add("GET", _PATH, permission=Permission.CONNECT, is_filtered=True, errors=(404,))
 async def get_hash_seed(context: Context, request: Request) -> WorkerHashSeed:
-    """Get the hash seed used by supervised workers."""
+    """Get the `PYTHONHASHSEED` value that supervised workers run with."""
     if (seed := await read_seed(context.metadata)) is None:
         raise NotFound("there is no hash seed, because no supervised worker has requested one")
     return WorkerHashSeed(seed)

@@ -29,7 +29,10 @@ ROUTES = Routes("deployments")
 
 
 class ReloadedWorkers(msgspec.Struct):
-    """The process IDs of the new and old workers. Old workers exit after their last step."""
+    """The process IDs of the new workers (`started`) and the old ones (`draining`).
+
+    Old workers exit once their running steps have finished.
+    """
 
     started: list[Count]
     draining: list[Count]

@@ -78,10 +78,11 @@ class Erasure(msgspec.Struct, kw_only=True):
 
 
 class Redaction(msgspec.Struct):
-    """Object keys and label values to remove from a node's audit log and jobs.
+    """An internal request for a node to redact erased values and schedule a scrub of its files.
 
-    `lsns` gives the erasure's log position in each partition, because a node knows this only for
-    the partitions that it replicates. The node removes the erased data from its files within
+    `values` are the object keys and label values to remove from the audit log and from jobs. `lsns`
+    gives the erasure's log position in each partition, because a node knows this only for the
+    partitions that it replicates. The node removes the erased data from its files within
     `delay_ms`.
     """
 
@@ -135,7 +136,10 @@ async def erase(context: Context, request: Request) -> Erasure:
 
 @ROUTES.add("POST", STEP_AT, permission=Permission.OWN, body=ErasureStep, errors=(400, 415, 422))
 async def erase_page(context: Context, request: Request) -> ErasedPage:
-    """Erase one page of a partition that this node leads. Used internally between nodes."""
+    """Erase one batch of matching data in a partition led by this node.
+
+    This endpoint is used internally between nodes.
+    """
     return await run_step(context, request.json(ErasureStep))
 
 
@@ -160,7 +164,10 @@ def _parse_selection(body: ErasureRequest) -> tuple[str, str] | None:
 async def _redact_everywhere(
     context: Context, values: set[str], scrub: Redaction | None = None
 ) -> list[str]:
-    """Redacts values on all nodes, and returns a message for each node that failed."""
+    """Redacts ``values`` from every node's audit log and jobs, and returns any failure messages.
+
+    If ``scrub`` is given, each node also schedules the removal of the erased data from its files.
+    """
     if not values:
         return []
     scrub = scrub or Redaction([])

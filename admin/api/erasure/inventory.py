@@ -1,7 +1,7 @@
 """An inventory of the locations that can store user data, and how each one is erased.
 
-An erasure runs each search in ``TABLES`` on every partition, and reports each ``gap``. A new table
-needs an entry here.
+Every table needs an entry in ``TABLES``. An erasure runs the search functions listed there on every
+partition. Its report includes each entry's ``gap``, which describes the data that it can't find.
 """
 
 import msgspec

@@ -1,4 +1,8 @@
-"""Tracks the descendants of erased invocations, using links that may arrive in any order."""
+"""Works out which invocations descend from erased ones, and so have to be erased too.
+
+Partitions report each invocation's parents as an ``ErasureLink``. These links arrive in any order,
+so a child may be seen before its parent is known to be erased.
+"""
 
 from collections.abc import Iterable
 
@@ -12,12 +16,12 @@ LINKS_MAX = 200_000
 
 
 class Lineage:
-    """The invocations and objects that an erasure covers.
+    """The set of invocations and objects being erased, which grows as descendants are found.
 
     Attributes:
-        erased: The IDs of covered invocations, even expired ones, and the hashes of objects.
-        shared: Shared invocations that may hold the data of an erased call.
-        cleaned: Batches that haven't started, so the erased inputs can be removed.
+        erased: The IDs of those invocations, even expired ones, and the hashes of those objects.
+        shared: Invocations that combine several calls, and may hold data from an erased one.
+        cleaned: Batches that haven't started, so the erased inputs can be removed from them.
         has_dropped_links: Whether the current search has exceeded ``LINKS_MAX``.
     """
 
@@ -34,7 +38,7 @@ class Lineage:
         self._found = list[str]()
 
     def begin_search(self) -> None:
-        """Discards the links retained from the previous search."""
+        """Prepares for a new scan of all invocations, by dropping the links from the last scan."""
         self._waiting.clear()
         self._waiting_count, self.has_dropped_links = 0, False
 
@@ -71,12 +75,12 @@ class Lineage:
         return found
 
     def take_calls(self) -> tuple[list[ErasedCall], list[ErasedCall]]:
-        """Removes the planned calls from the queue, and returns them as ``(before, after)``.
+        """Dequeues the descendants that are waiting to be erased, as two lists.
 
-        The calls in ``before`` must be erased before the invocations that match the request,
-        because an interrupted erasure can find descendants again only through their ancestors. The
-        calls in ``after`` are still being awaited. If they were erased first, their callers would
-        resume and handle the failure.
+        Erase the first list before the invocations that match the request, because an interrupted
+        erasure can find descendants again only through their ancestors. Erase the second list
+        afterwards. Its calls are still being awaited, so if they were erased first, their callers
+        would resume and handle the failure.
         """
         calls = [*reversed(self._calls.items())]
         calls.sort(key=lambda item: item[1].has_started)  # so that a freed lock starts none of them
@@ -88,10 +92,9 @@ class Lineage:
         )
 
     def _follow(self, link: ErasureLink) -> list[str]:
-        """Queues any erasure work that the link's invocation needs.
+        """Queues the link's invocation for erasure or cleanup, if it stems from anything erased.
 
-        Returns a list with the invocation's ID if it is a newly found descendant, and an empty list
-        otherwise.
+        Returns ``[link.id]`` if the invocation is a newly found descendant, and ``[]`` otherwise.
         """
         senders = [id for id, owner in link.owners if owner in self.erased]
         origins = [id for id in link.origins if id in self.erased or id in senders]

@@ -31,9 +31,9 @@ class ErasedCall(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class ErasureStep(msgspec.Struct, kw_only=True):
-    """A request to carry out one page of an erasure in a partition.
+    """A request for a partition's leader to process the next batch of an erasure, from `cursor`.
 
-    If `table` is set, the step searches that table. Otherwise, it erases the invocations selected
+    If `table` is set, the leader searches that table. Otherwise, it erases the invocations selected
     by `calls`, `object` or `label`, in that order of precedence.
 
     `values` contains the label value and object keys being erased. `pools` lists the pools named
@@ -78,7 +78,7 @@ class ErasureLink(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class ErasedPage(msgspec.Struct, kw_only=True):
-    """The findings of an erasure step.
+    """A partition leader's response to an `ErasureStep`: what it found in one batch.
 
     `ids` are the invocations that the step erases. `callers`, `callees`, `object_calls`, `shared`,
     `objects`, `workflows` and `pools` list what those invocations interacted with. `links` and

@@ -35,10 +35,11 @@ class NodeErasure(msgspec.Struct, kw_only=True):
 
 
 class ErasureStatus(msgspec.Struct, kw_only=True):
-    """Where erased data may still remain: `tables`, `log` or `snapshots`.
+    """The progress of removing erased data from the files of all nodes.
 
-    `pending` gives the latest estimate across all nodes for each location. If it is empty, the data
-    is gone. `pinned_sets` lists the manually pinned snapshot sets that hold erased data: the
+    `pending` maps each location that may still hold the data (`tables`, `log` or `snapshots`) to
+    the time when the last node expects to finish, or null if that is unknown. Once it is empty, the
+    data is gone. `pinned_sets` lists the manually pinned snapshot sets that hold erased data: the
     erasure isn't complete until they are unpinned.
     """
 

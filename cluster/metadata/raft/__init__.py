@@ -1,1 +1,1 @@
-"""The built-in metadata store: registers replicated with Raft, using pysyncobj."""
+"""The built-in metadata store: versioned key-value pairs (*registers*), replicated with Raft."""

@@ -100,7 +100,10 @@ IsNear = Callable[[MemberConnection], bool]
 
 
 class RaftMetadata:
-    """Implements ``Registers`` by sending hedged requests to the Raft members."""
+    """A client for the Raft metadata store, implementing the ``Registers`` protocol.
+
+    If one Raft member is slow or unreachable, the request is also sent to the next.
+    """
 
     def __init__(self, members: Sequence[MemberConnection], clock: Clock, entropy: Entropy) -> None:
         self._connections = list(members)
@@ -210,7 +213,9 @@ class RaftMetadata:
                 )
 
     async def stop_quorum(self, quorum: int, key: str, version: int) -> None:
-        """Stops a quorum permanently, provided that the register ``key`` is at ``version``.
+        """Permanently stops the quorum numbered ``quorum``, so that a new one can take over.
+
+        The stop only takes effect if the register ``key`` is still at ``version``.
 
         Raises:
             MetadataConflict: the register has a different version.
@@ -247,7 +252,7 @@ class RaftMetadata:
         return list(await asyncio.gather(*map(self._status_of, range(self._member_count))))
 
     async def aclose(self) -> None:
-        """Stops the long poll."""
+        """Stops the background task that watches for metadata changes."""
         if self._watcher is not None:
             self._watcher.cancel()
             await asyncio.wait([self._watcher])
@@ -300,7 +305,10 @@ class RaftMetadata:
         return response.applied.outcome
 
     async def _request(self, request: MemberRequest) -> MemberResponse | None:
-        """Sends a hedged request. Returns the first result, or None on timeout."""
+        """Sends a request to one member after another, and returns the first result to arrive.
+
+        Earlier requests stay in flight while the next member is tried. Returns None on timeout.
+        """
         timeout_ms = getattr(request, "timeout_ms", METADATA_TRY_MS)
         deadline = self._clock.monotonic() + METADATA_CALL_MS / 1000
         queried: list[MemberConnection] = []
@@ -360,7 +368,7 @@ class RaftMetadata:
             self._switch_to(self._connections.index(connection))
 
     async def _poll(self) -> None:
-        """Long-polls for changes until cancelled."""
+        """Long-polls a member for changed keys and notifies the watchers, until cancelled."""
         boot, position = 0, 0
         while True:
             connection = self._connections[self._current]

@@ -71,7 +71,7 @@ class Quorums(msgspec.Struct, frozen=True):
 
     @property
     def is_restored(self) -> bool:
-        """True if the current quorum was created by a restore, rather than by a move."""
+        """True if the current quorum was created by a restore, not by a change of voters."""
         return self.number % _RESTORED_NUMBER_STEP == 0
 
     @property
@@ -84,9 +84,10 @@ def decode_quorums(value: bytes) -> Quorums:
 
 
 def begin_move(known: Quorums | None, target: Quorum) -> Quorums | None:
-    """Returns the register value that starts a move to the quorum ``target``.
+    """Returns the new ``quorum`` register value that records ``target`` as the next quorum.
 
-    Returns None if that move is already in progress, so the request can be retried safely.
+    ``known`` is the register's current value. Returns None if the move to ``target`` is already in
+    progress, so the request can be retried safely.
 
     Raises:
         MembershipRefused: another move is in progress, or the number of members is not allowed.
@@ -112,9 +113,9 @@ def begin_move(known: Quorums | None, target: Quorum) -> Quorums | None:
 
 
 def finish_move(known: Quorums | None, number: int) -> Quorums | None:
-    """Returns the register value that completes the move to quorum ``number``.
+    """Returns the new ``quorum`` register value that makes the next quorum the current one.
 
-    Returns None if that move isn't in progress.
+    Returns None unless ``known``, the current value, shows a move to quorum ``number`` in progress.
     """
     if known is None or known.following is None or known.following.number != number:
         return None
@@ -147,9 +148,10 @@ def make_restored_quorum(
 
 
 def find_restored_quorum(mine: Quorums, others: Mapping[str, Quorums]) -> Quorum | None:
-    """Returns the quorum from a restore that this node has missed, if any.
+    """Checks whether the metadata was restored without this node's knowledge.
 
-    ``others`` maps each running node's name to the ``quorum`` register that it uses.
+    Returns the quorum to switch to if so, and None otherwise. ``mine`` is this node's copy of the
+    ``quorum`` register, and ``others`` holds the other running nodes' copies, by node name.
 
     Raises:
         MetadataForked: nodes that aren't fenced still use registers from before the restore.

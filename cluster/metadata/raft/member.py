@@ -75,7 +75,7 @@ class Timing(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Sizes(msgspec.Struct, frozen=True, kw_only=True):
-    """The thresholds for log rewrites and snapshots. The simulation lowers them."""
+    """Size limits that trigger a Raft log rewrite or snapshot. Simulation tests lower them."""
 
     journal_bytes: int = METADATA_JOURNAL_BYTES
     entries_kept: int = METADATA_ENTRIES_KEPT
@@ -361,7 +361,10 @@ class RaftMember:
 
 
 class MemberPorts(msgspec.Struct, frozen=True, kw_only=True):
-    """Dependencies of a member. All members of one process must share a clock."""
+    """A Raft member's injected dependencies: disk, network, time and randomness.
+
+    All members in one process must share a clock, because it is patched into pysyncobj globally.
+    """
 
     disk: Disk
     send_frame: SendFrame

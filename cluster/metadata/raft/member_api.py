@@ -84,7 +84,7 @@ class Registers(msgspec.Struct, frozen=True, tag=1, array_like=True):
 
 
 class Done(msgspec.Struct, frozen=True, tag=2, array_like=True):
-    """The outcome of a write."""
+    """The response to ``Write``, ``ImportRegisters`` or ``StopQuorum``, with its outcome."""
 
     applied_count: int
     applied: Applied
@@ -140,7 +140,7 @@ class MetadataResponse(Message, frozen=True, tag=0x0302):
 
 
 class MetadataRequest(Request[MetadataResponse], frozen=True, tag=0x0301):
-    """Wraps a request for the receiving node's local member."""
+    """A request sent to another node, to be handled by that node's metadata member."""
 
     request: MemberRequest
 

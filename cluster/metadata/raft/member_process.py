@@ -57,7 +57,7 @@ def fingerprint_of(identity: MemberIdentity) -> bytes:
 
 
 class MemberSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """The settings that the supervisor passes to the process."""
+    """A metadata member's configuration, which its supervisor sends as JSON on standard input."""
 
     folder: str
     listen: str

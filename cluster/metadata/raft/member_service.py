@@ -78,7 +78,10 @@ _TERMS_PER_MINUTE_MAX = 20
 
 
 class MemberService:
-    """Serves one Raft member. It must be used only from the event loop that created it."""
+    """Runs a ``RaftMember`` on an event loop, and handles metadata requests from nodes.
+
+    It must only be used from the event loop that created it.
+    """
 
     def __init__(self, member: RaftMember, clock: Clock, entropy: Entropy) -> None:
         self._member = member
@@ -125,7 +128,7 @@ class MemberService:
     # --- Nodes ------------------------------------------------------------------------------------
 
     async def respond(self, request: MemberRequest) -> MemberResponse:
-        """Responds to a request within the request's own timeout."""
+        """Handles a node's request and returns the response, waiting at most its ``timeout_ms``."""
         state = self._member.state
         match request:
             case Read():

@@ -97,7 +97,10 @@ def read_base(disk: Disk) -> bytes | None:
 
 
 def count_start(disk: Disk) -> int:
-    """Durably increments and returns the member's generation, which starts at 1."""
+    """Durably increments the number of times this member has started, and returns it.
+
+    The count is the member's *generation*, and is 1 on the first start.
+    """
     try:
         known = int(_unchecked(disk.read_file(_STARTS))) if disk.exists(_STARTS) else 0
     except ValueError as error:
@@ -107,7 +110,9 @@ def count_start(disk: Disk) -> int:
 
 
 def read_peers(disk: Disk) -> dict[int, tuple[int, int]]:
-    """Returns the latest known generation and incarnation of each peer.
+    """Loads the ``(generation, incarnation)`` last seen from each peer, by member number.
+
+    The generation is the peer's start count, and the incarnation is its process's random id.
 
     Raises:
         DataDirectoryDamaged: the file is corrupt.
@@ -127,7 +132,7 @@ def write_peers(disk: Disk, generations: dict[int, tuple[int, int]]) -> None:
 
 
 def encode_backup(cluster: str, registers: dict[str, Versioned]) -> bytes:
-    """Encodes a backup. The output is deterministic."""
+    """Serializes a cluster's registers as a backup file. Equal inputs give identical bytes."""
     rows = [(key, at.version, at.value) for key, at in sorted(registers.items())]
     body = msgspec.msgpack.encode(_Backup(cluster, rows))
     return _BACKUP_HEAD + zlib.crc32(body).to_bytes(4, "little") + body
@@ -160,7 +165,7 @@ def _checked(content: bytes) -> bytes:
 
 
 def _unchecked(content: bytes) -> bytes:
-    """Verifies and strips a line's checksum."""
+    """Returns the payload of a ``<crc> <payload>`` line. Raises ``ValueError`` on a bad CRC."""
     crc, _, rest = content.partition(b" ")
     rest = rest.removesuffix(b"\n")
     if int(crc, 16) != zlib.crc32(rest):

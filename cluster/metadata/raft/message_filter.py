@@ -27,7 +27,7 @@ from perdure.core.invariant import invariant
 
 
 class RaftState(Protocol):
-    """The parts of the library's state that the rules depend on."""
+    """The view of pysyncobj's Raft state that ``MessageFilter`` needs to check messages."""
 
     def term(self) -> int: ...
     def commit_index(self) -> int: ...
@@ -55,12 +55,18 @@ class MessageFilter:
         self._conflict_term = 0  # the leader's term while our logs conflict, and otherwise 0
 
     def outgoing(self, message: dict[str, Any]) -> PeerMessage:
-        """Converts a pysyncobj message to its wire struct, filling in the missing fields."""
+        """Converts an outgoing pysyncobj dictionary to the struct that is sent to the peer.
+
+        This adds the term or snapshot position where the receiver's safety checks need them.
+        """
         converted = from_library(message, self._raft.term(), self._raft.dump_end())
         return self._skip_conflicts(converted) if isinstance(converted, Position) else converted
 
     def incoming(self, peer: int, message: PeerMessage) -> dict[str, Any] | None:
-        """Converts a peer's message for the library. Returns None if a rule drops it."""
+        """Checks a peer's message against the safety rules, and converts it for pysyncobj.
+
+        Returns None if the message must be dropped.
+        """
         match message:
             case Position():
                 if self._is_of_another_term(message) or self._is_stale_reset(peer, message):
@@ -145,7 +151,10 @@ class MessageFilter:
             )
 
     def _skip_known_entries(self, message: Append) -> Append:
-        """Strips entries that the log already has, which the library would otherwise rewrite."""
+        """Returns the append request without the leading entries that are already in our log.
+
+        pysyncobj would otherwise delete those entries and write them again.
+        """
         if message.previous_index is None:
             return message
         if self._raft.entry_term(message.previous_index) != message.previous_term:

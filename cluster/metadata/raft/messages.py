@@ -57,7 +57,10 @@ class Heartbeat(msgspec.Struct, frozen=True, tag=5, array_like=True):
 
 
 class Position(msgspec.Struct, frozen=True, tag=6, array_like=True):
-    """A follower's response to an append or snapshot, tagged with the follower's term."""
+    """A follower's reply to an append or snapshot, giving the next log index that it expects.
+
+    If ``reset`` is set, the leader should resend its entries from ``next_index``.
+    """
 
     term: int
     next_index: int
@@ -123,7 +126,11 @@ def to_library(message: PeerMessage) -> dict[str, Any]:
 
 
 def from_library(message: dict[str, Any], term: int, dump_end: tuple[int, int]) -> PeerMessage:
-    """Converts a pysyncobj dictionary to a struct, adding the term or the snapshot's position."""
+    """Converts a pysyncobj message dictionary to the corresponding struct.
+
+    The other arguments supply what the library leaves out: ``term`` is the sender's current term,
+    and ``dump_end`` is the index and term of the last entry in its snapshot.
+    """
     if "serialized" in message:
         shared = message["term"], message["commit_index"]
         chunk = message["serialized"]

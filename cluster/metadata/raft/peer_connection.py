@@ -77,7 +77,7 @@ class PeerListener(Protocol):
 
 
 class PeerConnection:
-    """One end of the connection between two members."""
+    """One end of an ordered, TCP-like connection between two Raft members."""
 
     def __init__(
         self,

@@ -12,7 +12,7 @@ log = logger("metadata")
 
 
 class PeerGenerations:
-    """A durable record of each peer's latest generation.
+    """Detects peers whose disk was rolled back, by persisting each peer's latest generation.
 
     A member increments the generation on its own disk at every start. If it returns with a lower
     generation, or a new process reuses one, it must be running on an older copy of its disk. It has
@@ -25,10 +25,11 @@ class PeerGenerations:
         self._reported: set[Peer] = set()
 
     def accepts(self, peer: Peer) -> bool:
-        """Returns whether the peer is the latest known process or has a higher generation.
+        """Returns whether to accept frames from ``peer``, and records its generation if it is new.
 
-        A higher generation is accepted only once it is stored, so that a crash can't erase the
-        evidence. While the disk is full, the peer is therefore rejected.
+        The peer must be the last process seen, or have a higher generation. A higher generation is
+        accepted only once it is stored, so that a crash can't erase the evidence. A restarted peer
+        is therefore rejected while our disk is full.
         """
         generation = (peer.generation, peer.incarnation)
         known = self._known.get(peer.node, (0, 0))

@@ -31,7 +31,7 @@ COMMAND_PREFIX = b"\0"  # the library's type byte for state machine commands
 _TEMPORARY = "journal.new"
 
 Entry = tuple[bytes, int, int]
-"""Command, index and term, in the library's order."""
+"""A Raft log entry as pysyncobj represents it: ``(command, index, term)``."""
 
 _HEADER = struct.Struct("<8sQ")
 _MAGIC = b"PRDMETAJ"
@@ -83,7 +83,10 @@ def create_journal(disk: Disk, entropy: Entropy, file_bytes: int = METADATA_JOUR
 
 
 class DurableJournal:
-    """Implements pysyncobj's journal interface, which dictates the camel-case names."""
+    """Crash-safe storage for the Raft log, term and vote, replacing pysyncobj's own journal.
+
+    Changes are buffered until ``barrier`` is called. The camel-case names come from pysyncobj.
+    """
 
     def __init__(
         self,

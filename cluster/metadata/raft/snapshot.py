@@ -64,10 +64,11 @@ def decode_dump(content: bytes) -> Dump:
 
 
 class DumpSerializer:
-    """Implements pysyncobj's serializer interface, which dictates the camel-case names.
+    """Saves, loads and transfers Raft snapshots, replacing pysyncobj's own serializer.
 
-    ``translate`` maps an outcome to the library's constant: True for success, False for failure,
-    and None if no snapshot was attempted.
+    ``translate`` converts the result of saving a snapshot (True for success, False for failure,
+    None if there was no attempt) to pysyncobj's status constant. The camel-case names also come
+    from pysyncobj.
     """
 
     def __init__(

@@ -24,7 +24,10 @@ METADATA_OUTCOMES_KEPT = 4_096
 
 
 class Cas(msgspec.Struct, frozen=True, tag=1, array_like=True):
-    """A compare-and-set. ``expected`` is None if the register must not exist yet."""
+    """A compare-and-set command: writes ``value`` if the register is at version ``expected``.
+
+    ``expected`` is None if the register must not exist yet.
+    """
 
     client: int
     number: int
@@ -45,7 +48,7 @@ class Barrier(msgspec.Struct, frozen=True, tag=2, array_like=True):
 
 
 class Import(msgspec.Struct, frozen=True, tag=3, array_like=True):
-    """Imports registers with their versions into an empty map."""
+    """A command that loads ``(key, version, value)`` rows into an empty ``RegisterMap``."""
 
     client: int
     number: int
@@ -54,7 +57,10 @@ class Import(msgspec.Struct, frozen=True, tag=3, array_like=True):
 
 
 class Stop(msgspec.Struct, frozen=True, tag=4, array_like=True):
-    """Stops the map permanently, provided that the register ``key`` is at ``version``."""
+    """A command that permanently freezes the registers, so that a new quorum can take over.
+
+    It only takes effect if the register ``key`` is still at ``version``.
+    """
 
     client: int
     number: int
@@ -149,7 +155,10 @@ class RegisterMap:
         self._order: deque[tuple[int, tuple[int, int]]] = deque()
 
     def apply(self, blob: bytes) -> Applied:
-        """Applies a log entry deterministically."""
+        """Executes the encoded command from a committed log entry, and returns its outcome.
+
+        This is deterministic and never raises: an invalid command results in ``CommandRejected``.
+        """
         # The final state must be identical on all members, however many later entries they apply.
         if not self.is_stopped:
             self.applied_count += 1

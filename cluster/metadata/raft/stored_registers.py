@@ -20,7 +20,7 @@ class StoredCopy(msgspec.Struct, frozen=True):
 
 
 def read_stored_registers(disk: Disk, entropy: Entropy) -> dict[str, Versioned]:
-    """Like ``read_stored_copy``, but returns only the registers."""
+    """Reads the registers from a member's files. The caveats of ``read_stored_copy`` apply."""
     return read_stored_copy(disk, entropy).registers
 
 
