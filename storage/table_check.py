@@ -56,7 +56,7 @@ def _visit_pages(env: lmdb.Environment) -> str | None:
             if key <= last:
                 return "its keys are out of order"
             if value.startswith(BLOCK_MAGIC) and unpack(value)[0][-1] != key:
-                return "a block of rows is stored under another key"
+                return "a block of rows is stored under the wrong key"
             count, last = count + 1, key
             cursor.delete()
             if not (has_row := bool(cursor.key())):
@@ -65,7 +65,7 @@ def _visit_pages(env: lmdb.Environment) -> str | None:
         if not has_row:
             break
     if count != env.stat()["entries"]:
-        return "it lacks rows"
+        return "some of its rows are missing"
     with Path(os.devnull).open("wb") as nowhere:  # a copy also reads the list of free pages
         env.copyfd(nowhere.fileno(), compact=True)
     return None

@@ -99,7 +99,7 @@ def _check_possible(context: Context, target: int) -> None:
     check_count(context.runtime.identity.partition_count, target)
     context.gateway.check_version(SPLITS_IN_PLACE, "splits")
     if context.snapshotter is None:
-        raise MembershipRefused(f"a split works through a snapshot, but {NO_DESTINATION}")
+        raise MembershipRefused(f"a split requires a snapshot, but {NO_DESTINATION}")
     if problem := context.snapshotter.problem:
         raise SnapshotsUnavailable(f"a split needs working snapshots: {problem}")
     status = context.cluster.status()

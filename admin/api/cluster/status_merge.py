@@ -111,6 +111,6 @@ def _of_unanswered(names: tuple[str, ...]) -> Problem:
     return Problem(
         Severity.WARNING,
         f"{list_names(names)} didn't respond, so this list may be incomplete",
-        "a node that is starting or overloaded responds again soon: perdure cluster wait",
+        "a node that is starting or overloaded should respond soon: perdure cluster wait",
         caused_by=names,
     )

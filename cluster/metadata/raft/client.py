@@ -231,7 +231,7 @@ class RaftMetadata:
             )
         if not isinstance(outcome, Passed):
             raise MetadataUnavailable(
-                "the metadata quorum didn't confirm its stop in time: try again"
+                "the metadata quorum didn't confirm in time that it has stopped: try again"
             )
 
     async def export(self, quorum: int) -> bytes:
@@ -244,7 +244,7 @@ class RaftMetadata:
         if isinstance(response, Exported):
             return response.content
         raise MetadataUnavailable(
-            "no member of the stopped metadata quorum answers: start the nodes that have one"
+            "no member of the stopped metadata quorum is responding: start its nodes"
         )
 
     async def member_statuses(self) -> list[MemberStatus]:

@@ -104,7 +104,7 @@ async def run(
     disk = OsDisk(folder)
     identity = read_identity(disk)
     if identity is None:
-        raise DataDirectoryDamaged(f"{folder} has no storage of a metadata member: provision it")
+        raise DataDirectoryDamaged(f"{folder} has no storage for a metadata member: provision it")
     lock = FolderLock(folder)
     if not lock.try_acquire():
         raise DataDirectoryLocked(
