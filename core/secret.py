@@ -6,8 +6,8 @@ from typing import Generic, TypeVar
 T = TypeVar("T", str, bytes)
 
 MASK = "***"
-# Matches the credentials in a URL. A password may contain "@".
-_CREDENTIALS = re.compile(r"(?<=//)[^/\s'\"]*@")
+# Matches the credentials in a URL. A password may contain "@" or an apostrophe.
+_CREDENTIALS = re.compile(r'(?<=//)[^/\s"]*@')
 
 
 class Secret(Generic[T]):

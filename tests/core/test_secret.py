@@ -32,6 +32,7 @@ def test_only_reveal_returns_the_value() -> None:
         ("http://host:8080/a@b", "http://host:8080/a@b"),
         ("'http://me:word@host/'", "'http://***@host/'"),
         ("a=https://me:w@rd@host, b=s3://key@bucket/x", "a=https://***@host, b=s3://***@bucket/x"),
+        ("'postgres://me:pa'ss@host'", "'postgres://***@host'"),
         ("no URL: me@host", "no URL: me@host"),
     ],
 )
