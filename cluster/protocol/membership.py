@@ -464,7 +464,7 @@ def _worker_blockers(node: NodeId, partitions: Partitions) -> list[str]:
         if meta.chain and meta.chain[-1].writer.node == node and meta.chain[-1].tail_lsn is None
     ]
     held = [partition for partition, meta in partitions.items() if node in meta.replicas.all_nodes]
-    return [*_partition_list("it leads", led), *_partition_list("it holds tables of", held)]
+    return [*_partition_list("it leads", led), *_partition_list("it has a replica of", held)]
 
 
 def _log_blockers(node: NodeId, partitions: Partitions) -> list[str]:
@@ -478,9 +478,9 @@ def _log_blockers(node: NodeId, partitions: Partitions) -> list[str]:
         ]
         if stored:
             (growing if stored[-1].tail_lsn is None else closed).append(partition)
-    what = "it stores log of"
+    what = "it stores the log of"
     return [
-        *(f"{each}, and gets new records" for each in _partition_list(what, growing)),
+        *(f"{each}, and still receives records" for each in _partition_list(what, growing)),
         *(f"{each}, until it is copied" for each in _partition_list(what, closed)),
     ]
 

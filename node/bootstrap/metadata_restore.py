@@ -200,7 +200,9 @@ def _check_directory(config: Config, disk: OsDisk, backup: Backup) -> Marker:
 def _check_start(backup: Backup, marker: Marker) -> Iterable[NodeMeta]:
     """Checks that the node could start from the backup, and returns every node's ``NodeMeta``."""
     if CLUSTER_KEY not in backup.registers:
-        raise DataDirectoryDamaged("the backup lacks the register `cluster`: choose another file")
+        raise DataDirectoryDamaged(
+            "the backup is missing the register `cluster`: choose another file"
+        )
     nodes = decode_nodes(_with_prefix(backup.registers, NODES_PREFIX))
     profile = NodeProfile(
         name=marker.node,

@@ -40,7 +40,7 @@ class LeaderDirectory(NamedTuple):
         node = self.leaders.leader_of(PartitionId(partition))
         if node is None or node == self.me:
             raise PartitionUnavailable(
-                f"partition {partition} has no leader now, so its rows can't be read: retry "
+                f"partition {partition} has no leader, so its rows can't be read: retry "
                 "shortly, or exclude it (by id, key or partition_key)"
             )
         return node

@@ -470,7 +470,7 @@ class ClusterRuntime(Runtime):
             return partitions.leader.receive(source, sequence, message)
         node = self.leader_of(PartitionId(target))
         if node is None or node == self.identity.node_id:
-            raise PartitionUnavailable(f"partition {target} has no leader now")
+            raise PartitionUnavailable(f"partition {target} has no leader")
         delivery = Deliver(source, target, sequence, message.partition_key, message.payload)
         send_delivery(self._transport, node, delivery)
         return 0

@@ -566,7 +566,7 @@ class RoutedGateway:
                         return await call_node(node)
                     return await self._call_until_replaced(partition, node, call_node)
                 failure = PartitionUnavailable(
-                    f"partition {partition} has no leader now: retry shortly"
+                    f"partition {partition} has no leader: retry shortly"
                 )
             except TRANSIENT as error:
                 failure = error

@@ -120,7 +120,9 @@ def check_members(document: SnapshotSet) -> None:
     """
     partitions = [member.partition for member in document.members]
     if not partitions or partitions != list(range(len(partitions))):
-        raise SnapshotDamaged(f"the set {document.name} lacks partitions: it has {partitions}")
+        raise SnapshotDamaged(
+            f"the set {document.name} is incomplete: it has partitions {partitions}"
+        )
 
 
 def verify_set(

@@ -371,7 +371,7 @@ def check_tables(manifest: Manifest, meta: Meta) -> None:
     expected = (manifest.fingerprint, manifest.partition, manifest.lsn, manifest.epoch)
     if actual != expected:
         raise SnapshotDamaged(
-            f"the tables are those of partition {meta.partition} at LSN {meta.applied_lsn}, epoch "
+            f"the tables belong to partition {meta.partition} at LSN {meta.applied_lsn}, epoch "
             f"{meta.applied_epoch}, but the manifest says partition {manifest.partition} at LSN "
             f"{manifest.lsn}, epoch {manifest.epoch}"
         )

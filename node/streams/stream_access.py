@@ -137,7 +137,7 @@ class StreamAccess:
         If the prefix is an invocation ID, this lists that invocation's streams.
 
         Raises:
-            PerdureError: a partition has no leader now.
+            PerdureError: a partition has no leader.
         """
         request = List(prefix, after, limit)
         if split_stream_name(prefix) is not None:

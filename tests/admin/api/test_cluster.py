@@ -243,7 +243,7 @@ def test_drained_node_can_return_and_is_removed_only_when_empty() -> None:
             operator.send("PATCH", "/perdure/nodes/n2/drain"), MembershipRefused, "add a node first"
         )
         await _assert_rejected(
-            operator.send("DELETE", "/perdure/nodes/n3"), MembershipRefused, "it stores log of"
+            operator.send("DELETE", "/perdure/nodes/n3"), MembershipRefused, "it stores the log of"
         )
         seen = await operator.get("/perdure/cluster")
         assert any("n3 is being drained" in problem["what"] for problem in seen["problems"])

@@ -342,8 +342,8 @@ def test_removal_blockers_are_listed() -> None:
     assert membership.removal_blockers(nodes, ONE, partitions) == [
         "it accepts partitions: add --drain",
         "it leads partition 3",
-        "it holds tables of partitions 3, 5",
-        "it stores log of partitions 3, 5, and gets new records",
+        "it has a replica of partitions 3, 5",
+        "it stores the log of partitions 3, 5, and still receives records",
         "it holds metadata: add --drain to move that too",
     ]
     writer = Writer(TWO, 1, 2)
@@ -352,7 +352,7 @@ def test_removal_blockers_are_listed() -> None:
     moved = segment_chain.extend(claimed, claimed.claim, 7, (Member(TWO, b"S"),), 1)
     assert moved is not None
     assert membership.removal_blockers(nodes, ONE, {5: moved})[2:-1] == [
-        "it stores log of partition 5, until it is copied"
+        "it stores the log of partition 5, until it is copied"
     ]
     nodes[TWO] = _node("n2", worker=WorkerState.DRAINING)
     assert membership.removal_blockers(nodes, TWO, {}) == [

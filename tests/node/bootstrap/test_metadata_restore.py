@@ -236,7 +236,7 @@ def hold_metadata(base: Path) -> Backup:
 @pytest.mark.parametrize(
     ("prepare", "error", "words"),
     [
-        (lack_registers, DataDirectoryDamaged, "lacks the register"),
+        (lack_registers, DataDirectoryDamaged, "is missing the register"),
         (belong_to_another_cluster, DataDirectoryForeign, "choose another file"),
         (
             have_started_since,

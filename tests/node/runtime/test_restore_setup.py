@@ -110,5 +110,5 @@ def test_only_one_of_two_restores_takes_over(store: DirectoryStore, tmp_path: Pa
 
 def test_incomplete_set_is_refused(store: DirectoryStore, tmp_path: Path) -> None:
     put_set(store, replace(save_set(store, FIRST, 10), created_ms=11, members=()))
-    with pytest.raises(SnapshotDamaged, match="lacks partitions"):
+    with pytest.raises(SnapshotDamaged, match="is incomplete"):
         plan_restore(settings(tmp_path, tmp_path))

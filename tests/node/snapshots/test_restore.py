@@ -250,9 +250,9 @@ def test_incomplete_set_is_rejected(
     store: DirectoryStore, document: SnapshotSet, target: Target, partitions: list[int]
 ) -> None:
     lacking = make_set([SetMember(number, document.members[0].snapshot) for number in partitions])
-    with pytest.raises(SnapshotDamaged, match="lacks partitions"):
+    with pytest.raises(SnapshotDamaged, match="is incomplete"):
         run_restore(store, lacking, target)
-    with pytest.raises(SnapshotDamaged, match="lacks partitions"):
+    with pytest.raises(SnapshotDamaged, match="is incomplete"):
         verify_set(store, lacking, lambda _: None)
     assert not target.folder.exists()
 
