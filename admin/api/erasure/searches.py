@@ -44,7 +44,10 @@ V = TypeVar("V")
 
 
 class SearchContext(msgspec.Struct):
-    """The inputs and results of a search."""
+    """The arguments of a search function, and the place where it collects its results.
+
+    A context covers one page of rows in one partition.
+    """
 
     store: PartitionStore
     catalogue: Catalogue
@@ -73,7 +76,10 @@ def find_links(search: SearchContext) -> None:
 
 
 def find_pools(search: SearchContext) -> None:
-    """Queues the erasure of pools named after an erased value. Pools in use are only reported."""
+    """Queues the deletion of pools whose names contain an erased label value or object key.
+
+    A pool that still has running or waiting invocations is kept, with a warning.
+    """
     step = search.step
     names = {*map(as_name, step.values)}
     for key, row in _read_page(search, search.store.pools):
@@ -89,7 +95,7 @@ def find_pools(search: SearchContext) -> None:
 
 
 def find_rules(search: SearchContext) -> None:
-    """Adds a warning for each rule that mentions an erased value."""
+    """Adds a warning for each flow control rule whose name mentions an erased value."""
     # Every partition has a copy of all rules, so one partition is enough.
     if search.step.partition == 0:
         for key in search.store.ruleset.rows:
@@ -162,10 +168,11 @@ def _hash(partition_key: int, name: str) -> str:
 
 
 def _owners(sender: InvocationId, target: str | None) -> list[tuple[str, str]]:
-    """Returns ``(sender ID, object hash)`` pairs for the object that ``sender`` ran on.
+    """Returns ``(sender ID, object hash)`` pairs that identify the object ``sender`` ran on.
 
-    ``target`` is the sender's own target, in the form ``Service/key/handler``. If it may have been
-    truncated, there is a pair for each way of reading it.
+    ``target`` is the sender's handler, in the form ``Service/key/handler``. This normally gives one
+    pair, or none for a service without keys. Long targets are stored truncated and may have lost
+    their ``/handler`` part, so for those the whole text is also tried as ``Service/key``.
     """
     text = target or ""
     names = [text.rpartition("/")[0]]

@@ -1,4 +1,8 @@
-"""Carries out one step of an erasure on the leader of a partition."""
+"""The part of an erasure that runs on a partition's leader.
+
+``Traversal`` splits an erasure into ``ErasureStep`` requests, each of which covers one page of rows
+in one partition. This module handles those requests. They are unrelated to a handler's steps.
+"""
 
 import asyncio
 
@@ -159,7 +163,11 @@ def _has_data(store: PartitionStore, named: ErasedObject) -> bool:
 
 
 def _describe(search: SearchContext, id: InvocationId, row: Invocation) -> None:
-    """Adds an erased invocation, and everything that it interacted with, to the page."""
+    """Records an invocation that is being erased in ``search.page``.
+
+    Its caller and callees, and the objects and pools that it used, are recorded too. They may hold
+    copies of its data, so the erasure has to visit or report them.
+    """
     page, spec = search.page, row.spec
     page.ids.add(format_invocation_id(id))
     if (caller := caller_of(spec)) is not None:
@@ -186,9 +194,10 @@ def _describe(search: SearchContext, id: InvocationId, row: Invocation) -> None:
 
 
 def _is_use_erased(search: SearchContext, id: InvocationId) -> bool:
-    """Returns whether a call belongs to a workflow run that has the label being erased.
+    """Returns whether a shared handler's invocation belongs to a workflow run that is erased too.
 
-    This applies to reusable workflows, which can run several times with the same key.
+    A reusable workflow can run several times with the same key, and each run is called a "use".
+    This checks whether the use that the invocation belongs to has the label being erased.
     """
     use = search.store.workflow_uses.get(id)
     row = None if use is None else search.store.invocations.get(use.id)

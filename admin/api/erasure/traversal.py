@@ -39,11 +39,14 @@ T = TypeVar("T")
 
 
 class Traversal:
-    """A single erasure of a label value and a set of objects.
+    """Finds and erases the data that belongs to a label value, to a set of objects, or to both.
+
+    An instance handles one erasure request. Call ``preview``, then ``erase`` unless this is a dry
+    run, and then ``search_other_tables``.
 
     Attributes:
-        values: The label value and the keys of the objects.
-        found: What the erased invocations interacted with, and the warnings for the report.
+        values: The strings to search for: the label value and the object keys.
+        found: The related invocations, objects and pools found so far, and any warnings.
     """
 
     def __init__(
@@ -107,7 +110,11 @@ class Traversal:
                         merge_page(self.found, page)
 
     async def find_kept(self, *, dry_run: bool) -> tuple[list[str], list[str]]:
-        """Returns the callers and shared invocations that remain after the erasure."""
+        """Returns ``(callers, shared)``, the IDs of related invocations that aren't erased.
+
+        The first list has the callers of erased invocations. The second has invocations that an
+        erased call may have shared with other calls, such as batches.
+        """
         shared = (self.found.shared - self._lineage.cleaned) | self._lineage.shared
         callers = self.found.callers
         if dry_run:

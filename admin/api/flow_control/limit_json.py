@@ -42,10 +42,11 @@ class LimitRule(msgspec.Struct, kw_only=True):
 
 
 class ListedRule(LimitRule, kw_only=True):
-    """A rule with its version and modification time.
+    """A limit rule with its version and modification time.
 
-    `declared_by` lists the services that declare the rule in code, unless an operator has set it.
-    `overrides` lists the services whose declared rule applies again if this rule is removed.
+    If the rule comes from code, `declared_by` lists the services that declare it. If an operator
+    has replaced such a rule, `overrides` lists those services instead. Removing the operator's rule
+    restores theirs.
     """
 
     version: Count

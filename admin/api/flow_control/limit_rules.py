@@ -1,4 +1,4 @@
-"""Restate-compatible endpoints for changing the rules for scopes and limit keys.
+"""Restate-compatible endpoints that set and remove concurrency limits on scopes and limit keys.
 
 There is no endpoint for listing rules here, because Restate's clients query ``sys_rules``.
 """

@@ -76,9 +76,10 @@ class PoolUse(msgspec.Struct, kw_only=True):
 
 
 class LimitsInUse(msgspec.Struct, kw_only=True):
-    """Rules, shared pool members and active pools, longest queue first.
+    """The configured limit rules and shared pool members, and the usage of each active pool.
 
-    `missing` lists partitions that were omitted because they have no leader.
+    Pools with the longest queues come first. `missing` lists partitions that were omitted because
+    they have no leader.
     """
 
     rules: list[ListedRule]

@@ -20,7 +20,7 @@ Claims = dict[str, Any]
 
 
 class _Filter(msgspec.Struct):
-    """The fields of a job's filter that are logged."""
+    """The fields of a bulk job's invocation filter that may appear in the audit log."""
 
     service: Shown = None
     handler: Shown = None
@@ -30,7 +30,7 @@ class _Filter(msgspec.Struct):
 
 
 class _Body(msgspec.Struct, rename={"filter_": "filter"}):
-    """The request body fields that are logged. The decoder skips all others."""
+    """The request body fields that may appear in the audit log. The decoder skips all others."""
 
     name: Shown = None
     role: Shown = None
@@ -94,7 +94,11 @@ _QUERY = frozenset(
 
 
 def subject_of(parameters: dict[str, str], query: dict[str, str], body: bytes) -> str:
-    """Formats a request's path parameters and its allowlisted query and body fields."""
+    """Returns the audit log's description of what a request acts on.
+
+    The path parameters come first, followed by the allowlisted query and body fields, as in
+    ``Greeter public=false``.
+    """
     words = ["/".join(parameters.values())] if parameters else []
     words += [f"{name}={_cut(value)}" for name, value in query.items() if name in _QUERY]
     if body:

@@ -1,7 +1,7 @@
-"""Background scans, which let a request return promptly even if it needs a long read.
+"""Runs slow table scans in background tasks, so that requests don't have to wait for them.
 
-Requests with the same key share one scan. Unlike ``SharedResults``, a scan provides a partial
-result while it runs.
+Requests with the same cache key share one scan. Unlike with ``SharedResults``, a request can get a
+partial result while the scan is still running.
 """
 
 import asyncio
@@ -79,7 +79,7 @@ class _Scan:
 
 
 class BackgroundScans:
-    """A least-recently-used cache of scans."""
+    """Starts scans on demand and caches their results, evicting the least recently used."""
 
     def __init__(self) -> None:
         self._scans: dict[Hashable, _Scan] = {}

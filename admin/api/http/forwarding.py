@@ -96,7 +96,7 @@ Serve = Callable[[ForwardRequest], Awaitable[Response]]
 
 
 def by_key(name: str) -> Routing:
-    """Returns a rule that routes requests by the hash of the path parameter ``name``."""
+    """Returns a routing rule that picks the partition by hashing the path parameter ``name``."""
     return Routing(lambda path, _, count: partition_of(key_partition_key(path[name]), count))
 
 
@@ -133,9 +133,10 @@ by_partition_parameter = Routing(_requested_partition, (ONE_PARTITION,))
 """Declares and validates the optional ``partition`` query parameter, and routes a request by it."""
 
 on_receiving_node = Routing(_validate_partition, (ONE_PARTITION,))
-"""Declares and validates ``partition``, but never forwards the request.
+"""Declares and validates the ``partition`` query parameter, but never forwards the request.
 
-This is for endpoints that report on nodes, where any partition means "only this node".
+This is for endpoints that combine reports from all nodes. If the parameter is present, whatever its
+value, the receiving node reports only on itself.
 """
 
 
@@ -326,7 +327,10 @@ def _read(sender: str, response: Response) -> dict[str, object]:
 
 
 def _is_unknown_route(response: ForwardedResponse) -> bool:
-    """Returns whether the responding node's release lacks a route that this node supports."""
+    """Returns whether a forwarded request failed because the other node has no such route.
+
+    This can happen during an upgrade, when the nodes run different releases.
+    """
     if response.status == MethodNotAllowed.http_status:
         return True
     if response.status != NotFound.http_status:

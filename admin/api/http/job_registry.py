@@ -59,7 +59,10 @@ FITTING: dict[Verb, tuple[str, ...]] = {
 
 
 class JobFailure(msgspec.Struct, kw_only=True):
-    """A group of invocations for which the operation was rejected for the same reason."""
+    """One reason why a job's operation was rejected.
+
+    `count` is the number of invocations affected, and `example` is the ID of one of them.
+    """
 
     reason: str
     count: Count
@@ -101,14 +104,18 @@ class Matches(NamedTuple):
 
 ReadPage = Callable[[str | None], Awaitable[Matches]]
 Apply = Callable[[Sequence[str]], Awaitable[Sequence[tuple[str, str | None]]]]
-"""Applies a job's operation to a batch of invocations.
+"""Applies a job's operation to a batch of invocation IDs.
 
-Returns the ID of each unchanged invocation, with the reason for rejection or None if skipped.
+Returns an ``(id, reason)`` pair for each invocation that was left unchanged. ``reason`` says why
+the operation was rejected, or is None if the invocation was skipped.
 """
 
 
 class Job:
-    """A bulk job, which records its progress in ``status``."""
+    """A background task that pages through matching invocations and applies an operation to them.
+
+    Its progress is available in ``status``.
+    """
 
     def __init__(
         self,

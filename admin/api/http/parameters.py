@@ -18,7 +18,7 @@ _BOOLEANS = {"true": True, "false": False}
 
 
 class Parameter(msgspec.Struct, Generic[T], frozen=True):
-    """A query parameter."""
+    """The declaration of a query parameter, used both to parse it and to document it in OpenAPI."""
 
     name: str
     schema: Schema

@@ -1,7 +1,8 @@
-"""Route-based authorization for the admin API.
+"""Checks that the caller of an admin API route has the permission that the route requires.
 
-A request's target is the service, handler and object key in its path or query filters. If the path
-contains an invocation ID instead, only the partition's leader can look up and check the target.
+A permission can be restricted to certain services, handlers or object keys, so the check needs to
+know which of them a request is about. Usually, the path or query says so. If the path has only an
+invocation ID, the check is completed on the partition's leader, which can look the invocation up.
 """
 
 from typing import Any
@@ -40,7 +41,7 @@ def check_request(caller: Caller, match: Match[Any]) -> None:
 
 
 def limited_viewer(caller: Caller) -> Caller | None:
-    """Returns the caller if it is restricted to some services, or None if it can see them all."""
+    """Returns the caller to filter results for, or None if ``caller`` may see every service."""
     return None if caller.may(Permission.LOOK) else caller
 
 

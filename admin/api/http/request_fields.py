@@ -91,7 +91,11 @@ def check_query(route: Route[Any], query: Mapping[str, str]) -> list[str]:
 
 
 def _check_safeguards(route: Route[Any], name: str, is_false: bool, known: tuple[str, ...]) -> None:
-    """Raises Unprocessable if an unknown name resembles one of ``_SAFEGUARDS``."""
+    """Raises Unprocessable if the unknown ``name`` looks like a safety option such as ``dry_run``.
+
+    Ignoring a misspelt or misplaced option of this kind would allow the very change that the caller
+    meant to prevent.
+    """
     if route.method == "GET":
         return
     # Check for `dry_run` even if the route doesn't support it: the caller expects no change.
@@ -107,7 +111,10 @@ def _check_safeguards(route: Route[Any], name: str, is_false: bool, known: tuple
 
 
 def _find_unread(value: Raw, shape: Type | None, prefix: str) -> Iterator[_Unread]:
-    """Yields unknown fields recursively. A ``shape`` of None means that no fields are known."""
+    """Yields the fields of the JSON ``value``, at any depth, that the type ``shape`` lacks.
+
+    If ``shape`` is None, the route takes no body, so every field is unknown.
+    """
     if isinstance(shape, Metadata):
         yield from _find_unread(value, shape.type, prefix)
     elif isinstance(shape, UnionType):

@@ -36,7 +36,10 @@ CONFIDENTIAL = frozenset(
         *("list_registers", "get_register", "back_up_metadata"),
     }
 )
-"""Operations that may expose payloads, state or credentials, but don't require ``read``."""
+"""IDs of operations that are audited as reads although they don't need the ``read`` permission.
+
+Their responses may contain payloads, state or credentials.
+"""
 
 
 class RequestRecorder:
@@ -91,7 +94,10 @@ def is_change(route: Route[Endpoint]) -> bool:
 
 
 def is_read(route: Route[Endpoint]) -> bool:
-    """Returns whether a route can expose payloads, state or credentials."""
+    """Returns whether a route can expose payloads, state or credentials.
+
+    These are the only read-only routes whose successful requests are audited.
+    """
     return route.permission is Permission.READ or route.operation_id in CONFIDENTIAL
 
 

@@ -70,7 +70,10 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     warnings: list[str] = []
 
     def ignore(self, reason: str, **fields: object) -> None:
-        """Adds a warning that the endpoint ignores each of the given fields, if it is set."""
+        """Warns the client that it has set request fields that have no effect.
+
+        Pass each field's value as a keyword argument. Only truthy values produce a warning.
+        """
         self.warnings.extend(f"`{name}` is ignored: {reason}" for name in fields if fields[name])
 
     def json(self, shape: type[T]) -> T:

@@ -38,9 +38,10 @@ class SharedResults:
         self._tasks: dict[str, asyncio.Task[Any]] = {}
 
     async def get(self, name: str, seconds: float, make: Callable[[], Awaitable[T]]) -> T:
-        """Returns the cached result, calling ``make`` to refresh it after ``seconds``.
+        """Returns the result cached under ``name``, calling ``make`` if it is missing or stale.
 
-        While a refresh is running, the stale result is returned if it is still reasonably recent.
+        A result stays fresh for at least ``seconds``. During a refresh, the old result is returned
+        without waiting, unless it is more than ``_KEPT_SECONDS_MAX`` old.
         """
         now = asyncio.get_running_loop().time()
         made = self._made.get(name)

@@ -50,9 +50,9 @@ class NodeResults(msgspec.Struct, Generic[T], frozen=True):
 
     @property
     def missing(self) -> list[int]:
-        """The failed nodes, each represented by one of the partitions that it leads.
+        """A sorted list of partition numbers, with one partition led by each failed node.
 
-        The list is sorted. Nodes that lead no partition are omitted.
+        Failed nodes that lead no partition are omitted.
         """
         return sorted(node.partition for node in self.failed if node.partition is not None)
 

@@ -23,7 +23,10 @@ class InFlightPoint(msgspec.Struct, kw_only=True):
 
 
 class TotalsHistory:
-    """The last hour's samples. Minutes in which counting failed are omitted."""
+    """Stores the in-flight invocation counts for each minute of the last hour.
+
+    There is no sample for a minute in which counting failed.
+    """
 
     def __init__(self) -> None:
         self._points: dict[str, InFlightPoint] = {}

@@ -123,7 +123,9 @@ class Restarted(msgspec.Struct):
 
 
 async def act(context: Context, target: InvocationId, verb: str, is_bulk: bool = False) -> int:
-    """Applies one of ``VERBS``, and returns 200 if it took effect or 202 if it is pending.
+    """Cancels, kills, purges or pauses an invocation, depending on ``verb`` (a key of ``VERBS``).
+
+    Returns the HTTP status: 200 if the operation has taken effect, or 202 if it is still pending.
 
     If ``is_bulk`` is true, a cancellation doesn't interrupt cleanup that is already in progress.
     The same bulk operation may have started that cleanup by cancelling the invocation's caller.
@@ -580,9 +582,10 @@ def _pin_to_restart_with(
 
 
 def _repin(context: Context, target: Target, version: int | None, choice: str) -> Pin:
-    """Returns a pin to the chosen deployment, after checking that it is compatible.
+    """Returns a ``Pin`` for the deployment ``choice``, which is ``latest`` or a deployment ID.
 
-    ``version`` is the protocol version of the existing journal, or None for a new journal.
+    The deployment must serve ``target`` and support ``version``, the protocol version of the
+    existing journal. Pass None for a new journal, which gets the newest supported version.
     """
     catalogue = context.registry.catalogue
     route = (

@@ -35,7 +35,10 @@ _CIPHERTEXT = re.compile(r": [A-Za-z0-9+/=]*\]")
 def count_attempts(
     store: PartitionStore, id: InvocationId, row: Invocation, session: SessionStatistics | None
 ) -> int:
-    """Returns an invocation's number of attempts across all sessions, or 0 if it is unknown."""
+    """Returns how many times an invocation has been attempted, or 0 if that is unknown.
+
+    ``session`` has only the in-memory count, so earlier attempts are taken from the stored history.
+    """
     known = session.attempts if session is not None else 0
     if isinstance(row, Scheduled | Inboxed) or not row.progress.has_attempt_history:
         return known
@@ -52,9 +55,10 @@ def count_attempts(
 def read_histories(
     store: PartitionStore, id: InvocationId, course: InvocationTimeline
 ) -> dict[int, AttemptHistory]:
-    """Returns attempt histories by completion ID, up to the limits for one response.
+    """Returns the attempt histories of an invocation's handler and steps, keyed by completion ID.
 
-    The handler's history is read first, then the failing steps, and then the most recent steps.
+    Their number and total size are capped, so the most useful are read first: the handler's (under
+    the key ``HANDLER``), then those of failing steps, and then those of the most recent steps.
     """
     histories: dict[int, AttemptHistory] = {}
     if isinstance(course.row, Scheduled | Inboxed) or not course.row.progress.has_attempt_history:

@@ -1,7 +1,9 @@
-"""Finds the journal commands that an invocation is waiting on.
+"""Works out which steps, calls, timers and signals an invocation is waiting for.
 
-A future refers to completions only by ID. The corresponding commands are usually near the end of
-the journal, so it is scanned backwards. If a few IDs remain, they are found by binary search.
+The SDK reports a wait as a ``Future``: a tree of "all of" and "any of" nodes whose leaves are
+completion IDs and signals. To describe a completion to the user, this module has to find the
+journal command that it belongs to. Such commands are usually recent, so the journal is scanned
+backwards. If a few are still missing after that, they are found by binary search.
 """
 
 from collections.abc import Callable, Iterator
@@ -97,10 +99,12 @@ class Journal(msgspec.Struct, frozen=True):
                     yield index, entry, message
 
     def find_command(self, completion: int) -> tuple[int, Entry, Any] | None:
-        """Finds a completion's command by binary search, as IDs increase along the journal.
+        """Returns ``(index, entry, message)`` for the command with this completion ID, if found.
 
-        Some entries, such as the result of an earlier command, rule out neither half. The search
-        then keeps both, and probes the first, the last and the longest remaining span in turn.
+        Completion IDs increase along the journal, so this is a binary search. However, a probe can
+        land on an entry that rules out neither half, such as the result of an earlier command. The
+        search then keeps both halves, and probes the first, the last and the longest remaining
+        range in turn. It gives up after ``_PROBES_MAX`` reads.
         """
         spans = [range(1, self.length)]
         for probe in range(_PROBES_MAX):
@@ -148,7 +152,11 @@ def waiting_for(journal: Journal, future: Future, entries_max: int) -> Waiting:
 def _name_leaves(
     journal: Journal, future: Future, entries_max: int
 ) -> tuple[list[AwaitedStep], int]:
-    """Returns a future's identifiable leaves, and its total number of leaves."""
+    """Describes the completions and signals in a future, and returns them with their total count.
+
+    The list can be shorter than the count. It is capped at ``AWAITED_MAX``, and omits completions
+    whose commands weren't found in the journal.
+    """
     completions, signals, names = _leaves(future)
     awaited = [_awakeable(journal.id, index) for index in sorted(signals)[:AWAITED_MAX]]
     awaited += [AwaitedStep(kind="signal", name=name) for name in sorted(names)[:AWAITED_MAX]]
@@ -172,7 +180,10 @@ def _completions_of(entry: Entry, message: Any) -> set[int]:
 
 
 def has_output(journal: Journal, entries_max: int) -> bool:
-    """Returns whether the last command is the handler's result."""
+    """Returns whether the handler has finished, meaning that its last command is its output.
+
+    Only the last ``entries_max`` journal entries are examined.
+    """
     for index in range(journal.length - 1, max(journal.length - 1 - entries_max, 0), -1):
         if (entry := journal.read(index)) is not None and is_command(entry.type):
             return entry.type == MessageType.OUTPUT_COMMAND
@@ -180,9 +191,9 @@ def has_output(journal: Journal, entries_max: int) -> bool:
 
 
 def last_steps(journal: Journal, entries_max: int) -> Waiting:
-    """Infers what an invocation is waiting for, using its journal's trailing unfinished steps.
+    """Guesses what an invocation is waiting for from the unfinished commands that end its journal.
 
-    This is the fallback for attempts whose SDK doesn't report what they are waiting for.
+    This is the fallback for when the SDK hasn't reported what the handler is waiting for.
     """
     steps: list[AwaitedStep] = []
     for index, entry, message in journal.commands_back(entries_max):
@@ -198,7 +209,7 @@ def last_steps(journal: Journal, entries_max: int) -> Waiting:
 
 
 def _begun_by(journal: Journal, index: int, entry: Entry, message: Any) -> AwaitedStep:
-    """Describes the wait that a command started."""
+    """Converts a journal command, such as a sleep or a call, to an ``AwaitedStep``."""
     match message:
         case pb.SleepCommandMessage():
             until = format_time(message.wake_up_time)
@@ -299,10 +310,9 @@ def _unwrap(future: Future) -> Future:
 
 
 def _is_all(future: Future) -> bool | None:
-    """Returns True if a future needs all of its results, and False if one operand is enough.
+    """Returns True if a future is an "all of" wait, and False if it is an "any of" wait.
 
-    Returns None if the combinator is unknown, or if the future needs all of its operands but a
-    nested future doesn't.
+    Returns None if the SDK didn't say which, or for a mixture such as ``all(a, any(b, c))``.
     """
     future = _unwrap(future)
     operands = (future.completions, future.signals, future.names, future.nested)

@@ -154,10 +154,11 @@ def warn_about_deployment(request: Request, verb: str, deployment: str | None) -
 
 
 def acting_viewer(caller: Caller, *also: Permission) -> Caller | None:
-    """Returns a viewer that can see only the invocations that ``caller`` may change.
+    """Returns a stand-in for ``caller`` that can see only the invocations it may change.
 
-    Returns None if the caller is unrestricted. ``also`` lists permissions that the operation
-    requires in addition to ``act``.
+    Bulk operations look up their targets as this "viewer", so that the ordinary visibility filter
+    enforces the ``act`` permission, along with any further permissions in ``also``. Returns None if
+    the caller is unrestricted and no filtering is needed.
     """
     limited = {permission for permission in (Permission.ACT, *also) if not caller.may(permission)}
     if not limited:
@@ -179,7 +180,7 @@ async def apply_verb(
     targets: Sequence[InvocationId],
     viewer: Caller | None,
 ) -> BatchOutcome:
-    """Applies an operation to each invocation independently.
+    """Applies the operation ``verb``, such as ``cancel``, to each invocation independently.
 
     ``viewer`` comes from ``acting_viewer``. Invocations that it can't see are reported as not
     found.
@@ -259,7 +260,7 @@ def _parse_targets(body: InvocationBatch) -> list[InvocationId]:
 def _divide(
     context: Context, targets: Sequence[InvocationId]
 ) -> tuple[list[InvocationId], dict[PartitionId, list[InvocationId]]]:
-    """Separates local invocations from remote ones, which are grouped by partition."""
+    """Splits ``targets`` into ``(local, remote)`` by whether this node leads their partition."""
     local: list[InvocationId] = []
     remote: dict[PartitionId, list[InvocationId]] = {}
     for target in targets:

@@ -34,7 +34,7 @@ CANCEL_PHRASES: dict[CancelReasonName, str] = {
     "abandoned": "because all of its callers left",
     "schedule": "by the next run of its schedule",
 }
-"""The words that follow "cancelled" in a sentence."""
+"""A phrase for each reason, written to follow "cancelled", as in "cancelled by its caller"."""
 
 
 def cancel_reason_of(row: Invocation) -> CancelReasonName | None:

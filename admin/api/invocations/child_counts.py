@@ -35,14 +35,17 @@ _NUMBERS = re.compile(r"[\w-]*\d[\w-]*")
 
 
 class ChildCount(msgspec.Struct):
-    """The number of child invocations with one status."""
+    """The number of child invocations that have a given status."""
 
     status: ChildStatus
     count: Count
 
 
 class ChildExample(msgspec.Struct, kw_only=True):
-    """An example of a child invocation with a problem, started by journal entry `index`."""
+    """One child invocation from a group that has the same problem.
+
+    `index` is the entry in the parent's journal that started the child.
+    """
 
     index: Count
     error: str
@@ -52,10 +55,11 @@ class ChildExample(msgspec.Struct, kw_only=True):
 
 
 class ChildProblem(msgspec.Struct, kw_only=True):
-    """A group of child invocations with the same status and error, ignoring numbers and IDs.
+    """A group of child invocations that have the same status and a similar error.
 
-    `examples` lists the first 50. If `is_mixed` is true, this is a catch-all group for the
-    remaining errors.
+    Errors are similar if they differ only in numbers and IDs. `examples` lists the first 50
+    children. If there are too many distinct errors, the rest share one group whose `is_mixed` is
+    true.
     """
 
     status: ChildStatus

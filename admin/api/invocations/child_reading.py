@@ -55,11 +55,12 @@ _NOT_FOUND = "it is no longer retained, or has not been delivered yet"
 
 
 class Child(msgspec.Struct, kw_only=True):
-    """A call, send or attach at journal entry `index`, and the invocation that it refers to.
+    """An invocation that the parent called, sent a one-way call to, or attached to.
 
-    `result_index` is the journal entry with the result, if that has arrived. The result then
-    determines `status` and `reason`, even if the child is gone (`is_retained` is false). If there
-    is no `status`, `unknown` says why.
+    `index` is the position of that operation in the parent's journal, and `result_index` is the
+    position of its result, once there is one. A recorded result determines `status` and `reason`,
+    even if the child is no longer stored (`is_retained` is false). If there is no `status`,
+    `unknown` says why.
     """
 
     index: Count
@@ -101,16 +102,20 @@ class _Result(msgspec.Struct, frozen=True):
 
 
 class ChildReader:
-    """Reads child invocations for one request or scan, skipping leaders that already failed."""
+    """Finds child invocations in their parent's journal, and looks up their current status.
+
+    Use a new reader for each request or scan. It remembers which partitions failed to respond, and
+    doesn't query them again.
+    """
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self._unavailable: set[int] = set()
 
     async def read(self, parent: InvocationId, indexes: Sequence[int]) -> Children:
-        """Returns the children at the given indexes of a local journal.
+        """Returns the children recorded at the given indexes of the parent's journal.
 
-        ``indexes`` must be sorted.
+        This node must lead the parent's partition, and ``indexes`` must be sorted.
         """
         page, position = Children(children=[]), 0
         while position < len(indexes):
@@ -127,7 +132,10 @@ class ChildReader:
         return page
 
     async def read_page(self, parent: InvocationId, start: int) -> Children:
-        """Returns the children in one page of a local journal."""
+        """Returns the children in the page of the parent's journal that begins at index ``start``.
+
+        This node must lead the parent's partition.
+        """
         end = start + _PAGE_ENTRIES
         page = await self.read(parent, range(start, end))
         store = self._context.gateway.store(partition_key_of(parent))
@@ -136,7 +144,11 @@ class ChildReader:
         return page
 
     async def read_pages(self, parent: str) -> AsyncIterator[Children]:
-        """Yields pages of a local or remote invocation's children, stopping if its leader fails."""
+        """Yields all of an invocation's children, one page at a time.
+
+        If another node leads the parent's partition, the pages are fetched from it. Iteration ends
+        early, without an error, if that node fails to return one.
+        """
         id = parse_invocation_id(parent)
         partition = self._partition_of(id)
         start: Given[int] = 0

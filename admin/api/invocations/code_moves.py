@@ -11,10 +11,10 @@ from perdure.node.invoker.session_statistics import SessionStatistics
 
 
 class DeploymentMove(msgspec.Struct, kw_only=True):
-    """An invocation's latest move to another deployment, after journal entry `after_index`.
+    """The most recent time that an invocation switched from one deployment to another.
 
-    `cause` is `resume` if an operator chose the deployment, and `automatic` if the previous one had
-    no workers left.
+    `after_index` is the last journal entry before the switch. `cause` is `resume` if an operator
+    chose the new deployment, and `automatic` if the previous one had no workers left.
     """
 
     from_deployment: str

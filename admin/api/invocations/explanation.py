@@ -1,4 +1,8 @@
-"""An endpoint that explains an invocation's status by following its chain of waits."""
+"""The ``why`` endpoint, which explains why an invocation is waiting or has failed.
+
+The cause often lies elsewhere: A waits for its call to B, which is queued behind C, which keeps
+failing. Such a sequence is called a wait chain, and each invocation in it is a link.
+"""
 
 import asyncio
 from urllib.parse import quote

@@ -77,11 +77,14 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def needs_failure(self) -> bool:
-        """True if the filter depends on a failure or a result."""
+        """True if the filter selects by error message or by outcome."""
         return self.error is not None or self.outcomes is not None
 
     def admits(self, row: invocations.Invocation) -> bool:
-        """Returns whether a stored row passes the first stage of filtering."""
+        """Returns whether an invocation may match, judging only by its stored row.
+
+        This is the cheap first stage of filtering. Rows that pass still need ``admits_shown``.
+        """
         target, created_at_ms = row.spec.target, row.spec.created_at_ms
         return (
             (self.service is None or target.service == self.service)
@@ -121,7 +124,11 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
         return self.outcomes != {"succeeded"}  # older records don't store their outcome
 
     def admits_shown(self, invocation: Invocation) -> bool:
-        """Returns whether an invocation's summary passes the second stage of filtering."""
+        """Returns whether an invocation that passed ``admits`` matches the rest of the filter.
+
+        This second stage checks the API summary, which adds details such as the current status and
+        the last error.
+        """
         return (
             (self.statuses is None or invocation.status in self.statuses)
             and (self.outcomes is None or outcome_shown(invocation) in self.outcomes)
@@ -145,7 +152,11 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def selects(self, invocation: Invocation) -> bool:
-        """Like ``admits_shown``, for an invocation that hasn't already passed ``admits``."""
+        """Returns whether an invocation's API summary matches the filter.
+
+        Unlike ``admits_shown``, this also checks the target and the creation time, so the
+        invocation needn't have passed ``admits``.
+        """
         created_at_ms = parse_time(invocation.created_at)
         return (
             self.admits_shown(invocation)
@@ -375,7 +386,10 @@ def filter_of(request: Request, now_ms: int) -> Filter:
 
 
 def forwarded_query(request: Request) -> dict[str, str]:
-    """Returns the query to forward, with status synonyms resolved for older leaders."""
+    """Returns the query parameters to send to other nodes for this list request.
+
+    Alternative status names are replaced by the canonical ones, which older releases understand.
+    """
     query = dict(request.query)
     if statuses := request.get(STATUS):
         query[STATUS.name] = ",".join(sorted(statuses))
@@ -393,7 +407,10 @@ def has_published(row: invocations.Invocation) -> bool:
 
 
 def is_visible(viewer: Caller | None, target: invocations.Target) -> bool:
-    """Returns whether a viewer may see a target. A viewer of None is unrestricted."""
+    """Returns whether the caller ``viewer`` may see invocations of ``target``.
+
+    None stands for a caller without restrictions.
+    """
     return _may_see(viewer, target.service, target.handler, target.key)
 
 

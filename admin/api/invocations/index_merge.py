@@ -27,7 +27,7 @@ _EXTRA_ROWS = 16
 
 
 class SortedPage(NamedTuple):
-    """Rows paired with their sort keys, newest first."""
+    """A page of an invocation listing, as ``(sort key, row)`` pairs with the newest first."""
 
     rows: list[tuple[bytes, object]]
     # The last sort key that was examined, or None if the scan reached the end.
@@ -99,7 +99,11 @@ def sort_keys_of_outcomes(
 def sort_keys_of_target(
     store: PartitionStore, group: bytes, before: bytes, oldest: bytes
 ) -> Iterator[bytes]:
-    """Yields the sort keys in ``[oldest, before)`` for an object or a plain service."""
+    """Yields the sort keys in ``[oldest, before)`` of the invocations of one object or service.
+
+    ``group`` is the prefix in the ``targets`` index of the object, or of a service that has no
+    keys.
+    """
     return (
         key[-TIME_AND_ID_BYTES:] for key in store.targets.keys_back(group + oldest, group + before)
     )

@@ -1,4 +1,8 @@
-"""Inspection by replay: sends a journal to a worker, and returns the worker's report."""
+"""An endpoint that shows an invocation's arguments and stack traces by replaying its journal.
+
+Recovering them takes the handler's code, so the server sends the journal to a worker. The worker
+replays it without running any steps, and returns a report.
+"""
 
 import msgspec
 from msgspec import UNSET
@@ -128,7 +132,10 @@ async def _inspect_on(
 
 
 def _describe_history(context: Context, id: InvocationId, row: Started | Completed) -> list[str]:
-    """Returns warnings about events that a replay can't show, such as a kill."""
+    """Returns warnings about past events that could make the inspection report misleading.
+
+    These are a kill, an earlier run of the same invocation, and a move to another deployment.
+    """
     warnings = []
     if isinstance(row, Completed):
         result = context.gateway.store(partition_key_of(id)).results.get(id)

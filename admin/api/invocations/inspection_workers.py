@@ -31,10 +31,11 @@ class Choice(NamedTuple):
 def choose_worker(
     context: Context, invocation: str, target: Target, pin: Pin | None, outdated: Container[str]
 ) -> Choice | NoReport:
-    """Chooses a worker, preferring the version that recorded the journal, then the newest.
+    """Chooses a worker to replay a journal, or returns a ``NoReport`` that says why none can.
 
-    ``outdated`` contains the IDs of earlier choices that don't support inspection. They are chosen
-    again only if there is no alternative.
+    The best choice runs the code version that recorded the journal. Failing that, the newest
+    version is used. ``outdated`` has the IDs of earlier choices that turned out not to support
+    inspection. They are chosen again only if there is no alternative.
     """
     catalogue = context.registry.catalogue
     deployments = catalogue.registry.deployments
@@ -116,7 +117,11 @@ def _choose_connected(
 
 
 def explain_silence(worker: WorkerInfo | str, problem: str) -> NoReport:
-    """Returns a ``NoReport`` for an unresponsive worker or HTTP endpoint."""
+    """Builds the explanation that the user sees when a worker fails to return a report.
+
+    ``worker`` is a connected worker or an endpoint's URL. ``problem`` completes the sentence, as in
+    "doesn't respond to pings".
+    """
     if isinstance(worker, str):
         name = f"The endpoint at {worker}"
     else:

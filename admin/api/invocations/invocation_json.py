@@ -48,7 +48,10 @@ _EVENTS: dict[int, _Event] = {
 
 
 class FailedAttempt(msgspec.Struct, kw_only=True):
-    """Why an attempt failed, and the related command."""
+    """The error that ended an attempt.
+
+    If the error relates to an operation in the journal, the `command_*` fields identify it.
+    """
 
     code: Count
     message: str
@@ -175,7 +178,10 @@ class JournalEntry(msgspec.Struct, kw_only=True):
 
 
 class InvocationEvent(msgspec.Struct, kw_only=True):
-    """A failed attempt, pause or suspension that followed a given journal entry."""
+    """A failed attempt, a pause or a suspension.
+
+    Events aren't part of the journal. `after_index` is the last journal entry before the event.
+    """
 
     event: _Event
     after_index: Count
@@ -272,7 +278,10 @@ def detail(
     *,
     shows_progress: bool = False,
 ) -> InvocationDetail:
-    """Returns an invocation's details. The caller fills in the journal and events."""
+    """Expands the summary ``listed`` into the response body for a single invocation.
+
+    ``journal`` and ``events`` are left empty, for the caller to fill in.
+    """
     invocation = InvocationDetail(
         **msgspec.structs.asdict(listed),
         completion_retention_ms=row.spec.completion_retention_ms,
@@ -306,7 +315,7 @@ def detail(
 
 
 def entry_json(index: int, entry: Entry) -> JournalEntry:
-    """Returns a journal entry without its payload."""
+    """Converts a journal entry to its API representation, leaving out the payload."""
     child = entry.call.own_child if entry.call is not None else None
     document = JournalEntry(
         index=index,

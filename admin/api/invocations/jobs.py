@@ -109,8 +109,9 @@ class JobPreview(msgspec.Struct, kw_only=True):
     """A preview of the invocations that a job would affect.
 
     `sample` lists the newest of them, and `services` counts them by service. `has_more` is true if
-    the count was capped. `left_out` gives per-status counts of the newest matches that are
-    ineligible for the operation.
+    counting stopped early. `left_out` counts, by status, the selected invocations that the
+    operation doesn't apply to, such as completed ones for `cancel`. With a filter, it covers only
+    the newest matches.
     """
 
     count: Count
@@ -290,10 +291,10 @@ def _own_partition(context: Context) -> PartitionId | None:
 
 
 def _query(context: Context, body: JobRequest) -> dict[str, str] | None:
-    """Validates a job's selection, and returns the list query for its invocations.
+    """Validates a job request, and returns the query parameters that list its invocations.
 
-    The query matches only invocations that already exist. Returns None if the job selects by ID, or
-    if nothing can match.
+    The query is narrowed to invocations that already exist, and to the statuses that the operation
+    applies to. Returns None if the job selects by ID, or if no status remains.
     """
     if bool(body.filter) == bool(body.ids):
         raise BadRequest("select invocations by `filter` or by `ids`")
@@ -377,7 +378,11 @@ async def _apply(
 async def _find_unselected_callers(
     context: Context, body: JobRequest, viewer: Caller | None, pending: Sequence[PendingCaller]
 ) -> dict[str, str]:
-    """Returns advice for each invocation whose retry depends on a caller outside the job."""
+    """Finds the invocations that a retry job would silently miss, and maps their IDs to messages.
+
+    A failed call isn't retried directly if retrying its caller would repeat it. If the job doesn't
+    include that caller, nothing repeats the call, so the user is told to retry the caller too.
+    """
     if not pending:
         return {}
     criteria = filter_of(_list_request({RESULT.name: "failed", **body.filter}), 0)

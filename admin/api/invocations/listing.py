@@ -252,7 +252,10 @@ async def _read_run(
 def _sort_keys(
     context: Context, criteria: Filter, partition: int, before: bytes
 ) -> Iterator[bytes]:
-    """Yields a partition's candidate sort keys, using the indexes that suit the filter."""
+    """Yields the sort keys of a partition's invocations that may match the filter, newest first.
+
+    This chooses which indexes to scan. The caller still has to check each row against the filter.
+    """
     store = store_of(context, partition)
     oldest = sort_key_of_time(criteria.created_after_ms or 0)
     names = STATUSES if criteria.statuses is None else criteria.statuses
@@ -308,7 +311,10 @@ def _services(store: PartitionStore) -> list[str]:
 
 
 def _run_of(page: dict[str, object], criteria: Filter) -> SortedPage | None:
-    """Filters another node's page and adds sort keys. Returns None if the page is unordered."""
+    """Converts another node's list response to a ``SortedPage``, dropping rows that don't match.
+
+    Returns None if the response is unordered, because that node runs an older release.
+    """
     cursor = page.get("cursor")
     if cursor is not None and str(cursor).startswith(_ID_PREFIX):
         return None
@@ -419,9 +425,11 @@ async def look_up_invocations(context: Context, request: Request) -> Invocations
 async def read_by_id(
     context: Context, ids: Sequence[InvocationId], viewer: Caller | None
 ) -> tuple[dict[str, object], list[int]]:
-    """Looks up invocations, and returns their summaries by ID and any unreadable partitions.
+    """Looks up invocations anywhere in the cluster, and returns ``(summaries by ID, missing)``.
 
-    Invocations that don't exist, or that ``viewer`` may not see, are omitted.
+    ``missing`` lists the partitions that couldn't be read. A summary is a struct if it was read
+    locally, and a dict if it came from another node. Invocations that don't exist, or that
+    ``viewer`` may not see, are omitted.
     """
     by_partition: dict[PartitionId, list[InvocationId]] = {}
     for id in ids:

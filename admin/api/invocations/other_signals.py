@@ -1,4 +1,4 @@
-"""Reports received signals whose names don't match the signal that an invocation is awaiting."""
+"""Helps users spot a misnamed signal by listing the signals a waiting invocation did receive."""
 
 from perdure.admin.api.invocations.invocation_json import entry_json
 from perdure.admin.api.invocations.status_reason import Reason

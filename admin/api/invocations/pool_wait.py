@@ -26,7 +26,7 @@ _POSITIONS_MAX = 64
 _END_OF_TIME_MS = 1 << 62
 
 StoreOfPool = Callable[[str], PartitionStore | None]
-"""Returns the tables of a shared pool's home partition, or None if another node leads it."""
+"""Returns the tables of the partition that stores a shared pool, or None if it isn't led here."""
 
 
 class PoolWait(msgspec.Struct, frozen=True):
@@ -102,7 +102,11 @@ def shared_pool_wait(
 
 
 def _known_rule(store: PartitionStore, pool: str) -> PoolWait:
-    """Describes a remote shared pool using only its rule, which every partition stores."""
+    """Returns a ``PoolWait`` with only the rule and limit of a shared pool on another node.
+
+    Every partition has a copy of the rules, but only the pool's own partition knows its usage and
+    queue.
+    """
     matched = find_rule(store.ruleset.rules, pool)
     limit = matched[1].concurrency or 0 if matched is not None else 0
     return PoolWait(0, 0, pool, matched[0] if matched is not None else "", 0, limit)

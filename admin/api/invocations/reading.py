@@ -70,12 +70,15 @@ class EncodedRows:
 
 
 class InvocationReader:
-    """Reads invocations for a single response.
+    """Builds the API summaries of invocations in partitions that this node leads.
+
+    A reader caches what it looks up, so create a new one for each response.
 
     Args:
-        entries_max: How many journal entries to search for awaited commands.
-        viewer: A restricted caller, for whom the names of other services are redacted.
-        caller: If given, reasons include step progress wherever this caller may read payloads.
+        entries_max: How many journal entries to search to find what an invocation is waiting for.
+        viewer: The API caller, if it may see only some services. Other services' names are hidden.
+        caller: The API caller, if status reasons should include the progress reported by steps.
+            Progress is shown only where this caller has the ``read`` permission.
     """
 
     def __init__(
@@ -94,9 +97,10 @@ class InvocationReader:
         self._pool_waits: dict[InvocationId, PoolWait | None] = {}
 
     async def query_pool(self, id: InvocationId) -> None:
-        """Prefetches an invocation's queue position if it is waiting for a remote shared pool.
+        """Fetches an invocation's queue position if it waits for a shared pool on another node.
 
-        Lists skip this request, and show only the pool and its rule.
+        Call this before ``summary``, which is synchronous and can't make the request itself.
+        Otherwise, the summary shows only the pool and its rule, as it does in lists.
         """
         store = self._context.gateway.store(partition_key_of(id))
         ticket, row = store.pool_tickets.get(id), store.invocations.get(id)
@@ -155,7 +159,7 @@ class InvocationReader:
         return self._links[text]
 
     def session(self, id: InvocationId, row: Invocation) -> SessionStatistics | None:
-        """Returns the statistics of an invocation's invoker session, if any."""
+        """Returns the invoker's in-memory record of an invocation's attempts, if it has one."""
         run = self._context.gateway.session_of(id) if isinstance(row, Invoked) else None
         return run.statistics() if run is not None else None
 

@@ -38,7 +38,11 @@ _WITHOUT_NAMES: dict[ReasonCode, str] = {
 
 
 def visible_reason(reason: Reason, viewer: Caller) -> Reason:
-    """Redacts references to hidden services from a visible invocation's reason."""
+    """Returns a status reason without the names of services that ``viewer`` may not see.
+
+    The reason must belong to an invocation that ``viewer`` may see. Otherwise, use
+    ``visible_link``.
+    """
     shown = reason
     waits_for = reason.waits_for or []
     awaited = [_visible_awaited(each, viewer) for each in waits_for]
@@ -70,7 +74,10 @@ def visible_link(link: Link, viewer: Caller) -> Link:
 
 
 def visible_objects(objects: Iterable[str], viewer: Caller) -> list[str]:
-    """Replaces all hidden objects with a single placeholder at the end of the list."""
+    """Filters a list of ``Service/key`` names down to those that ``viewer`` may see.
+
+    If any are removed, a single ``OTHER_SERVICE`` placeholder is appended.
+    """
     shown = dict.fromkeys(
         name if viewer.may(Permission.LOOK, *_split_object(name)) else OTHER_SERVICE
         for name in objects

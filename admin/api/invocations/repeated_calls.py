@@ -99,10 +99,10 @@ async def get_call_repetition(context: Context, request: Request) -> Repetition:
 
 
 def calls_of(context: Context, id: InvocationId, row: Invocation) -> tuple[list[HandlerCall], bool]:
-    """Returns an invocation's incoming calls that could be repeated by retrying the callers.
+    """Returns the calls to an invocation that could be made again by retrying their callers.
 
-    A shared invocation, such as a batch, can have several calls. The second return value is true if
-    the list contains all of them.
+    The result is ``(calls, is_complete)``. A shared invocation, such as a batch, can have several
+    calls. ``is_complete`` is false if it may also have received calls that aren't in the list.
     """
     store = context.gateway.store(partition_key_of(id))
     spec, summary = row.spec, find_summary(store, id)
@@ -197,7 +197,10 @@ async def _examine_caller(context: Context, query: _Query) -> Repetition:
 
 
 def _by_own_retry(store: PartitionStore, row: Invocation, query: _Query) -> Repetition:
-    """Returns whether a rerun of the direct caller repeats a call."""
+    """Determines whether retrying the direct caller ``row`` repeats the call, or already has.
+
+    Retries further up the call chain are left to ``_examine_caller``.
+    """
     caller = query.call.caller
     if isinstance(row, Completed) and row.is_success and row.rerun_as is None and not row.spec.run:
         return NEVER

@@ -73,14 +73,17 @@ def find_cut(journal: Sequence[Entry], index: int) -> int:
 
 
 def _select(journal: Sequence[Entry], index: int) -> str:
-    """Returns the ``find_step`` selector for the step or call that starts at an index."""
+    """Returns the name that a user would pass to rerun from ``index``, such as ``charge#2``."""
     name = _names_of(journal[index])[0].removesuffix(" begins")
     indexes = [at for at, entry in enumerate(journal) if name in _names_of(entry)]
     return f"{name}#{sum(at < index for at in indexes) + 1}" if len(indexes) > 1 else name
 
 
 def _names_of(entry: Entry) -> tuple[str, ...]:
-    """Returns the names that select a step or call, with the fully qualified name first."""
+    """Returns the names by which users can refer to a step or call, fully qualified name first.
+
+    The result is empty for other kinds of journal entry.
+    """
     if entry.type == T.RUN_COMMAND:
         return (pb.RunCommandMessage.FromString(entry.payload).name,)
     if entry.type not in (T.CALL_COMMAND, T.ONE_WAY_CALL_COMMAND):

@@ -29,7 +29,7 @@ _START_DELAY_S = 0.002
 
 
 class RetryPages:
-    """Pages through a retry job's invocations in retry order."""
+    """Supplies a retry job with pages of invocation IDs, in the order that they must be retried."""
 
     def __init__(self, query: dict[str, str], read_rows: ReadRows) -> None:
         self._query = query
@@ -37,7 +37,11 @@ class RetryPages:
         self._pages = self._read_pages()
 
     async def read(self, cursor: str | None) -> Matches:
-        """Returns the next page. The cursor only indicates whether there may be another."""
+        """Returns the next page of IDs.
+
+        This object tracks its own position, so ``cursor`` is ignored. The returned cursor is just a
+        placeholder, which becomes None when there are no pages left.
+        """
         ids = await anext(self._pages, None)
         return Matches([], None) if ids is None else Matches(ids, "next")
 

@@ -92,7 +92,12 @@ def _is_quoted(child: Child, error: str) -> bool:
 
 
 def _follows(child: Child, other: Child) -> bool:
-    """Returns whether ``child`` is a likelier cause than ``other``, which has the same error."""
+    """Returns whether ``child`` is a likelier cause of the parent's failure than ``other``.
+
+    Both calls failed with the error that the parent reports. If ``child`` started after ``other``
+    had failed, it is taken to be a retry, and is preferred. Among concurrent calls, the first to
+    fail is preferred.
+    """
     is_retry = child.index > (other.result_index or 0)
     return is_retry or (child.result_index or 0) < (other.result_index or 0)
 
@@ -111,7 +116,7 @@ class _Descendants:
         self._journals = 0
 
     async def explore(self, reader: ChildReader) -> AsyncIterator[None]:
-        """Reads all unfinished descendants, and yields after each piece of work."""
+        """Builds the graph of unfinished descendants, yielding regularly so other tasks can run."""
         while self._queue and len(self._parents) < DESCENDANTS_MAX:
             batch = [self._queue.popleft() for _ in range(min(len(self._queue), _BATCH))]
             named = [(link, depth, id) for link, depth in batch for id in awaited_by(link)]

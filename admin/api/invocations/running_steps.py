@@ -110,7 +110,10 @@ def count_failures(steps: RunningSteps | None, name: str | None) -> int:
 
 
 def find_next_retry(report: StepReport, name: str | None) -> FailedAttempts | None:
-    """Returns the next step due for a retry, among the failed steps called ``name``."""
+    """Returns the failure record of the step called ``name``, or None if it hasn't failed.
+
+    If several failed steps share the name, this picks the one whose retry is due first.
+    """
     named = (each for each in report.failed_attempts if each.name == name)
     return min(named, key=lambda each: each.retry_at_ms, default=None)
 

@@ -94,7 +94,10 @@ Action = Literal[
 ]
 
 SILENT_MS = 300_000
-"""An attempt is silent if it records nothing for this long, and no worker reports a step."""
+"""How long an attempt can record nothing before its reason becomes "no recent progress".
+
+This doesn't apply while its worker reports that a step is running.
+"""
 
 OVERDUE_MS = 2_000
 """A timer that is this late is reported as overdue."""
@@ -182,7 +185,10 @@ class Queue(msgspec.Struct, frozen=True):
 
 
 class ReasonInputs(msgspec.Struct, frozen=True, kw_only=True):
-    """The facts from the tables and the invoker that determine an invocation's reason."""
+    """Everything that ``reason_of`` needs to know to explain an invocation's status.
+
+    ``InvocationReader`` collects these values from the tables and the invoker.
+    """
 
     row: Invocation
     now_ms: int
@@ -224,7 +230,10 @@ def reason_of(facts: ReasonInputs) -> Reason:
 
 
 def reason_of_result(failure: Failure | None, since: Time) -> Reason:
-    """Builds an invocation's reason using only the result received by its caller."""
+    """Builds a completed invocation's status reason from the result in its caller's journal.
+
+    This works even if the invocation itself is no longer stored. ``failure`` is None for a success.
+    """
     code = "succeeded" if failure is None else OUTCOME_NAMES[guess_outcome(failure)]
     reason = Reason(code=code, short=code, sentence=code, since=since)
     if failure is not None and code == "failed":
@@ -301,7 +310,7 @@ def _error_of(facts: ReasonInputs, code: ReasonCode) -> str | None:
 
 
 def _note_overdue(reason: Reason, facts: ReasonInputs) -> None:
-    """Rewrites the reason if the timer that the invocation is waiting for is overdue."""
+    """Updates ``reason`` in place to say so if the invocation's timer should already have fired."""
     due = reason.next_at
     if due is UNSET or parse_time(due) > facts.now_ms - OVERDUE_MS:
         return
@@ -355,7 +364,10 @@ def _key_held(row: Inboxed, queue: Queue | None) -> Reason:
 
 
 def _limited(wait: PoolWait, changed_at_ms: int) -> Reason:
-    """Explains a wait for a pool's concurrency limit, rate limit or hold."""
+    """Explains that a pool's concurrency limit or rate limit is delaying an invocation.
+
+    This also covers a hold, which a step puts on a pool by raising ``RetryLater``.
+    """
     at = format_time(wait.next_at_ms) if wait.next_at_ms else UNSET
     allowed = f"rule {wait.pattern} allows {wait.limit}" if wait.pattern else "it is next"
     if wait.is_held:
@@ -462,7 +474,7 @@ def _awaiting_retry(name: str, attempt: int, due_ms: int, session: SessionStatis
 
 
 def _awaiting_permit(permit: AwaitedPermit, report: StepReport) -> Reason:
-    """Explains that a rate limit or hold is delaying a step's retry."""
+    """Explains that a step's retry is delayed by a pool's rate limit or a ``RetryLater`` hold."""
     short = f"{'rate limit of' if permit.has_rate_limit else 'hold on'} {permit.pool}"
     text = f"waiting to retry step {_clip(permit.step, _SHORT_CHARACTERS)!r} because of the {short}"
     if permit.has_rate_limit and is_shared(permit.pool.encode()):
@@ -478,7 +490,10 @@ def _awaiting_permit(permit: AwaitedPermit, report: StepReport) -> Reason:
 
 
 def _step_failure(report: StepReport) -> str:
-    """Returns a remark about a step that keeps failing, or an empty string."""
+    """Returns a suffix such as " ('charge' has failed at least 3 times: timeout)".
+
+    The suffix is empty if the worker hasn't reported a failing step.
+    """
     if (failure := report.failure) is None:
         return ""
     name, message = (_clip(each, _SHORT_CHARACTERS) for each in (failure.name, failure.message))
@@ -697,7 +712,7 @@ def _name_failure(reason: Reason, failure: Failure) -> None:
 
 
 def waits(waiting: Waiting, since: Time) -> Reason:
-    """Builds the reason for a wait on steps, signals or other invocations."""
+    """Builds the status reason for an invocation awaiting calls, timers, signals or steps."""
     awaited = waiting.awaited
     if not awaited and waiting.count <= 1:
         text = "waiting for an earlier step"

@@ -45,7 +45,7 @@ class TimeSpent(msgspec.Struct, kw_only=True):
 
 
 class TimePhase(msgspec.Struct):
-    """One phase of an invocation's lifetime."""
+    """A period that an invocation spent on one kind of activity, such as running or waiting."""
 
     kind: PhaseKind
     began_at: Time

@@ -45,7 +45,10 @@ _URGENCY: dict[ReasonCode, int] = {
 
 
 class Link(msgspec.Struct, kw_only=True):
-    """An invocation in a wait chain. If its state can't be read, `unknown` explains why."""
+    """One invocation in a chain of invocations, each of which is waiting for the next.
+
+    If its state can't be read, `unknown` explains why.
+    """
 
     id: str
     target: Given[str] = UNSET
@@ -65,7 +68,12 @@ class Chain(msgspec.Struct, frozen=True):
 
 
 Search = Generator[str, Link | None, Chain]
-"""A generator that yields invocation IDs, and receives each link, or None if it isn't found."""
+"""A search of the wait-for graph that leaves the I/O to its caller.
+
+The generator yields the ID of each invocation that it needs. The caller sends back that
+invocation's ``Link``, or None if it isn't found. The generator's return value is the resulting
+``Chain``.
+"""
 
 
 def urgency_of(reason: Given[Reason]) -> int:
@@ -106,9 +114,11 @@ def without_ciphertext(message: str) -> str:
 
 
 def traverse(start: Link, leads: Mapping[str, str] | None = None) -> Search:
-    """Searches the invocations that ``start`` is directly or indirectly waiting for.
+    """Follows the waits from ``start`` to a deadlock, or else to the most likely root cause.
 
-    ``leads`` maps an invocation to the call to follow first, even if its reason doesn't list it.
+    ``leads`` holds hints from the more thorough search in ``find_leads``. It maps an invocation's
+    ID to the ID to visit first from there, even if the invocation's status reason doesn't list that
+    one.
     """
     search = _Search(start, leads or {})
     circle = yield from search.visit([start.id])
@@ -117,7 +127,7 @@ def traverse(start: Link, leads: Mapping[str, str] | None = None) -> Search:
 
 
 def search_locally(start: Link, read: Callable[[str], Link | None]) -> Chain:
-    """Runs a search synchronously, using ``read`` to look up each invocation."""
+    """Runs ``traverse`` synchronously, calling ``read`` to look up each invocation."""
     search = traverse(start)
     try:
         next_id = next(search)
@@ -231,7 +241,10 @@ def _unique_handlers(links: Sequence[Link]) -> set[str]:
 
 
 def _lead(link: Link, awaited: Link) -> str:
-    """Returns the clause that describes how ``link`` depends on ``awaited``."""
+    """Returns a clause that connects ``link`` to the next invocation in the chain, ``awaited``.
+
+    Examples are "waiting for Cart/42/checkout" and "failed because of Payments/charge".
+    """
     reason = link.reason
     if isinstance(reason, Reason) and link.status == "completed":
         if reason.error and awaited.reason and reason.error == awaited.reason.error:
@@ -262,10 +275,10 @@ def _may_await(link: Link, other: Link) -> bool:
 
 
 def _count_waits(reason: Reason) -> str:
-    """Returns the phrase that precedes the name of an awaited invocation.
+    """Returns the words that go before the name of one of the awaited invocations.
 
-    For a single awaited item, the phrase is "waiting for". For several items, it is a summary
-    followed by ", including".
+    This is "waiting for" if nothing else is awaited, and otherwise a phrase such as "waiting for
+    all of 5, including".
     """
     waiting = reason.to_waiting()
     if waiting.count <= 1 and not waiting.is_sample:

@@ -26,7 +26,10 @@ class ObjectLocation(msgspec.Struct, frozen=True):
     group: bytes
 
     def has(self, spec: Spec) -> bool:
-        """Returns whether an invocation for the same service and key is in this object's scope."""
+        """Returns whether the invocation described by ``spec`` is in the same scope as this object.
+
+        The caller must already have checked that the service and key match.
+        """
         return (spec.flow.scope if spec.flow is not None else "") == self.scope
 
 

@@ -60,9 +60,10 @@ ROUTES = Routes("reading")
 
 
 class ObjectSummary(msgspec.Struct, kw_only=True):
-    """A key that has state or retained invocations.
+    """A summary of an object or workflow key that has state or retained invocations.
 
-    `holder` is the invocation that holds the key's lock, and `waiting` the length of its queue.
+    `holder` is the invocation that holds the key's lock, and `waiting` is the length of the queue
+    for that lock.
     """
 
     key: str
@@ -157,7 +158,11 @@ async def list_objects(context: Context, request: Request) -> Objects:
 
 
 class _Found(NamedTuple):
-    """An object key, with its summary row if it came from another node."""
+    """An object found while listing a service's keys.
+
+    ``row`` is the JSON summary sent by another node, or None for a local object, whose summary is
+    built only if it ends up on the page.
+    """
 
     group: bytes
     key: str
@@ -166,7 +171,7 @@ class _Found(NamedTuple):
 
 
 def _find_keys(context: Context, request: Request, partition: int) -> Iterator[_Found]:
-    """Yields a partition's unscoped keys, from the start of the requested page onwards."""
+    """Yields a partition's objects that have no scope, starting at the request's cursor."""
     store, count = store_of(context, partition), context.gateway.partition_count
     service = request.parameters["service"]
     for group, key in _groups(store.next_object, store, request, service):
@@ -176,7 +181,7 @@ def _find_keys(context: Context, request: Request, partition: int) -> Iterator[_
 
 
 def _find_keys_of_scope(context: Context, request: Request, partition: int) -> Iterator[_Found]:
-    """Yields a scope's keys, from the start of the requested page onwards."""
+    """Yields the objects in the requested scope, starting at the request's cursor."""
     store = store_of(context, partition)
     filed_as = filed_service(request.parameters["service"], FlowControl(scope_of(request) or ""))
     for group, key in _groups(store.next_scoped_object, store, request, filed_as):
@@ -189,9 +194,10 @@ def _groups(
     request: Request,
     filed_as: str,
 ) -> Iterator[tuple[bytes, str]]:
-    """Yields the row group and key of each matching object that the caller may see.
+    """Yields ``(group, key)`` for each requested object that the caller may see.
 
-    ``filed_as`` is the service name that is used in stored rows.
+    ``group`` is the prefix under which the object's rows are stored. ``filed_as`` is the service
+    name as it appears in those rows, which includes the scope.
     """
     prefix, after = request.get(PREFIX) or "", request.get(AFTER)
     lower, upper = key_range(filed_as, prefix)

@@ -11,7 +11,11 @@ _TEXT: Document = {"type": "string"}
 
 
 def invocation_paths(taken: set[str]) -> Document:
-    """Returns the OpenAPI path items, avoiding the operation IDs in ``taken``."""
+    """Returns the OpenAPI path items for the attach, output and status operations.
+
+    ``taken`` has the operation IDs that the service's handlers already use. If an ID would collide
+    with one of them, underscores are appended to it.
+    """
     paths: Document = {}
     for verb, (name, summary, success) in _OPERATIONS.items():
         responses: Document = {

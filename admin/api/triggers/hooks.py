@@ -31,7 +31,10 @@ ROUTES = Routes("hooks")
 
 
 class HookCalls(msgspec.Struct, omit_defaults=True):
-    """The handler that receives a hook's events, as a filter for listing invocations."""
+    """The handler that is called for each of a hook's events.
+
+    To find the hook's deliveries, use these fields as filters when you list invocations.
+    """
 
     service: str
     handler: str
@@ -39,7 +42,7 @@ class HookCalls(msgspec.Struct, omit_defaults=True):
 
 
 class HookSummary(HookSettings, frozen=True, kw_only=True):
-    """A hook. Callers without the `run` permission see only the host of its URL."""
+    """A hook's settings. Callers without the `run` permission see only the host of its URL."""
 
     name: str
     modified_at: Time

@@ -88,7 +88,10 @@ class NewSubscription(msgspec.Struct):
 
 
 class KafkaSubscription(msgspec.Struct):
-    """A subscription. Secrets are shown as `***`."""
+    """A subscription, which calls the handler `sink` for each record in `source`.
+
+    Secrets in `options` are shown as `***`.
+    """
 
     id: str
     source: str
@@ -97,7 +100,7 @@ class KafkaSubscription(msgspec.Struct):
 
 
 class ClusterWithSubscriptions(msgspec.Struct):
-    """A Kafka cluster. `subscriptions` is empty unless you requested it."""
+    """A Kafka cluster. `subscriptions` is empty unless you pass `include_subscriptions=true`."""
 
     name: str
     properties: dict[str, str]

@@ -113,7 +113,7 @@ class NextTimes(msgspec.Struct):
 
 
 class TriggerRequest(msgspec.Struct):
-    """A manual run. `overlap` overrides the schedule's overlap policy for this run."""
+    """A request to run a schedule now. `overlap` overrides its overlap policy for this run."""
 
     overlap: OverlapName | None = None
 
@@ -381,7 +381,11 @@ async def backfill_schedule(context: Context, request: Request) -> Runs:
 async def _start(
     context: Context, name: str, row: Schedule, planned: list[int], how: tuple[RunCause, int]
 ) -> Runs:
-    """Starts runs in batches that fit in a log record, and returns their statuses."""
+    """Starts a run of the schedule for each time in ``planned``, and returns their statuses.
+
+    ``how`` is the cause of the runs and their overlap policy. A large backfill is split into
+    several commands, so that each fits in a log record.
+    """
     store = context.gateway.store(key_partition_key(name))
     calls = _changes(context).calls
     size = len(row.definition.input) + 1024
