@@ -282,7 +282,7 @@ async def rerun(
     if is_retry and (is_outdated or outcome is OperatorResult.SUPERSEDED):
         return None  # another request won the race, or the workflow has been started again
     if command.interrupts and is_outdated:
-        raise Conflict(f"the run of {text} has just ended: look at it again before you rerun it")
+        raise Conflict(f"the run of {text} has just ended: check its status before you rerun it")
     if outcome is OperatorResult.JOURNAL_TOO_SHORT:
         raise Gone(f"the journal of {text} is no longer retained, so its input is unavailable")
     if outcome is OperatorResult.NOT_RESTARTABLE:

@@ -398,8 +398,8 @@ async def _find_unselected_callers(
                 continue
             name = f"in {caller.service}/{caller.handler}"
         advice[each.invocation_id] = (
-            f"a call is left for a failed caller {name} to repeat, but this job doesn't select "
-            "that caller: retry it too"
+            f"a call has to be retried through its failed caller {name}, but this job doesn't "
+            "select that caller: retry it too"
         )
     return advice
 

@@ -584,7 +584,7 @@ def _host_missing(row: Invoked, since: str) -> Reason:
     host = row.progress.host
     cause = "because its handler is sticky; if that host will not return, move the invocation"
     if row.spec.host:
-        cause = "which its call named; check the name, and that a worker there has the handler"
+        cause = "as its caller requested; check the name, and that a worker there has the handler"
     return Reason(
         code="host_missing",
         short=_clip(f"waiting for host {host}", _SHORT_CHARACTERS),
