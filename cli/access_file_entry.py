@@ -1,4 +1,8 @@
-"""Generates API keys offline, as entries for the access file."""
+"""Generates API keys without contacting a node, for ``perdure auth create --offline``.
+
+Each key comes with an entry to paste into the access file, the TOML file from which nodes load
+statically configured credentials.
+"""
 
 import json
 from datetime import UTC, datetime

@@ -50,7 +50,7 @@ _WARNING = re.compile(r'299 - "(.*)"')
 
 
 class AdminResponse(msgspec.Struct, frozen=True):
-    """A successful response. ``document`` is empty if there was no body."""
+    """A successful admin API response. ``document`` is its JSON body, or ``{}`` if it had none."""
 
     status: int
     document: Document
@@ -256,7 +256,10 @@ def rows_of(document: Document, name: str) -> list[Document]:
 
 
 def path_to(collection: str, *names: str) -> str:
-    """Appends percent-encoded segments to a collection's path."""
+    """Builds a resource's URL path by appending each name to ``collection``, percent-encoded.
+
+    For example, ``path_to("/services", "a/b")`` returns ``/services/a%2Fb``.
+    """
     return "/".join([collection, *(quote(name, safe="") for name in names)])
 
 
@@ -280,7 +283,10 @@ def _read_events(response: http.client.HTTPResponse) -> Iterator[tuple[str, str,
 
 
 def _is_closed(connection: http.client.HTTPConnection) -> bool:
-    """Returns whether an idle connection is readable, which usually means the peer closed it."""
+    """Returns whether the peer appears to have closed an idle keep-alive connection.
+
+    No response is pending, so a readable socket almost certainly means EOF.
+    """
     sock = cast(socket.socket | None, connection.sock)
     return sock is not None and bool(select.select([sock], [], [], 0)[0])
 

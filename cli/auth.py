@@ -362,10 +362,10 @@ def _show_doors(document: Document) -> None:
 
 
 def _callers(document: Document, ports: Iterable[str], field: str) -> list[list[object]]:
-    """Returns a table row for each recent caller of ``ports``.
+    """Returns a table row for each client that recently used ``ports`` without a valid key.
 
-    ``document`` is the node's authentication status. It has several lists of callers for each port,
-    and ``field`` selects one of them.
+    ``document`` is the node's authentication status. ``field`` is ``"strangers"`` for clients that
+    sent no key, or ``"refused"`` for clients that sent an invalid one.
     """
     return [
         [door.get("port"), *(each.get(name) for name in ("address", "program", "count", "last_at"))]

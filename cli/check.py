@@ -152,7 +152,11 @@ def _load(program: str) -> "App":
 async def _compare(
     comparison: "Comparison", admin: "JournalClient", services: set[str], save: Path | None
 ) -> "list[Skipped]":
-    """Replays the in-flight invocations of ``services``, and returns any that were skipped."""
+    """Fetches and replays the journals of the given services' in-flight invocations.
+
+    The results accumulate in ``comparison``. If ``save`` is given, the journals are also written to
+    that directory. Returns the invocations whose journals couldn't be fetched.
+    """
     from perdure.cli.journals import JournalSource
     from perdure.embed.check import journals
     from perdure.embed.check.fetching import IN_FLIGHT, fetch_journals

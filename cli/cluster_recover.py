@@ -182,7 +182,11 @@ def _finish(connect: Connect, query: dict[str, str]) -> Document:
 
 
 def _request(connect: Connect, method: str, query: dict[str, str], *, is_patient: bool) -> Document:
-    """Sends a recovery request. If ``is_patient`` is true, retries while the node restarts."""
+    """Sends a request to the admin API's recovery endpoint, and returns the response body.
+
+    Nodes may restart during recovery. If ``is_patient`` is true, the resulting transient errors are
+    retried for up to ``_STALLED_S`` seconds.
+    """
     transient = (NodeUnreachable.code, MetadataUnavailable.code, PartitionUnavailable.code)
     deadline = _CLOCK.monotonic() + _STALLED_S
     while True:

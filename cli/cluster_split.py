@@ -85,7 +85,11 @@ def split(
 
 
 def _take_snapshot(client: AdminClient) -> None:
-    """Snapshots all partitions, retrying during leader changes or another node's snapshot."""
+    """Takes a snapshot of all partitions ahead of the split, which shortens the downtime.
+
+    Retries on status 503, which the node returns during a leader change or while another node is
+    taking a snapshot.
+    """
     for retries_left in range(_SNAPSHOT_RETRIES, -1, -1):
         try:
             client.request("POST", "/perdure/snapshots")

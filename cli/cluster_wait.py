@@ -73,10 +73,11 @@ def wait(context: CliContext, timeout: int) -> None:
 
 
 def _read_blockers(client: AdminClient, is_last_try: bool) -> tuple[list[str], float]:
-    """Returns the reasons why a restart is unsafe now, and a settling time in seconds.
+    """Asks the node what currently prevents a safe restart. Returns ``(reasons, settle_s)``.
 
-    A restart is safe once the list has stayed empty for the settling time. That time is 0 unless
-    the node is too old to report the reasons itself.
+    A restart is safe once ``reasons`` has stayed empty for ``settle_s`` seconds, which is 0 unless
+    the node is too old to report the reasons itself. A connection or server error counts as a
+    reason, but is raised if ``is_last_try`` is true.
     """
     try:
         status: Any = client.get("/perdure/cluster")
@@ -90,7 +91,10 @@ def _read_blockers(client: AdminClient, is_last_try: bool) -> tuple[list[str], f
 
 
 def _blockers_of_old_node(status: Any) -> Iterator[str]:
-    """Derives the restart blockers from the status of a node that is older than 0.7.0."""
+    """Yields the reasons why a restart is unsafe, inferred from a pre-0.7.0 node's cluster status.
+
+    Newer nodes report them directly, in ``restart_blockers``.
+    """
     yield from (each["what"] for each in status["problems"] if each["severity"] == "critical")
     if status["is_single_node"]:
         return

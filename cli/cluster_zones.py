@@ -1,4 +1,8 @@
-"""``perdure cluster zone-quorum`` and ``perdure cluster continue-in-zone``."""
+"""The ``perdure cluster`` subcommands for clusters that span availability zones.
+
+``zone-quorum`` controls whether writes must reach two zones, and ``continue-in-zone`` recovers a
+two-zone cluster after one zone is lost.
+"""
 
 from contextlib import closing
 from pathlib import Path

@@ -56,7 +56,11 @@ Flags = Mapping[KeyPath, tuple[str, str]]
 
 
 def settings_options(command: Command) -> Command:
-    """Adds the configuration options, and passes a ``ResolvedConfig`` as the first argument."""
+    """Decorates a click command with ``--config-file``, ``--set`` and the flags in ``FLAGS``.
+
+    Instead of these options, the command receives the loaded ``ResolvedConfig`` as its first
+    argument.
+    """
     return _add_options(command, dict.fromkeys(FLAGS, ()), load, _NOTES)
 
 

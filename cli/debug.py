@@ -124,8 +124,9 @@ def debug(
 def _load_subject(source: str, url: str | None, ca_file: Path | None) -> "tuple[Subject, str]":
     """Loads the invocation to debug. ``source`` is an invocation ID or a file path.
 
-    Returns the invocation and a warning to show after a journal mismatch. The warning says that
-    this process and the workers may have different hash seeds. It is empty if that doesn't apply.
+    Returns the invocation and a possibly empty warning that this process may not have the workers'
+    hash seed, to be shown if the replay ends in a journal mismatch. Given an ID, this may instead
+    restart the command to adopt that seed.
     """
     from perdure.cli.debugging.subject import fetch_subject, read_subject
     from perdure.cli.journals import JournalClient
@@ -172,9 +173,10 @@ def _restart(seed: hash_seed.HashSeed) -> NoReturn:
 def _report(
     session: "Session", subject: "Subject", program: str, test: str | None, may_run_step: bool
 ) -> dict[str, object]:
-    """Replays without a debugger and returns the report.
+    """Replays the invocation non-interactively, and returns the report that ``--json`` prints.
 
-    Unless ``test`` is None, also saves a test to that path, or to the default path if it is empty.
+    ``test`` is the value of ``--save-test``: a path to write a pytest test to, an empty string for
+    the default path, or None to write no test.
     """
     from perdure.cli.debugging.account import show_account
     from perdure.cli.debugging.saved_test import default_path, save_test

@@ -176,7 +176,11 @@ def remove(context: CliContext, deployment_id: str, force: bool, yes: bool) -> N
 
 
 def _add_programs(context: CliContext, rows: list[Document]) -> None:
-    """Adds program, version and process details to each row served by connected workers."""
+    """Fetches each deployment's program name, version and workers, and adds them to its row.
+
+    This applies only to deployments whose workers connect to the server. Those registered by URL or
+    ARN are left unchanged.
+    """
     programs = [row for row in rows if _PROGRAM in cast(Document, row.get("metadata") or {})]
     if not programs:
         return

@@ -97,7 +97,10 @@ def dev(
 
 
 class _Printer:
-    """Prints status reports. ``place`` describes where the data is stored."""
+    """Prints the terminal output of ``perdure dev``: the startup banner, reloads and load errors.
+
+    ``place`` is the data location to show in the banner, such as ``.perdure/`` or ``in memory``.
+    """
 
     def __init__(self, as_json: bool, place: str, is_reloading: bool) -> None:
         self._as_json, self._place, self._is_reloading = as_json, place, is_reloading
@@ -107,7 +110,10 @@ class _Printer:
         self._began = self._clock.monotonic()
 
     def tell(self, report: "Report") -> None:
-        """Prints a status update, such as a reload. Opens the browser on first start if asked."""
+        """Prints a status update from the program's process, as text or as a line of JSON.
+
+        With ``--open``, also opens the web UI the first time the program starts.
+        """
         from perdure.embed.dev_process import Blocked, Failed, Loaded, Started
 
         if isinstance(report, Started) and self.opens_browser:
@@ -168,7 +174,7 @@ class _Printer:
 
 
 def _find_memory() -> str | None:
-    """Returns a memory-backed folder with enough free space, if the system has one.
+    """Returns ``/dev/shm`` for use by ``--memory``, or None if it is unwritable or too full.
 
     The data can't be stored in the process's own memory, because each reload replaces the process.
     """

@@ -61,7 +61,7 @@ def read_disk(client: AdminClient) -> Document | None:
 
 
 def summarize(document: Document) -> str:
-    """Summarizes the free space and the reserve in one line."""
+    """Formats a node's disk usage as one line, such as ``900.0 MiB free, 64.0 MiB reserved``."""
     free, reserve = _mib(document["free_bytes"]), _mib(document["reserve_bytes"])
     return f"{free} free, {reserve} reserved" + ("; rejecting new work" * bool(document["is_full"]))
 

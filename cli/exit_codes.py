@@ -32,7 +32,6 @@ MEANINGS: Final = {
 
 
 def exit_code(error: PerdureError) -> int:
-    """Returns the exit code for an error."""
     match error:
         case InvalidConfiguration() | UnreadableConfiguration():
             return CONFIGURATION

@@ -1,4 +1,8 @@
-"""Formatting of API keys and their permissions."""
+"""Helpers for displaying API keys and their grants.
+
+A grant is a role or a list of permissions, optionally restricted to certain services, handlers or
+object keys.
+"""
 
 from typing import cast
 
@@ -20,7 +24,10 @@ def limits_of(grant: Document) -> str:
 
 
 def last_use(key: Document) -> str | None:
-    """Returns the last time that any of a key's secrets was used, or None."""
+    """Returns when an API key was last used, or None if it has never been used.
+
+    A key has several secrets while it is being rotated, and a use of any of them counts.
+    """
     secrets = cast("list[Document]", key.get("secrets") or [])
     return max(
         (str(each["last_used_at"]) for each in secrets if "last_used_at" in each), default=None

@@ -16,7 +16,7 @@ def hooks() -> None:
 
 
 def _words(context: click.Context, parameter: click.Parameter, value: tuple[str, ...]) -> list[str]:
-    """Flattens a repeatable option whose values are comma-separated lists."""
+    """A click callback that turns ``--on a,b --on c`` into ``["a", "b", "c"]``."""
     words = [word.strip() for text in value for word in text.split(",")]
     found = [word for word in words if word]
     if value and not found:

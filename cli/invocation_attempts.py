@@ -19,7 +19,11 @@ _HISTORIES_SHOWN = 10
 
 
 def fetch_attempts(context: CliContext, path: str) -> Document:
-    """Fetches an invocation's attempt histories, with full details for the failing step."""
+    """Fetches the retry history of each failed step of the invocation at API path ``path``.
+
+    For the step that is currently failing, the result also has stack traces and log lines. It is
+    empty if the invocation has expired or the node is too old to keep such histories.
+    """
     try:
         times = context.client.get(f"{path}/times")
         attempts = {name: times[name] for name in ("attempt_histories",) if name in times}
@@ -55,7 +59,7 @@ def show_attempts(document: Document) -> None:
 
 
 def describe_step_attempts(state: Document) -> list[str]:
-    """Describes the current or next attempt of each failing step."""
+    """Returns a phrase such as ``attempt 3 of charge`` for each step that is being retried."""
     return [
         f"attempt {cast(int, each['failed']) + 1} of {plain(each['step'])}"
         for each in rows_of(state, "step_attempts")[:_HISTORIES_SHOWN]

@@ -1,4 +1,8 @@
-"""Finds the root cause of a blocked invocation by following its wait chain."""
+"""Finds out why an invocation is blocked by following its wait chain.
+
+The chain, returned by the admin API's ``/why`` route, lists the invocation, the one it is waiting
+for, the one that invocation is waiting for, and so on.
+"""
 
 from typing import cast
 
@@ -11,7 +15,11 @@ _REQUESTS_MAX = 100
 
 
 def fetch_why(client: AdminClient, path: str) -> Document:
-    """Fetches the explanation of an invocation's status, polling while it is incomplete."""
+    """Fetches the wait chain of the invocation at API path ``path``.
+
+    The node returns a partial result while it is still searching the invocation's calls, so the
+    request is repeated up to ``_REQUESTS_MAX`` times.
+    """
     why = client.get(f"{path}/why")
     for _ in range(_REQUESTS_MAX):
         if not why.get("is_partial"):
@@ -36,7 +44,7 @@ def find_replayable_cause(why: Document) -> Document | None:
 
 
 def describe_cause(why: Document) -> list[tuple[str, str]]:
-    """Returns display rows that name the blocking invocation and a command to examine it.
+    """Returns ``(label, text)`` pairs naming the blocking invocation and a command to examine it.
 
     The list is empty if no other invocation is blocking this one.
     """

@@ -144,10 +144,10 @@ def _is_default(parameter: str) -> bool:
 def _fetch_subjects(
     context: CliContext, path: str, inspection: "Inspection"
 ) -> "list[InspectedCommand]":
-    """Returns the steps and calls that the report's stacks refer to.
+    """Returns the steps and calls at which the invocation's tasks are waiting or have failed.
 
-    Any that aren't on the current page are fetched, up to a limit. Returns an empty list if the
-    whole journal fits on the screen, since they are already visible.
+    Those that aren't on the report's current page each take another replay to fetch, so only a few
+    are fetched. Returns an empty list if the whole journal already fits on the screen.
     """
     if inspection.next_from is None and len(inspection.commands) <= _SCREEN_COMMANDS:
         return []

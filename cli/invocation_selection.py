@@ -66,7 +66,8 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
     def find(self, context: CliContext, verb: str) -> list[str]:
         """Returns the IDs of all invocations that currently match the filters.
 
-        Without a status filter, only statuses that are eligible for ``verb`` are included.
+        ``verb`` names the command, such as ``"cancel"``. If the user gave no status filter, the
+        search is limited to the statuses that this command can act on.
         """
         query = {"status": ",".join(ELIGIBLE[verb]), **self.query, "limit": str(_PAGE)}
         query["order"] = "newest"  # otherwise 0.5.0 nodes reject cursors from newer nodes
@@ -80,10 +81,13 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def matching_rows(page: Document, query: dict[str, str]) -> list[Document]:
-    """Returns a page's invocations, after checking that the node applied the label filter.
+    """Returns the invocations in one page of a listing, allowing for older nodes.
+
+    Older nodes ignore filters that they don't know, so the ``children`` filter is reapplied here
+    and the ``label`` filter is verified.
 
     Raises:
-        click.ClickException: The node runs an older release, which ignores that filter.
+        click.ClickException: The node ignored the label filter.
     """
     rows = rows_of(page, "invocations")
     wanted = set(parse_labels(query.get("label", "")))

@@ -31,7 +31,7 @@ def status_word(invocation: Document) -> str:
 
 
 def event_word(event: Document) -> str:
-    """Returns the display name of an event's type."""
+    """Returns the display name of an invocation event, such as ``attempt failed``."""
     kind = str(event.get("event"))
     return _EVENT_WORDS.get(kind, kind.replace("_", " "))
 
@@ -63,7 +63,10 @@ def move_text(move: Document) -> str:
 
 
 def name_completions(journal: Iterable[Document]) -> dict[int, str]:
-    """Maps each completion ID in a journal to a description of its command."""
+    """Maps each completion ID in a journal to a label for the operation that it completes.
+
+    A label looks like ``Step charge (entry 3)``.
+    """
     names: dict[int, str] = {}
     for entry in journal:
         if entry.get("is_command"):
@@ -75,7 +78,11 @@ def name_completions(journal: Iterable[Document]) -> dict[int, str]:
 
 
 def awaited_text(awaited: Document, completions: Mapping[int, str]) -> str:
-    """Describes what an invocation waits for, given the result of ``name_completions``."""
+    """Describes what an invocation is waiting for, such as ``all of awakeable 1, signal paid``.
+
+    ``awaited`` is the admin API's tree of awaited futures, and ``completions`` holds the labels
+    returned by ``name_completions``.
+    """
     return _describe_node(awaited, completions) or "cancellation"
 
 
@@ -101,7 +108,11 @@ def value_text(value: object) -> str:
 
 
 def _signal_text(index: int) -> str:
-    """Names a numbered signal. Awakeables are counted from 1, in the order of their creation."""
+    """Returns the display name for a signal index, such as ``cancellation`` or ``awakeable 2``.
+
+    Indexes above the reserved range belong to awakeables, which are numbered from 1 in creation
+    order.
+    """
     if index > _RESERVED_SIGNALS:
         return f"awakeable {index - _RESERVED_SIGNALS}"
     return "cancellation" if index == _CANCEL_SIGNAL else f"signal {index}"

@@ -1,7 +1,8 @@
 """Tracks how an invocation changes between polls, for ``perdure invocations watch``.
 
-Each poll returns the invocation's state, the next journal entries and the latest events. A command
-and its completion are merged into one step.
+Each poll returns the invocation's state, any new journal entries and the latest events. An
+operation and its result are separate journal entries, which are merged into one ``Step`` for
+display.
 """
 
 import json
@@ -30,7 +31,7 @@ _ENDED = "completed"
 
 
 class Step(msgspec.Struct):
-    """A command or a signal in the journal, together with its result."""
+    """One row of the timeline: a step, call, signal or other journal entry, with its result."""
 
     entry: Document
     is_waiting: bool
@@ -40,7 +41,7 @@ class Step(msgspec.Struct):
 
     @property
     def took_ms(self) -> int | None:
-        """The time between the command and its result, or None if there is no result."""
+        """How long the operation took to complete, or None if no result has been recorded."""
         if self.done_at is None:
             return None
         return time_ms(self.done_at) - time_ms(str(self.entry["appended_at"]))
@@ -101,7 +102,7 @@ class Timeline(msgspec.Struct):
         return changes
 
     def mark_gone(self) -> list[Document]:
-        """Marks the invocation as deleted, and returns the corresponding change.
+        """Records that the server no longer has the invocation, and returns a ``gone`` change.
 
         This happens when an invocation completes and has no retention period.
         """

@@ -104,7 +104,7 @@ def _show(context: CliContext, invocation_id: str, timeline: Timeline, interval:
 
 
 def poll(context: CliContext, invocation_id: str, timeline: Timeline) -> list[Document]:
-    """Fetches the invocation, and returns the changes since the previous poll.
+    """Fetches the invocation, updates ``timeline``, and returns the changes since the last poll.
 
     Raises:
         AdminApiError: The first poll didn't find the invocation, or the node returned another

@@ -210,7 +210,10 @@ def describe(context: CliContext, invocation_id: str, journal_limit: int) -> Non
 
 
 def _why(context: CliContext, path: str) -> Document:
-    """Fetches the status explanation as ``{"why": ...}``, or ``{}`` if the node is too old."""
+    """Fetches the explanation of an invocation's status, wrapped as ``{"why": ...}``.
+
+    Returns ``{}`` if the node is too old to provide one, or no longer has the invocation.
+    """
     try:
         return {"why": fetch_why(context.client, path)}
     except AdminApiError as error:
@@ -220,7 +223,11 @@ def _why(context: CliContext, path: str) -> Document:
 
 
 def _fetch_awaited(context: CliContext, path: str, document: Document) -> list[Document]:
-    """Fetches any awaited journal entries that aren't already included in ``document``."""
+    """Fetches the journal entries that the invocation is waiting on, if ``document`` lacks them.
+
+    ``--journal`` may have cut the journal short, but these entries are needed to name the awaited
+    operations.
+    """
     reason, shown = cast(Document, document.get("reason", {})), len(rows_of(document, "journal"))
     indexes = (cast(int, each.get("index", -1)) for each in rows_of(reason, "waits_for"))
     queries = ({"from": str(index), "limit": "1"} for index in indexes if index >= shown)
@@ -318,7 +325,7 @@ def _note_with_move(row: Document) -> str:
 
 
 def _note(row: Document) -> str:
-    """Returns a short explanation of an invocation's status, or "" if none is needed."""
+    """Returns the NOTE column of ``invocations list``: a short reason for the status, or ""."""
     if holder := row.get("deadlocked_with"):
         return f"deadlock: waiting for {holder}, which is waiting for this call"
     reason = row.get("reason")
@@ -330,7 +337,10 @@ def _note(row: Document) -> str:
 
 
 def _note_without_reason(row: Document) -> str:
-    """Derives a note from the failure or start time, for older nodes that report no reason."""
+    """Builds the NOTE column for older nodes, which don't report a reason for the status.
+
+    It shows the invocation's error or scheduled start time instead.
+    """
     result, failure = row.get("result"), row.get("last_failure")
     if isinstance(result, dict):
         outcome = cast(Document, result)

@@ -299,10 +299,10 @@ def remove(context: CliContext, pattern: str) -> None:
 
 
 def _warn_about_input(template: str, shared: str) -> None:
-    """Prints a warning if ``template`` uses ``{input:...}``, which can't read encrypted inputs.
+    """Warns if ``template`` groups calls by ``{input:...}``, which can't read encrypted inputs.
 
-    The server can't tell whether callers encrypt their payloads, so every such template triggers
-    the warning.
+    ``shared`` names the pool or group that all encrypted calls would end up in. The server can't
+    tell whether callers encrypt their payloads, so every such template triggers the warning.
     """
     if "{input:" in template:
         print_message(
@@ -345,7 +345,10 @@ def _describe_gathering(row: Document) -> str:
 
 
 def _reason(row: Document) -> str:
-    """Describes what a pool's invocations are waiting for: a slot, a rate limit or a hold."""
+    """Describes why a pool's invocations are waiting, for the WAITS FOR column.
+
+    The cause is a concurrency limit, a rate limit, or a pause requested with ``RetryLater``.
+    """
     if not row.get("waits_for"):
         return "-"
     if row.get("is_held"):

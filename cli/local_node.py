@@ -38,9 +38,10 @@ def find_socket() -> Path | None:
 
 
 def socket_in(base_dir: Path, node_name: str) -> Path | None:
-    """Returns a node's admin socket, or None if it doesn't accept connections.
+    """Returns the path of a node's admin socket, or None if it doesn't accept connections.
 
-    With several engine processes, the first one is used unless ``node_name`` selects another.
+    If ``base_dir`` is shared by several engine processes, this returns the first process's socket
+    unless ``node_name`` names another process.
     """
     path = base_dir / node_name / ADMIN_SOCKET
     if not os.path.lexists(path) and (base_dir / "workers.json").exists():

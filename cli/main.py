@@ -130,7 +130,7 @@ def cli() -> None:
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Runs a command and exits with its exit code."""
+    """The entry point of the ``perdure`` script. Runs the requested command, then exits."""
     if os.getpid() == 1:
         # The kernel doesn't deliver signals to PID 1 unless it handles them. A node installs its
         # SIGTERM handler only once it has loaded, so treat SIGTERM like Ctrl-C until then.

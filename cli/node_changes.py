@@ -32,7 +32,10 @@ def change_options(command: Callable[..., None]) -> Callable[..., None]:
 
 
 class NodeChange:
-    """A node replacement or removal. The constructor fetches its plan from ``path``."""
+    """Carries out the replacement or removal of a node, following a plan made by the server.
+
+    The constructor fetches the plan from the admin API at ``path``.
+    """
 
     def __init__(self, context: CliContext, path: str) -> None:
         self._context = context

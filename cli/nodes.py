@@ -160,7 +160,7 @@ def _remove_drained(context: CliContext, name: str) -> None:
 
 
 def _collection(context: CliContext, name: str) -> str:
-    """Returns the API path for hosts or for nodes, depending on what ``name`` refers to."""
+    """Returns ``/perdure/hosts`` if ``name`` refers to a host, and ``/perdure/nodes`` otherwise."""
     try:
         rows = rows_of(context.client.get(_NODES), "nodes")
     except AdminApiError as error:

@@ -69,13 +69,16 @@ def identifier(text: str) -> str:
 
 
 class CliContext(msgspec.Struct, frozen=True):
-    """A command's admin client and output format."""
+    """The context that ``admin_options`` passes to a command as its first argument.
+
+    It holds the admin API client, and prints results as text or JSON depending on ``--json``.
+    """
 
     client: AdminClient
     as_json: bool
 
     def emit(self, document: object, show: Callable[[], None]) -> None:
-        """Prints ``document`` as JSON, or calls ``show`` for human-readable output."""
+        """Prints ``document`` as JSON with ``--json``, or else calls ``show`` to print text."""
         if self.as_json:
             emit_json(document)
         else:
@@ -116,7 +119,11 @@ def client_options(command: Callable[..., T]) -> Callable[..., T]:
 
 
 def admin_options(command: Callable[..., None]) -> Callable[..., None]:
-    """Adds the ``client_options``, and passes a ``CliContext`` as the command's first argument."""
+    """Decorates a click command that uses the admin API.
+
+    Adds ``--admin-url``, ``--ca-file`` and ``--json``. Instead of these options, the command
+    receives a ``CliContext`` as its first argument. The client is closed when the command ends.
+    """
 
     @client_options
     @functools.wraps(command)
@@ -133,12 +140,12 @@ def admin_options(command: Callable[..., None]) -> Callable[..., None]:
 
 
 def open_client(url: str | None, ca_file: Path | None) -> AdminClient:
-    """Returns an ``AdminClient`` for ``url`` or the local node. See ``open_client_of``."""
+    """Returns an ``AdminClient`` for the node at ``url``, or for the local node by default."""
     return open_client_of(AdminClient, url, ca_file)
 
 
 def open_client_of(kind: type[ClientT], url: str | None, ca_file: Path | None) -> ClientT:
-    """Returns a client of class ``kind`` for the node at a URL.
+    """Creates an admin API client of class ``kind``, with the token from the environment, if any.
 
     ``ca_file`` is an additional CA certificate to trust. If there is neither a URL nor a token, the
     client uses the local node's Unix socket when it is available.
@@ -204,7 +211,7 @@ def _end_unanswered() -> NoReturn:
 
 
 def pairs(context: click.Context, parameter: click.Parameter, value: tuple[str, ...]) -> object:
-    """Parses repeated ``name=value`` options into a dict."""
+    """A click callback that parses repeated ``NAME=VALUE`` arguments into a dictionary."""
     found: dict[str, str] = {}
     for text in value:
         name, equals, content = text.partition("=")
@@ -225,9 +232,10 @@ def duration(context: click.Context, parameter: click.Parameter, value: str | No
 
 
 def read_token() -> str | None:
-    """Reads the API key or token from an environment variable, or a file named by one.
+    """Returns the user's API key or token, or None if there isn't one.
 
-    Returns None if no token is configured.
+    The sources, in order of precedence, are ``PERDURE_AUTH_TOKEN``, ``RESTATE_AUTH_TOKEN`` and the
+    file named by ``PERDURE_AUTH_TOKEN_FILE``.
 
     Raises:
         click.UsageError: The token contains characters that are invalid in an HTTP header.

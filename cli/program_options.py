@@ -78,7 +78,11 @@ _FOR_PROGRAMS = ("processes", "only", "concurrency", "grace", "max_invocations",
 
 
 def program_options(command: Callable[..., int | None]) -> Callable[..., int | None]:
-    """Adds the program argument and worker options, which the command receives as ``handlers``."""
+    """Adds an optional program argument and worker options, such as ``--processes``, to a command.
+
+    The command receives them as one ``handlers`` argument: a ``HandlerOptions``, or None if no
+    program was given.
+    """
 
     @functools.wraps(command)
     def wrapped(loaded: ResolvedConfig, program: str | None, **arguments: Any) -> int | None:

@@ -205,9 +205,10 @@ def _argparse_options(parser: argparse.ArgumentParser) -> list[_Option]:
 
 
 def _option(usage: str, text: str | None, default: str, facts: Iterable[str] = ()) -> _Option:
-    """Builds an option's table row.
+    """Builds the reference table's row for a command-line option, given its help ``text``.
 
-    Any default value or environment variable noted at the end of ``text`` moves to its own column.
+    A trailing note such as ``[env var: X; default: Y]`` is split off into separate columns.
+    ``facts`` are extra sentences to append to the description, such as "Required".
     """
     if not text:
         raise ValueError(f"{usage} has no help text")

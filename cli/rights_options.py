@@ -9,7 +9,7 @@ from perdure.node.access.permissions import Permission, Role, make_grant
 
 
 def names(context: click.Context, parameter: click.Parameter, value: str | None) -> list[str]:
-    """Parses a comma-separated list of names."""
+    """A click callback that splits a comma-separated option into a list of names."""
     if value is None:
         return []
     found = [name for part in value.split(",") if (name := part.strip())]

@@ -83,7 +83,11 @@ def serve(
 
 
 def _creates_data(config: Config, mode: Mode) -> bool:
-    """Returns whether this appears to be the first start of a new single node or cluster."""
+    """Returns whether this start appears to create a new data set from scratch.
+
+    That is the case on the first start of a standalone node or of a cluster's first member, but not
+    when a node joins a cluster.
+    """
     if mode is Mode.PROCESSES:
         return engine_process_count(config.base_dir) is None
     first = config.cluster.members[0][0] if config.cluster.members else None
@@ -134,7 +138,10 @@ def _supervise(
     handlers: HandlerOptions | None,
     machine: "MachineStatus | None",
 ) -> int:
-    """Runs the engine processes, each with an equal share of the workers (at least one)."""
+    """Starts and supervises one engine process per configuration, and returns the exit code.
+
+    The workers are divided evenly among the engine processes, with at least one for each.
+    """
     from perdure.server.engine_processes.supervisor import EngineSupervisor
 
     if handlers is not None:
@@ -156,7 +163,10 @@ def _run_worker(
     handlers: HandlerOptions | None,
     machine: "MachineStatus | None",
 ) -> int:
-    """Runs one engine process, and returns its exit code."""
+    """The main function of a child engine process. Runs its node, and returns the exit code.
+
+    ``names`` lists the node names of all engine processes on this machine, including this one.
+    """
     # Only the first process announces that the services are ready.
     if handlers is not None and config.node_name != names[0]:
         handlers = msgspec.structs.replace(handlers, on_connected=lambda _: None)

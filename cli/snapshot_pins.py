@@ -49,7 +49,7 @@ def unpin(context: CliContext, set_name: str, dry_run: bool) -> None:
 
 
 def describe_pin(row: Document) -> str:
-    """Formats a snapshot set's pin status for display."""
+    """Returns a snapshot set's PINNED column: "yes", "no", or the expiry of an automatic pin."""
     if until := row.get("pinned_until"):
         return f"until {until} (upgrade)"
     return "yes" if row.get("pin") else "no"

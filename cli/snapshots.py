@@ -324,10 +324,11 @@ def _cluster_name(destination: ObjectStore, generation: "Generation") -> str | N
 def _plan_takeover(
     source: ObjectStore, loaded: ResolvedConfig, document: SnapshotSet, *, accepts_loss: bool
 ) -> "Takeover":
-    """Decides which snapshot locations the restored node may take over for its new snapshots.
+    """Decides where a node restored from the snapshot set ``document`` may write new snapshots.
 
-    The candidates are ``source`` and the node's configured destination. A location that holds a
-    newer set than ``document`` qualifies only if ``accepts_loss`` is true.
+    The node may take over ``source``, which it is restored from, and its configured destination. If
+    either holds a newer set, taking it over would supersede that data, so this requires
+    ``accepts_loss``.
     """
     from perdure.node.snapshots import takeover
 

@@ -172,7 +172,7 @@ def _shown(row: Document) -> object:
 
 
 def _encoded(value: bytes) -> str | list[int]:
-    """Returns ``value`` as a string if it is valid UTF-8, and as a list of bytes otherwise.
+    """Encodes a state value for the admin API: as a string if it is UTF-8, else as a byte list.
 
     Strings are preferred because a JSON array of bytes is up to four times larger.
     """

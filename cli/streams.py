@@ -94,7 +94,11 @@ class _Printer:
         self._is_in_line = False
 
     def print(self, text: str) -> None:
-        """Prints each message if ``text`` is a JSON array. Other text is printed verbatim."""
+        """Prints the payload of one ``data`` event: a JSON array of messages, or raw text.
+
+        Without ``--json``, string messages such as LLM tokens are concatenated. All other messages
+        are printed as JSON, one per line.
+        """
         messages: object = None
         if text.startswith("["):
             with contextlib.suppress(ValueError):

@@ -23,7 +23,9 @@ def trusting(authority: Path | None) -> ssl.SSLContext:
 
 
 def trusting_only(certificate: Path) -> ssl.SSLContext:
-    """Returns a context that is pinned to one certificate, and doesn't verify the host name.
+    """Returns a TLS client context that trusts only ``certificate``, regardless of host name.
+
+    ``perdure doctor`` uses it to reach the local node, whose CA this machine may not trust.
 
     Raises:
         InvalidConfiguration: The certificate file is unreadable or invalid.
@@ -36,7 +38,7 @@ def trusting_only(certificate: Path) -> ssl.SSLContext:
 
 
 def explain_tls(error: ssl.SSLError) -> str:
-    """Explains why a handshake failed and how to fix it."""
+    """Returns a message that tells the user why a TLS handshake failed and how to fix it."""
     if isinstance(error, ssl.SSLCertVerificationError):
         reason = error.verify_message
         if error.verify_code in _WRONG_HOST:

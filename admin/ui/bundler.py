@@ -29,7 +29,11 @@ _COMMENT = re.compile(r"^ *(?://.*|/\*\*(?:.|\n)*?\*/)\n", re.MULTILINE)
 
 
 def join_modules(sources: dict[str, str]) -> dict[str, str]:
-    """Bundles module sources. Both the argument and the result are keyed by path."""
+    """Combines the UI's JavaScript modules into bundles.
+
+    ``sources`` maps each module's path to its source code. The result maps each bundle's path to
+    its code.
+    """
     sources = {path: _COMMENT.sub("", source) for path, source in sources.items()}
     imports = {
         path: [_resolve(name, path) for _, name in _IMPORT.findall(source)]
@@ -49,9 +53,10 @@ def join_modules(sources: dict[str, str]) -> dict[str, str]:
 
 
 def _files(imports: dict[str, list[str]], later: list[str]) -> dict[str, str]:
-    """Maps each module to its bundle, in dependency order.
+    """Decides which bundle each module goes in, and returns a map from module to bundle path.
 
-    ``later`` lists the modules that are imported dynamically.
+    The map is in dependency order. ``imports`` gives each module's static imports, and ``later``
+    lists the modules that are loaded on demand with ``import()``.
     """
     needed = {path: _with_imports(imports, path) for path in (FIRST, _OVERVIEW, *later)}
     files = dict.fromkeys([*needed[FIRST][:-1], *needed[_OVERVIEW][:-1], FIRST], FIRST)
@@ -72,7 +77,11 @@ def _with_imports(imports: dict[str, list[str]], path: str) -> list[str]:
 
 
 def _libraries(source: str) -> str:
-    """Returns the code that runs the libraries and initializes the export table."""
+    """Turns the vendored libraries' source into the opening section of ``app.js``.
+
+    Their ``export`` keywords are removed, and the exported names become the first entry in the
+    ``$`` export table.
+    """
     names = ", ".join(names for _, names in _LIBRARY_EXPORT.findall(source))
     body = _LIBRARY_EXPORT.sub(r"\1", source)
     return f'{body}export const $ = {{ "{LIBRARIES}": {{ {names} }} }};\n'

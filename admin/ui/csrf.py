@@ -18,7 +18,7 @@ from perdure.node.config.model import Config
 from perdure.web.codec_interface import Headers
 
 _PRIVATE_DOMAINS = (".localhost", ".local", ".internal")
-"""A public website can't have a name in these domains, or a name without a dot."""
+"""Domain suffixes that no public website can use, so they are safe from DNS rebinding."""
 _OWN_SITES = (b"same-origin", b"none")
 # A browser sends at least one of these headers, or has a "Mozilla" user agent.
 _BROWSER_FIELDS = (b"accept-language", b"sec-fetch-site", b"origin")

@@ -23,7 +23,10 @@ _SECOND_MS = 1_000
 
 
 def check_cluster(document: Document) -> Iterator[Finding]:
-    """Reports the problems in a cluster's status, and whether its nodes run the same release."""
+    """Reports the problems listed in the cluster status, and whether all nodes run one release.
+
+    ``document`` is the response to ``GET /perdure/cluster``.
+    """
     where = f"seen by {document.get('seen_by')}"
     problems = _rows(document, "problems")
     for row in problems:
@@ -91,7 +94,10 @@ def check_clocks(
 
 
 def _request_time(url: str) -> int | None:
-    """Returns a node's ``Date`` header in milliseconds, or None if the node doesn't respond."""
+    """Reads a node's clock from the ``Date`` header of an admin API response.
+
+    Returns Unix time in milliseconds, or None if the node doesn't respond.
+    """
     parts = urlsplit(url)
     try:
         make = (

@@ -24,7 +24,10 @@ _OCTAL = re.compile(r"\\([0-7]{3})")
 
 
 def check_file_system(folder: Path) -> Iterator[Finding]:
-    """Checks an existing folder's file system. Yields nothing if its type can't be determined."""
+    """Checks that ``folder``, which must exist, is on a file system suitable for a node's data.
+
+    Yields nothing if the file system type can't be determined, for example outside Linux.
+    """
     kind = file_system_of(folder.resolve(), _read_mounts())
     if kind is None:
         return

@@ -42,7 +42,7 @@ def worst_first(findings: Iterable[Finding]) -> list[Finding]:
 
 
 def finding_row(finding: Finding) -> dict[str, Any]:
-    """Returns the finding as a JSON object."""
+    """Converts a finding to a dictionary for ``--json`` output, omitting empty optional fields."""
     row: dict[str, Any] = {
         "level": finding.level.name.lower(),
         "check": finding.check,

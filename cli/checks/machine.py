@@ -99,7 +99,10 @@ def check_settings(config: Config, *, has_users: bool = True) -> Iterator[Findin
 
 
 def _stream_address(config: Config) -> Iterator[Finding]:
-    """Checks that services on other machines can reach the URL advertised for streams."""
+    """Reports a loopback ingress URL on a node whose cluster address isn't loopback.
+
+    Services are given this URL to access streams, and those on other machines couldn't reach it.
+    """
     port, ingress = config.ingress.bind_address.port, config.ingress
     url = advertised(ingress.advertised_address, ingress.bind_address, port, has_tls=config.has_tls)
     try:
@@ -145,7 +148,7 @@ def _tls(config: Config) -> Iterator[Finding]:
 
 
 def _http_tls(config: Config) -> Iterator[Finding]:
-    """Checks the ``tls`` and ``invoker`` certificates by loading them the way the node does."""
+    """Checks that the TLS files for serving HTTPS and for calling services can be loaded."""
     try:
         open_certificate(config.tls)
     except PerdureError as error:
@@ -168,7 +171,12 @@ def _identity(config: Config) -> Iterator[Finding]:
 
 
 def check_folder(config: Config, *, has_users: bool = True) -> tuple[bool, list[Finding]]:
-    """Checks the data directory. Returns whether it is in use, and a list of findings."""
+    """Checks that the data directory is accessible and belongs to the configured node.
+
+    Returns ``(is_running, findings)``, where ``is_running`` means that a node holds the directory's
+    lock. If ``has_users`` is true, also warns if other users of the machine can access the
+    directory.
+    """
     folder = config.base_dir / config.node_name
     where = str(folder)
     if not os.path.exists(folder):
@@ -222,7 +230,11 @@ def check_folder(config: Config, *, has_users: bool = True) -> tuple[bool, list[
 
 
 def _empty(folder: Path) -> Finding:
-    """Reports an empty or missing data directory, and warns if the node may have been renamed."""
+    """Returns the finding for an empty or missing data directory.
+
+    This is a warning if a sibling directory holds another node's data, since ``node-name`` may have
+    changed by accident.
+    """
     what = (
         "the directory is empty"
         if folder.exists()
@@ -349,7 +361,10 @@ def check_open_files() -> Iterator[Finding]:
 
 
 def _time_syncs(folder: Path, clock: Clock) -> list[float]:
-    """Overwrites and syncs a block several times, and returns the durations in milliseconds."""
+    """Measures disk sync latency by repeatedly writing and syncing a temporary file in ``folder``.
+
+    Returns the samples in milliseconds.
+    """
     path = folder / f".doctor-{os.getpid()}"
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
     try:
@@ -399,7 +414,11 @@ def existing_folder(path: Path) -> Path:
 
 
 def _failed(check: str, error: PerdureError, where: str) -> Finding:
-    """Converts an error to a finding, using the text after its last colon as the advice."""
+    """Converts an error to a critical finding.
+
+    Error messages usually have the form ``problem: advice``, so the message is split at its last
+    colon.
+    """
     what, _, advice = error.message.rpartition(": ")
     if error.__cause__ is not None and advice in str(error.__cause__):
         # The last part is a message from the OS or a library, not advice.

@@ -1,7 +1,7 @@
 """Checks a node's remote dependencies: other cluster members, etcd and the object store.
 
-Members are contacted with this node's own secret and certificates, so the check fails if they would
-reject the node.
+Members are contacted with this node's own secret and certificates, so the check also reveals
+whether the cluster would reject those credentials.
 """
 
 import asyncio

@@ -1,4 +1,8 @@
-"""A ``pdb`` subclass for replays, with breakpoints in all threads and multi-stack post-mortems."""
+"""The terminal debugger of ``perdure debug``.
+
+It extends ``pdb`` so that breakpoints work in all threads, and so that the user can switch between
+the stacks of several tasks and exceptions once the replay has ended.
+"""
 
 import linecache
 import os
@@ -49,7 +53,10 @@ class ReplayDebugger(pdb.Pdb):
 
     @contextmanager
     def watching(self) -> Iterator[None]:
-        """Enables breakpoints and ``breakpoint()``, including in threads started in the block."""
+        """Enables breakpoints and ``breakpoint()`` for the duration of a ``with`` block.
+
+        They also work in any threads that are started inside the block.
+        """
         hook, trace, thread_trace = sys.breakpointhook, sys.gettrace(), threading.gettrace()
         if not os.environ.get("PYTHONBREAKPOINT"):
             sys.breakpointhook = lambda *_, **__: self.set_trace(sys._getframe(1))
@@ -166,7 +173,10 @@ class ReplayDebugger(pdb.Pdb):
 
 
 def leave(code: int) -> NoReturn:
-    """Exits the process, even from a handler's thread or while such a thread is blocked."""
+    """Flushes output and exits the process immediately.
+
+    Unlike ``sys.exit``, this works from a handler's thread, and doesn't wait for blocked threads.
+    """
     sys.stdout.flush()
     sys.stderr.flush()
     os._exit(code)

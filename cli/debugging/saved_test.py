@@ -92,7 +92,10 @@ def save_test(file: Path, subject: Subject, program: str, replay: Replay, may_ru
 
 
 def _django_parts(program: str, folder: Path, *, runs_step: bool) -> dict[str, str]:
-    """Returns the template fragments that set up Django's settings and database access."""
+    """Returns the code snippets that set up Django in a generated test.
+
+    They are keyed by their placeholders in ``_HEADER``, and are empty for non-Django programs.
+    """
     settings = os.environ.get("DJANGO_SETTINGS_MODULE", "")
     file = getattr(sys.modules.get(settings), "__file__", None)
     if program != _DJANGO_PROGRAM or file is None:

@@ -83,7 +83,11 @@ class Session:
             loop.close()
 
     def debug(self, breakpoints: Sequence[str], runs_step: bool) -> None:
-        """Replays the journal under a debugger, and stops where it fails or waits."""
+        """Replays the journal interactively, and stops where the handler fails or has to wait.
+
+        Uses the editor's debugger if one is attached, and ``pdb`` otherwise. If ``runs_step`` is
+        true, the failing step is then executed locally, with its real side effects.
+        """
         editor = find_editor()
         debugger = None
         if editor is None:
@@ -121,8 +125,9 @@ class Session:
             raised = self._run_step(choice, debugger)
 
     def _run_step(self, choice: str, debugger: ReplayDebugger | None) -> list[Stack]:
-        """Runs a step locally. ``choice`` selects the step, and defaults to the failing one.
+        """Executes a step on this machine, with its real side effects.
 
+        ``choice`` is the step's journal index as typed by the user, or empty for the failing step.
         Returns the stacks to debug if the step raises an exception, and an empty list otherwise.
         """
         if (step := self._choose_step(choice)) is None:

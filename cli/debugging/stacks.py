@@ -16,7 +16,10 @@ _TITLE_CHARACTERS_MAX = 300  # keeps the list of stacks readable
 
 
 class Stack(NamedTuple):
-    """A non-empty sequence of frames with their line numbers, innermost last."""
+    """A call stack that the user can open in the debugger, with a title that describes it.
+
+    ``frames`` is a non-empty sequence of ``(frame, line number)`` pairs, innermost last.
+    """
 
     title: str
     frames: Frames

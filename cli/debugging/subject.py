@@ -87,7 +87,10 @@ class Link(msgspec.Struct, frozen=True):
 
 
 class Why(msgspec.Struct, frozen=True):
-    """An invocation's wait chain, starting with the invocation itself."""
+    """The server's explanation of what an invocation is waiting for.
+
+    ``chain`` starts with the invocation itself, and each entry is waiting for the next.
+    """
 
     sentence: str = ""
     chain: tuple[Link, ...] = ()
@@ -95,13 +98,16 @@ class Why(msgspec.Struct, frozen=True):
     circle: tuple[str, ...] = ()
 
     def find_next(self) -> str | None:
-        """Returns the ID of the invocation to debug next, if any."""
+        """Returns the ID of the invocation that is blocking this one, if it can be replayed."""
         cause = find_replayable_cause(msgspec.json.decode(msgspec.json.encode(self)))
         return None if cause is None else str(cause["id"])
 
 
 class Description(msgspec.Struct, frozen=True):
-    """An invocation's details. For a saved journal, only ``id`` and ``target`` are known."""
+    """An invocation's status and failure details, as reported by the admin API.
+
+    For a journal saved by ``perdure check --save``, only ``id`` and ``target`` are known.
+    """
 
     id: str
     target: str
@@ -131,7 +137,7 @@ class Description(msgspec.Struct, frozen=True):
 
 
 class Subject(NamedTuple):
-    """The invocation to debug."""
+    """The invocation being debugged: its details from the server, and the journal to replay."""
 
     description: Description
     recording: Recording
@@ -228,9 +234,10 @@ def _read_export(file: Path, content: bytes) -> Subject:
 
 
 def _add_step_failure(admin: JournalClient, path: str, row: dict[str, Any]) -> None:
-    """Sets ``last_failure`` from the attempt history of the failing step.
+    """Fetches the failing step's latest error, and stores it in ``row["last_failure"]``.
 
-    When a worker retries a step itself, the invocation's attempt continues and records no failure.
+    When a worker retries a step in-process, the invocation's attempt doesn't fail, so the error
+    appears only in the step's own attempt history.
     """
     completion = admin.get(f"{path}/times").get("failing_completion_id")
     history: Any = admin.get(f"{path}/attempts/{completion}") if completion else {}
