@@ -48,7 +48,7 @@ class _Consent:
 
         self.plan = {"removed": list(lost), "partitions_at_risk": list(at_risk), "voter": voter}
         if lost:
-            print_message(f"Lost nodes, none of which responds: {', '.join(lost)}.")
+            print_message(f"Lost nodes (not responding): {', '.join(lost)}.")
         if voter is not None:
             print_message(f"The survivors will restart, with {voter} as the only metadata voter.")
             print_warning("the latest metadata changes, such as a new API key, may be lost")
@@ -152,7 +152,7 @@ async def _recover_quorum(config: Config, names: list[str], consent: _Consent) -
     guest = bootstrap.make_guest_fabric()
     try:
         recovery = QuorumRecovery(guest, dict(config.cluster.members), clock, entropy)
-        print_message("Consulting the survivors")
+        print_message("Contacting the surviving nodes")
         plan = await recovery.plan(config.node_name, advertised_addresses(config).fabric, names)
         if plan is None:
             return

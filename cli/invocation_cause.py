@@ -26,7 +26,7 @@ def fetch_why(client: AdminClient, path: str) -> Document:
             break
         why = client.get(f"{path}/why")  # no delay is needed, because the node waits briefly
     if why.get("is_partial"):
-        print_message("Its calls are still being searched. Repeat the command for the cause.")
+        print_message("The node is still looking for the cause. Run the command again to see it.")
     return why
 
 

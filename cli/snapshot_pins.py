@@ -63,6 +63,6 @@ def _request(context: CliContext, method: str, name: str, *, dry_run: bool) -> D
     except AdminApiError as error:
         if NO_ROUTE in error.message:
             raise click.ClickException(
-                "this node doesn't support pins: send the command to a node of perdure 0.7 or later"
+                "this node doesn't support pins: use a node running perdure 0.7 or later"
             ) from error
         raise

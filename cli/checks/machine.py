@@ -144,7 +144,7 @@ def _tls(config: Config) -> Iterator[Finding]:
     try:
         TlsFiles(certificate=certificate, key=key, authority=authority).check()
     except PerdureError as error:
-        yield _failed("settings", error, "cluster.tls-certificate-file and the others")
+        yield _failed("settings", error, "cluster.tls-certificate-file and related settings")
 
 
 def _http_tls(config: Config) -> Iterator[Finding]:
