@@ -40,7 +40,11 @@ _SECRET = _WORDS.unpack(
 
 
 class KeyMaker:
-    """Generates a client's idempotency keys, using the hints in the server's responses."""
+    """Generates idempotency keys for a client's requests, so that they are safe to retry.
+
+    It prefers keys that hash to a partition led by the node that the client talks to. Pass response
+    headers to ``observe``, so that it can learn which keys those are.
+    """
 
     def __init__(self, random_bits: Callable[[int], int]) -> None:
         self._random_bits = random_bits
@@ -59,7 +63,11 @@ class KeyMaker:
         return make_key(self._random_bits, buckets, now_ms if is_timed else None)
 
     def observe(self, service: str, headers: Iterable[tuple[bytes, bytes]], now_ms: int) -> None:
-        """Updates the hints from the response to a call with an automatic key."""
+        """Learns from a response's headers which keys to generate for ``service`` in future.
+
+        The headers list the hash buckets that the node leads, and say whether keys may contain a
+        timestamp. Call this for each response to a request with an automatic key.
+        """
         confirmed_at_ms = None
         for name, value in headers:
             if name == TIMED_HEADER:
@@ -94,7 +102,7 @@ def make_key(
 
 
 def bucket_of(key: str) -> int:
-    """Returns the bucket of a key from ``make_key``.
+    """Returns the hash bucket of a key from ``make_key``, which determines its partition.
 
     This implements XXH3-64 for that one key length, so that clients don't need the xxhash package.
     """

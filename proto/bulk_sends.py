@@ -3,7 +3,7 @@
 import msgspec
 
 VERB = "send-many"
-"""Replaces ``send`` in the path."""
+"""The URL path segment that a bulk send uses in place of ``send``."""
 JSON = "application/json"
 
 

@@ -12,7 +12,11 @@ import msgspec
 
 HEADER_BYTES = 8
 SET_LABELS = 0x03F3
-"""An extension frame with label changes as text. It requires ``labels`` in the Start message."""
+"""The type of the frame with which a handler changes its invocation's labels.
+
+The payload is text. This is a protocol extension, which the server enables by setting ``labels`` in
+the Start message.
+"""
 
 REQUESTED_ACK = 0x8000
 _HEADER = struct.Struct(">HHI")
@@ -71,7 +75,10 @@ CUSTOM_FIRST = 0xFC00
 
 
 def is_command(type_code: int) -> bool:
-    """Returns whether a type code is a command. Only commands advance the command index."""
+    """Returns whether a frame type denotes a journal command, such as a call or a sleep.
+
+    Only these frames advance the command index. Notifications and control messages don't.
+    """
     return COMMAND_FIRST <= type_code < NOTIFICATION_FIRST
 
 

@@ -25,7 +25,10 @@ ENCODED_PREFIXES = b"\xffPE1", b'["[encoded item: '
 DEFAULTS_METADATA = "perdure.defaults"
 """The handler metadata key that stores ``Defaults`` as JSON."""
 TEMPLATE_INPUT_BYTES_MAX = 1 << 20
-"""Larger values are only scanned for one member, which is much faster than parsing them."""
+"""The largest JSON value that is parsed in full when resolving a template.
+
+Larger values are only scanned for the member that is needed, which is much faster.
+"""
 
 _INDEX = re.compile(r"0|[1-9][0-9]*", re.ASCII)
 _VALUES = msgspec.json.Decoder(dict[str, str])
@@ -48,7 +51,11 @@ Defaults = tuple[Default, ...]
 
 
 def find_in_input(body: bytes, pointer: str) -> str | None:
-    """Returns the scalar at a JSON Pointer as text, or None if there is none."""
+    """Returns the value that a JSON Pointer selects in a call's input, as text.
+
+    For example, ``/user/id`` in ``{"user": {"id": 7}}`` gives ``"7"``. Returns None if the input
+    isn't JSON, or if the value is missing, null, an object or an array.
+    """
     names = [step.replace("~1", "/").replace("~0", "~") for step in pointer.split("/")[1:]]
     try:
         while len(body) > TEMPLATE_INPUT_BYTES_MAX:
@@ -81,7 +88,10 @@ def find_default(body: bytes, pointer: str, defaults: Defaults) -> str | None:
 
 
 def read_defaults(metadata: Mapping[str, str]) -> Defaults:
-    """Returns the defaults in a handler's metadata. Malformed ones are ignored."""
+    """Returns the argument defaults that a handler's metadata declares for its templates.
+
+    The result is empty if the metadata entry is missing or malformed.
+    """
     text = metadata.get(DEFAULTS_METADATA)
     try:
         return () if text is None else msgspec.json.decode(text, type=Defaults)
@@ -90,9 +100,10 @@ def read_defaults(metadata: Mapping[str, str]) -> Defaults:
 
 
 def make_header(body: bytes, pointers: Iterable[str], defaults: Defaults = ()) -> str:
-    """Looks up JSON Pointers in an input, and encodes their values as a header value.
+    """Builds the ``x-perdure-input-values`` header from the values at ``pointers`` in ``body``.
 
-    A long value is truncated and followed by its hash, so that different values remain distinct.
+    The header lets the server resolve templates for an encoded input, which it can't read. A long
+    value is truncated and followed by its hash, so that different values remain distinct.
     """
     values = {_MISSING: ""}
     for pointer in pointers:

@@ -7,7 +7,10 @@ import msgspec
 from perdure.core.errors import HandlerFailed, JournalMismatch
 
 INSPECT_PATH = "/inspect"
-"""Takes an ``InspectionRequest`` and returns a ``WorkerReply``, both as MessagePack."""
+"""The worker endpoint that replays an invocation for inspection.
+
+It takes an ``InspectionRequest`` and returns a ``WorkerReply``, both as MessagePack.
+"""
 MEDIA_TYPE = b"application/vnd.perdure.inspection+msgpack"
 
 NoReportCode = Literal[
@@ -27,10 +30,13 @@ NoReportCode = Literal[
 
 
 class InspectionRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """A journal to replay, and the page of commands to report.
+    """Asks a worker to replay an invocation's journal and report what the handler did.
 
     Attributes:
+        frames: The journal, as service protocol frames.
         failure: The error with which the invocation's last attempt failed, if any.
+        first: The journal index at which the page of reported commands starts.
+        limit: The maximum number of commands to report.
         is_authenticated: Whether the server has identified the caller.
         started_at_ms: When the invocation started, so that the worker can warn about files that
             were edited later. It is 0 if the server can compare versions itself.

@@ -20,7 +20,7 @@ _COMPLETION_FIELDS = ("invocation_id_notification_idx", "result_completion_id")
 
 
 class Sender(Enum):
-    """The handlers that may send a command."""
+    """Specifies which kinds of handler may issue a given type of journal command."""
 
     ANY = auto()
     STATE_READER = auto()
@@ -33,7 +33,7 @@ class Sender(Enum):
 
 
 class JournalCommand(msgspec.Struct, frozen=True):
-    """Describes one type of journal command."""
+    """Describes how to decode, validate and display one type of journal command."""
 
     message: type[Message]
     sender: Sender = Sender.ANY

@@ -16,7 +16,10 @@ _Number = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
 
 
 class Retained(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A range of journal entries from an earlier run, and the values needed to replay them."""
+    """Describes a range of journal entries that a rerun has kept from an earlier run.
+
+    To replay them, the SDK needs the random seed and awakeable numbering of that earlier run.
+    """
 
     # The number of the last command in the range. The Input is number 0.
     last_command: int
@@ -27,7 +30,10 @@ class Retained(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A run's number, random seed and history. It isn't sent for an invocation's first run."""
+    """Tells the SDK which run of an invocation is starting, and what it inherits from earlier runs.
+
+    The server includes it in the Start message, except for an invocation's first run.
+    """
 
     # The number of earlier runs.
     number: int
@@ -65,7 +71,10 @@ class Continuation(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Ending(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Additional information about how a run ended."""
+    """Tells the server whether a run continues as new, and which of its sagas were compensated.
+
+    The SDK attaches it to the run's Output message.
+    """
 
     continuation: Continuation | None = None
     # For each saga that ran compensations, the command numbers of the start of its block and of its

@@ -22,10 +22,16 @@ HANDLER = 0
 """The pseudo completion id that refers to the handler itself rather than to a step."""
 
 CLAIMS_PATH = "/steps"
-"""``GET`` returns the ids of all invocations for which the worker has steps, concatenated."""
+"""The worker endpoint (``GET``) that lists the invocations for which the worker has steps.
+
+The response body is their ids, concatenated.
+"""
 
 STOP_PATH = "/steps/stop"
-"""``POST`` with an invocation id stops its steps. The response is sent once they have ended."""
+"""The worker endpoint (``POST``) that stops the steps of the invocation whose id is the body.
+
+The response is sent once those steps have ended.
+"""
 
 
 class StepProgress(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -57,7 +63,11 @@ class FailedAttempts(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class StepCrash(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A step whose isolated worker has died."""
+    """Describes a step attempt that crashed its worker process.
+
+    The crash can be attributed to the step because its invocation was running alone, in an
+    *isolated* worker.
+    """
 
     completion: int
     name: str
@@ -133,7 +143,10 @@ decode_attempt = msgspec.msgpack.Decoder(AttemptReport).decode
 
 
 def without_delays(encoded: bytes) -> bytes:
-    """Returns a copy of an encoded report with all retry delays cleared."""
+    """Returns an encoded ``StepReport`` with its retry times cleared.
+
+    This is used when an invocation is resumed, so that its failed steps are retried immediately.
+    """
     report = decode_report(encoded) if encoded else NO_STEPS
     if not any(each.retry_at_ms for each in report.failed_attempts):
         return encoded

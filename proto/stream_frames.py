@@ -19,7 +19,10 @@ STORED = 0x03F1
 
 
 class Writer(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Describes a stream writer. It is sent with the writer's first publication in an attempt."""
+    """Identifies a producer of stream messages, and the stream that it writes to.
+
+    It is sent only with the writer's first ``Publication`` in each attempt.
+    """
 
     # Stays the same if the writer continues in a later attempt.
     id: str
@@ -31,7 +34,7 @@ class Writer(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Publication(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A batch of messages from one writer."""
+    """A batch of messages that a handler sends to the server, to be appended to a stream."""
 
     # Identifies the writer within this attempt.
     number: int
@@ -43,7 +46,7 @@ class Publication(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Stored(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Acknowledges all of a writer's publications up to ``sequence``."""
+    """The server's acknowledgement of writer ``number``'s message batches up to ``sequence``."""
 
     number: int
     sequence: int

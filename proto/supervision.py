@@ -1,19 +1,30 @@
-"""The endpoints that supervised workers provide. Other workers respond to them with 404."""
+"""The worker endpoints with which the server handles frozen and crashing worker processes.
+
+An *isolated worker* is an extra process that runs a single invocation suspected of causing crashes.
+Only supervised workers provide these endpoints. Other workers respond with 404.
+"""
 
 import msgspec
 
 FREEZE_LIMIT_PATH = "/freeze-limit"
-"""``POST`` a decimal number to set the milliseconds after which a frozen worker is replaced."""
+"""The endpoint (``POST``) that sets how long a worker may be frozen before it is replaced.
+
+The body is a decimal number of milliseconds.
+"""
 
 ISOLATE_PATH = "/isolate"
-"""``POST`` with an ``IsolationRequest`` starts an isolated worker, as a child of this one.
+"""The endpoint (``POST``) that makes a worker start an isolated worker as its child.
 
-The response is an ``IsolatedExit``, and is sent when that process has exited. Both are JSON.
+The body is an ``IsolationRequest``. The response is an ``IsolatedExit``, and is sent when the child
+has exited. Both are JSON.
 """
 
 
 class IsolationRequest(msgspec.Struct, frozen=True):
-    """The worker id and deployment that an isolated worker should connect with."""
+    """Asks a worker to start a separate process for an invocation suspected of causing crashes.
+
+    The new process connects to the server with this worker ``id`` and ``deployment``.
+    """
 
     id: str
     deployment: str

@@ -11,13 +11,19 @@ there and may not need a slot.
 """
 
 RESERVE_PATH = "/slots/reserve"
-"""``POST`` with a ``Reservation`` holds a slot for the next step, or responds with 409."""
+"""``POST`` a ``Reservation`` to reserve a slot for an invocation's next step.
+
+The worker responds with 409 if it can't reserve one.
+"""
 
 RELEASE_PATH = "/slots/release"
-"""``POST`` with an invocation id cancels its reservation."""
+"""``POST`` an invocation id to release the slot that was reserved for that invocation."""
 
 RECALL_PATH = "/slots/recall"
-"""``POST`` an invocation id to recall its attempt. Responds with 409 if a step has started."""
+"""``POST`` an invocation id to end its attempt, so that its queued steps can run elsewhere.
+
+The worker responds with 409 if one of the steps has already started.
+"""
 
 RECALLED = 0x03E8
 """The type of the empty frame that ends an attempt whose steps were all waiting for a slot."""

@@ -40,10 +40,11 @@ M = TypeVar("M", bound=Message)
 
 
 class Peer(Message, frozen=True, tag=0x0206):
-    """The identity of the process at one end of a session, including its disk.
+    """Identifies the process at one end of a connection between nodes, and the disk that it uses.
 
-    Node 0 denotes a *guest*, a process that isn't a cluster member. It may send only requests that
-    are explicitly open to guests.
+    ``generation`` increases each time the node starts, and ``incarnation`` distinguishes processes
+    that claim the same generation. Node 0 denotes a *guest*, a process that isn't a cluster member.
+    A guest may send only requests that are explicitly open to guests.
     """
 
     node: NodeId
@@ -102,7 +103,11 @@ class BadMessage(Exception):
 
 
 class Received(msgspec.Struct, frozen=True):
-    """A decoded message with the request ids from its envelope, which are 0 if unset."""
+    """A decoded message, with the ids that match requests to their responses.
+
+    ``request`` is the message's own id if it is a request, and ``response_to`` is the id of the
+    request that it answers. An id that doesn't apply is 0.
+    """
 
     request: int
     response_to: int
@@ -237,7 +242,7 @@ def _contract() -> Any:
 
 @cache
 def _field_of(kind: type[Message]) -> "tuple[str, Converter]":
-    """Returns the name of a message's field in the envelope, and the envelope's converter."""
+    """Returns the name and the converter of the ``Envelope`` field for a message class."""
     from perdure.cluster.protocol.protobuf_codec import field_converter
 
     field = _contract().Envelope.DESCRIPTOR.fields_by_number.get(kind.__struct_config__.tag)

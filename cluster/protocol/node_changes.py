@@ -37,7 +37,10 @@ LEAVING_MS = 10_000
 
 
 class QuorumState(msgspec.Struct, frozen=True, kw_only=True):
-    """The observed state of the metadata quorum. With etcd, all fields have their defaults."""
+    """The observed state of the voters that store the cluster's metadata.
+
+    If the metadata is stored in etcd, there are no voters and all fields keep their defaults.
+    """
 
     # The disk with which each voter may vote, by name. The initial quorum doesn't record disks.
     disks: Mapping[str, str] = {}
@@ -62,10 +65,11 @@ class Situation(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Plan(msgspec.Struct, kw_only=True):
-    """The next steps of a replacement or removal.
+    """The next steps of replacing or removing nodes.
 
-    The actions from ``drain`` to ``remove`` are performed in the order of the fields. ``waiting``
-    describes what has to happen before the change can continue.
+    The fields from ``drain`` to ``remove`` are actions, which the caller performs in that order.
+    ``waiting`` lists what has to happen before the change can continue. Each entry completes the
+    phrase "waiting for", as in "the metadata to move".
     """
 
     drain: list[NodeId] = []
@@ -116,10 +120,11 @@ def select_nodes(nodes: Nodes, name: str) -> list[NodeId]:
 def plan_replacement(
     seen: Situation, name: str, targets: Sequence[NodeId], disks: Collection[str]
 ) -> Plan:
-    """Plans the next steps of replacing the nodes in ``targets``.
+    """Plans the next steps of replacing the nodes in ``targets`` with nodes that have empty disks.
 
-    A dead node's disk is fenced, which bars it from further use, only if its id is in ``disks``. A
-    repeated call therefore never fences the replacement disk.
+    ``name`` is the node or host name that the operator gave, and ``disks`` has the ids of the old
+    disks. A dead node's disk is fenced (barred from further use) only if it is among them, so a
+    repeated call never fences the replacement disk.
 
     Raises:
         MembershipRefused: a node is being drained.
@@ -282,7 +287,10 @@ def _describe_copies(seen: Situation, tables: int, logs: int) -> Iterator[str]:
 
 
 def _wait_for_stranded_logs(seen: Situation) -> Iterator[str]:
-    """Yields a ``Plan.waiting`` entry if any log has lost too many disks for a normal takeover."""
+    """Yields a ``Plan.waiting`` entry if the operator has to run ``perdure cluster recover``.
+
+    That is necessary when a log has lost so many disks that a new leader can't seal it.
+    """
     stranded: list[str] = []
     for partition, meta in sorted(seen.view.partitions.items()):
         if (opened := segment_chain.open_segment(meta)) is not None:

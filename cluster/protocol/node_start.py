@@ -1,7 +1,8 @@
-"""Node startup: decides what a process must write to disk and publish before it may serve.
+"""Node startup: decides which node id, generation and disk id a starting process takes.
 
-The node first writes its new generation to the marker on disk, and then publishes it by
-compare-and-set (I-19, I-21). ``disk_generation`` relies on that order to detect data loss.
+A node's generation increases with every start. The node first writes the new generation to the
+marker in its data directory, and then publishes it in the cluster's metadata by compare-and-set
+(I-19, I-21). ``disk_generation`` relies on that order to detect data loss.
 """
 
 import msgspec
@@ -50,10 +51,10 @@ class DiskMarker(msgspec.Struct, frozen=True):
 
 
 class StartPlan(msgspec.Struct, frozen=True):
-    """What a starting node must write.
+    """The identity that a starting node must record, both on disk and in the cluster's metadata.
 
-    The caller first writes a marker with ``node`` and the generation and storage id from ``value``,
-    and then publishes ``value``.
+    The caller first writes a ``DiskMarker`` with ``node`` and the generation and storage id from
+    ``value``. It then stores ``value`` as the node's metadata entry.
     """
 
     node: NodeId
@@ -64,13 +65,14 @@ class StartPlan(msgspec.Struct, frozen=True):
 
 
 def plan_start(nodes: Nodes, marker: DiskMarker | None, profile: NodeProfile) -> StartPlan:
-    """Returns what a process must write and publish before it may serve.
+    """Decides whether a process joins as a new node, restarts normally, or has lost its data.
 
+    This compares the data directory's ``marker`` with the cluster's metadata in ``nodes``.
     ``marker`` is None if the directory has never been used.
 
     Raises:
         DataDirectoryForeign: the directory belongs to another node, or to a removed one.
-        MetadataRegressed: the metadata has forgotten a generation of this node.
+        MetadataRegressed: the metadata is older than the directory, as after restoring a backup.
     """
     if marker is not None and _was_never_published(nodes, marker):
         return _plan_join(nodes, profile, marker.storage_uuid)
@@ -114,9 +116,10 @@ def plan_start(nodes: Nodes, marker: DiskMarker | None, profile: NodeProfile) ->
 
 
 def _was_never_published(nodes: Nodes, marker: DiskMarker) -> bool:
-    """Returns whether a node's first startup wrote the disk marker but not the node's register.
+    """Returns whether a node's first startup wrote ``marker``, but never registered the node.
 
-    The id in the marker may have been assigned to another node since.
+    Such a node has to join again, because the id in the marker may since have been assigned to
+    another node.
     """
     known = nodes.get(marker.node)
     return marker.generation == 1 and (known is None or known.storage_uuid != marker.storage_uuid)

@@ -1,4 +1,8 @@
-"""Nodeset renewal: decides when to replace an open segment to give it better replicas."""
+"""Nodeset renewal: decides when to move a partition's log to a better set of replicas.
+
+A log segment's replicas (its *nodeset*) are chosen when the segment is opened. To take advantage of
+a new node or stop relying on a lost one, the leader has to open a new segment.
+"""
 
 from collections.abc import Callable, Collection
 

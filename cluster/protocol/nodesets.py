@@ -1,12 +1,13 @@
-"""Log placement: chooses a new segment's replicas to maximize fault tolerance.
+"""Log placement: chooses a new segment's replicas (its *nodeset*) to maximize fault tolerance.
 
-A nodeset normally has 2R - 1 members, any R of which commit a record. That may not be enough with
-the zone quorum: in zones (a, a, b), nothing commits without the only node in b. The nodeset is then
-given one or two more members, and one more copy to preserve I-20, as in (a, a, b, b) with R = 3.
-The same applies to two hosts that each run several nodes.
+With a replication factor of R, a nodeset normally has 2R - 1 members, any R of which commit a
+record. That may not be enough if commits must span two zones: in zones (a, a, b), nothing commits
+without the only node in b. The nodeset then gets one or two more members, and R grows by one so
+that it remains a majority (I-20), as in (a, a, b, b) with R = 3. The same applies to two hosts that
+each run several nodes.
 
-The leader makes the choice. The controller runs the same algorithm and renews a segment only if the
-result rates higher than the current nodeset, so renewals converge.
+The partition's leader makes the choice. The controller runs the same algorithm and replaces a
+segment only if the result rates higher than the current nodeset, so the replacements converge.
 """
 
 from collections import Counter
@@ -126,7 +127,11 @@ def choose_nodeset(
 def rate(
     rule: QuorumRule, candidates: Sequence[LogCandidate], tables: Collection[NodeId]
 ) -> Rating:
-    """Rates a nodeset. Members that are not among the candidates count as dead."""
+    """Scores the fault tolerance of the replicas in ``rule``, so that nodesets can be compared.
+
+    Replicas that are not among the ``candidates`` count as dead. Ties are broken in favour of the
+    nodes in ``tables``, which hold the partition's tables.
+    """
     members = [each for each in candidates if each.member in rule.nodeset]
     alive = [each for each in members if each.is_alive]
     return Rating(
@@ -167,7 +172,7 @@ def _tolerance(rule: QuorumRule, members: Sequence[LogCandidate]) -> Tolerance:
 def _order(
     request: NodesetRequest, candidates: Sequence[LogCandidate], *, prefers_zones: bool
 ) -> list[LogCandidate]:
-    """Returns the best candidates in order, enough for the largest nodeset.
+    """Ranks the candidates, best first, and returns as many as the largest nodeset could need.
 
     With ``prefers_zones``, a dead node in a new zone ranks above a live node in a zone that is
     already covered.

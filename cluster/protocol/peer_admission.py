@@ -23,7 +23,11 @@ class Admission:
         self._latest: dict[NodeId, Peer] = {}
 
     def set_members(self, members: Mapping[NodeId, Peer | None]) -> None:
-        """Replaces the member list, ignoring identities older than the ones already known."""
+        """Replaces the list of nodes that may connect.
+
+        ``members`` maps each node to its latest process, or to None if that is unknown. The list
+        may be outdated, so it never overrides a newer generation that has already been seen.
+        """
         self._members = frozenset(members)
         for peer in members.values():
             if peer is not None and peer.node != self.me.node:
@@ -96,7 +100,11 @@ class Admission:
 
 
 def names_match(names: Sequence[str], allowed: Sequence[str]) -> bool:
-    """Returns whether any certificate name is allowed. A leading ``*`` matches one label."""
+    """Returns whether any of a TLS certificate's ``names`` matches a pattern in ``allowed``.
+
+    A wildcard covers one DNS label: ``*.example.com`` matches ``a.example.com``, but not
+    ``a.b.example.com``.
+    """
     for name in names:
         _, _, parent = name.partition(".")
         if name in allowed or (parent and f"*.{parent}" in allowed):

@@ -1,4 +1,4 @@
-"""Placement of partitions' replica sets, and of leaders among the replicas.
+"""Partition placement: decides which nodes hold each partition's tables, and which one leads.
 
 Placement moves as little as possible, and spreads replicas over failure domains before it balances
 load. It is deterministic, so every node computes the same result. Balancing stops when the nodes'
@@ -39,12 +39,13 @@ def place_replicas(
     leader_zones: Sequence[str] = (),
     pinned: Mapping[int, NodeId] | None = None,
 ) -> dict[int, tuple[NodeId, ...]]:
-    """Returns replica sets of ``copies`` nodes, or of all nodes if there are fewer.
+    """Returns the nodes that should hold each partition's tables, given the ``current`` placement.
 
-    Each set covers as many zones and hosts as possible, even if it was crowded before. If there are
-    more zones than copies, it covers the ``leader_zones`` first. Nodes that are lost or no longer
-    candidates are replaced, and the others keep their order. A partition's ``pinned`` node isn't
-    replaced for balance.
+    Each partition gets ``copies`` nodes, or all nodes if there are fewer. Replicas are moved as
+    needed to cover as many zones and hosts as possible. If there are more zones than copies, the
+    ``leader_zones`` are covered first. Nodes that are lost or no longer candidates are replaced,
+    and the others keep their order. A partition's ``pinned`` node is never replaced merely to
+    balance load.
 
     A lost node keeps its replicas if replacing them would put all copies in one zone, or two on one
     host. Otherwise it would delete the only tables outside that zone when it returns.
@@ -79,10 +80,11 @@ _Crowding = tuple[int, bool, bool, int, int]
 
 
 class _ReplicaPlan:
-    """Spreads each replica set over failure domains, then balances without reducing the spread.
+    """The working state of ``place_replicas``.
 
-    Every move reduces either a set's crowding or the imbalance, so the algorithm terminates and its
-    result is a fixed point.
+    It first spreads each partition's replicas over hosts and zones, and then balances the nodes'
+    loads without undoing that. Every move improves either the spread or the balance, so the
+    algorithm terminates, and running it again on its result changes nothing.
     """
 
     def __init__(
@@ -217,9 +219,10 @@ class _ReplicaPlan:
         return False
 
     def _balance(self) -> bool:
-        """Evens out load differences of two or more. Returns whether any replica moved.
+        """Moves replicas from busy nodes to nodes that hold at least two fewer.
 
-        A pair of nodes with no possible move isn't examined again in the same pass.
+        Returns whether any replica moved. A pair of nodes with no possible move isn't examined
+        again in the same call.
         """
         stuck: set[tuple[NodeId, NodeId]] = set()
         has_moved = False

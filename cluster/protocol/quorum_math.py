@@ -1,9 +1,10 @@
-"""The quorums of a segment. All of them are derived from ``QuorumRule.is_write_quorum``.
+"""Quorum arithmetic for the replicas of a log segment.
 
-A write quorum is any R of the n replicas, in at least two zones if the segment records zones. A
-seal quorum is any set whose complement is not a write quorum, so it shares a replica with each
-write quorum (Howard et al., Flexible Paxos, 2016). With ``R > n / 2`` two writers can't both
-commit, even if metadata is wrong (I-20).
+A *write quorum* is enough replicas to commit a record: any R of the n replicas, in at least two
+zones if the segment records zones. A *seal quorum* is enough replicas to prevent further commits,
+because it shares a replica with every write quorum (Howard et al., Flexible Paxos, 2016). Both are
+derived from ``QuorumRule.is_write_quorum``. With ``R > n / 2``, two writers can't both commit, even
+if the metadata is wrong (I-20).
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -74,7 +75,10 @@ class QuorumRule(msgspec.Struct, frozen=True):
         return needed
 
     def committed_tail(self, acked_tails: Mapping[NodeId, int]) -> int:
-        """Returns the highest tail that a write quorum has acknowledged."""
+        """Returns the offset below which all records are stored on a write quorum.
+
+        ``acked_tails`` maps each replica to the offset after the last record that it acknowledged.
+        """
         holders: list[NodeId] = []
         for node in sorted(acked_tails, key=acked_tails.__getitem__, reverse=True):
             holders.append(node)
@@ -117,10 +121,11 @@ def recovered_tail(kgt: int, held: Iterable[int]) -> int:
 
 
 class Confirmations:
-    """Tallies replicas' confirmations that a segment is unsealed, like Raft's ReadIndex.
+    """Counts replicas' responses to check that a leader is still current, like Raft's ReadIndex.
 
-    A write quorum of confirmations proves that no later segment existed when the requests were
-    sent. A successor must first seal a seal quorum, which would include one of these replicas.
+    Each replica is asked to confirm that the leader's segment isn't sealed. Confirmations from a
+    write quorum prove that no later segment existed when the requests were sent, because a new
+    leader would first have had to seal at least one of those replicas.
     """
 
     def __init__(self, rule: QuorumRule) -> None:

@@ -16,10 +16,11 @@ from perdure.core.errors import MembershipRefused
 
 
 def find_lost(nodes: Nodes, names: Iterable[str], present: Collection[NodeId] = ()) -> Nodes:
-    """Returns the members with these names. A host name selects all of the host's nodes.
+    """Resolves the node or host names that an operator has declared lost to the nodes to abandon.
 
     To make recovery repeatable, this skips nodes that have already been abandoned. It also skips
     their replacements, which join under the same name as soon as the metadata is available again.
+    ``present`` lists the nodes that are known to be running.
 
     Raises:
         MembershipRefused: a name is unknown.
@@ -40,7 +41,7 @@ def find_lost(nodes: Nodes, names: Iterable[str], present: Collection[NodeId] = 
 
 
 def could_commit_alone(cluster: ClusterMeta, lost: Nodes) -> bool:
-    """Returns whether the lost nodes could have formed a write quorum on their own."""
+    """Returns whether the ``lost`` nodes could have committed records that no survivor has."""
     storing = [each for each in lost.values() if each.storage is not StorageState.DISABLED]
     zones = {each.zone for each in storing} - {""}
     has_zones = cluster.zone_quorum is not ZoneQuorum.ON or len(zones) > 1

@@ -1,7 +1,10 @@
-"""A partition's register: the leader epoch, the latest claim and the chain of log segments.
+"""A partition's metadata: who leads it, and which segments make up its log.
 
-They form a single value so that one compare-and-set updates them atomically. The functions here
-take the current value and return the next one.
+The log is a *chain* of segments, each a range of log positions (LSNs) with a single writer. To
+become the leader, a node claims the next epoch, closes the open segment and opens its own. The
+epoch, the claim and the chain are stored as one metadata value, the partition's *register*, so that
+one compare-and-set updates them atomically. The functions here take the current value and return
+the next one.
 
 Versions, epochs and segment indices never decrease, and a closed segment's bounds never change
 (I-11). Only the last segment is open, and each segment starts at the LSN where its predecessor
@@ -19,7 +22,7 @@ FIRST_LSN = 1
 
 
 class SegmentMeta(msgspec.Struct, frozen=True, array_like=True):
-    """A segment's entry in the chain."""
+    """Describes one segment of a partition's log: its LSN range, writer and replicas."""
 
     index: int
     base_lsn: int
@@ -53,7 +56,10 @@ class SegmentMeta(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Claim(msgspec.Struct, frozen=True, array_like=True):
-    """A process's right to extend the chain in ``epoch``, valid until a later epoch is claimed."""
+    """A process's bid to lead a partition in ``epoch``.
+
+    Only the process with the latest claim may open the log's next segment.
+    """
 
     writer: Writer
     epoch: int
@@ -85,7 +91,10 @@ class LeaderPolicy(msgspec.Struct, frozen=True, array_like=True):
 
 
 class UnsafeClose(msgspec.Struct, frozen=True, array_like=True):
-    """An operator's authorization to close ``segment`` without a seal quorum."""
+    """An operator's authorization to close a log segment at the risk of losing committed records.
+
+    It is needed when too many of the segment's disks are lost to prove where the segment ends.
+    """
 
     segment: int
     epoch: int
@@ -104,7 +113,7 @@ class UnsafeClose(msgspec.Struct, frozen=True, array_like=True):
 
 
 class PartitionMeta(msgspec.Struct, frozen=True, array_like=True):
-    """The value of a partition's register."""
+    """A partition's entry in the cluster's metadata: its leadership, log segments and replicas."""
 
     epoch: int
     claim: Claim | None
@@ -128,7 +137,7 @@ def empty() -> PartitionMeta:
 
 
 def claim(meta: PartitionMeta, writer: Writer, reason: str) -> PartitionMeta:
-    """Returns the register with the next epoch claimed by ``writer``."""
+    """Returns ``meta`` with the next epoch claimed by ``writer``, the would-be leader."""
     epoch = meta.epoch + 1
     return msgspec.structs.replace(meta, epoch=epoch, claim=Claim(writer, epoch, reason))
 
@@ -213,11 +222,14 @@ def last_unsafe_epoch(meta: PartitionMeta) -> int:
 def close_that_cut_off(
     meta: PartitionMeta, applied_lsn: int, applied_epoch: int
 ) -> UnsafeClose | None:
-    """Returns the unsafe close that discarded the tables' last applied record, if any.
+    """Checks whether a replica has applied a record that was later dropped from the log.
 
-    The next segment reuses the discarded LSNs, so records are told apart by their epoch (I-13). A
-    record at or beyond the closed tail was discarded unless it has a later epoch than the close. A
-    record from a lost later segment was discarded even if it is below that tail, unless the log now
+    ``applied_lsn`` and ``applied_epoch`` identify the last record in the replica's tables. Returns
+    the unsafe close that dropped this record, or None if there is none.
+
+    The next segment reuses the dropped LSNs, so records are told apart by their epoch (I-13). A
+    record at or beyond the closed tail was dropped unless it has a later epoch than the close. A
+    record from a lost later segment was dropped even if it is below that tail, unless the log now
     starts immediately after it.
     """
     for close in meta.unsafe:

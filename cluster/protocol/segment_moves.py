@@ -44,11 +44,13 @@ def segments_to_move(nodes: Nodes, meta: PartitionMeta, replication: int) -> lis
 def move_segment(
     meta: PartitionMeta, copied: SegmentMeta, opened: SegmentMeta, first_offset: int
 ) -> PartitionMeta | None:
-    """Returns the register with the segment ``copied`` assigned to the replicas of ``opened``.
+    """Returns ``meta`` updated to show that a closed segment has been copied to new replicas.
 
-    Those replicas must already have its records from ``first_offset`` onwards. Returns None if
-    either segment changed during the copy. That check also ensures that no target has finished
-    draining, because a drain can't finish while the chain lists the node.
+    The segment ``copied`` takes on the replicas of the open segment, ``opened``. They must already
+    have its records from ``first_offset`` onwards.
+
+    Returns None if either segment changed during the copy. That check also ensures that no target
+    has finished draining, because a drain can't finish while the chain lists the node.
     """
     if copied not in meta.chain or open_segment(meta) != opened:
         return None

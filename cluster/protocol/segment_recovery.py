@@ -1,14 +1,16 @@
-"""Segment recovery: seals a segment whose writer is gone, finds its tail and repairs it.
+"""Segment recovery: determines where a log segment ends after its writer is gone.
+
+Recovery first *seals* the replicas, so that they reject further appends. Only synced seals from the
+segment's own replicas count, identified by both node and disk. Each replica reports its *kgt*, the
+offset below which it knows that all records are committed. The segment's tail is the first offset
+at or above the highest kgt that none of them holds (I-8). Finally, the records between the kgt and
+the tail are copied until each is on a write quorum (I-9), unless ``RecoveryOverrides`` permits
+fewer copies.
 
 The caller feeds in responses and failures, and ``step`` returns the next action. Several nodes may
 recover the same segment concurrently. They may find different tails, but each tail covers every
 commit, and the compare-and-set on the chain accepts only one. Recovery has no persistent state: if
 a recoverer dies, another starts over.
-
-Only nodeset members with a synced seal count, and they are identified by both node and disk. The
-tail is the first offset at or above the highest kgt that none of them holds (I-8). Recovery
-finishes when every offset between the kgt and the tail is on a write quorum (I-9), unless
-``RecoveryOverrides`` permits fewer copies.
 
 An unsafe close needs no quorum, because an operator has confirmed that the other disks are lost.
 Instead, all ``Survivors`` must respond, and any commit that none of them has is lost.
@@ -26,7 +28,7 @@ _RANGE_RECORDS_MAX = 1024
 
 
 class Seal(msgspec.Struct, frozen=True):
-    """Send or resend a seal request to ``members``, because too few replicas are sealed."""
+    """Tells the caller to ask ``members`` to seal the segment, so that they reject appends."""
 
     members: tuple[Member, ...]
 
@@ -41,7 +43,7 @@ class Repair(msgspec.Struct, frozen=True):
 
 
 class Copy(msgspec.Struct, frozen=True):
-    """Perform these repairs, in any order or concurrently."""
+    """Tells the caller to copy records between replicas, in any order or concurrently."""
 
     repairs: tuple[Repair, ...]
 
@@ -102,7 +104,7 @@ class RecoveryCore:
 
     @property
     def awaited_members(self) -> tuple[Member, ...]:
-        """The required members that have not responded to the seal yet."""
+        """The replicas that haven't yet confirmed that they have sealed the segment."""
         return tuple(m for m in self._members if m not in self._replies)
 
     # --- Events ---------------------------------------------------------------------------------
@@ -120,7 +122,7 @@ class RecoveryCore:
             self._find_tail()
 
     def on_repaired(self, repair: Repair) -> None:
-        """Records that the target has synced the repaired records."""
+        """Notes that ``repair`` has finished, and its target has synced the copied records."""
         for offset in range(repair.first_offset, repair.first_offset + repair.count):
             self._copies[offset].add(repair.target)
         self._unavailable.discard(repair.target)

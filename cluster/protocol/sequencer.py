@@ -82,7 +82,7 @@ class Batch(msgspec.Struct):
 
 
 class Committed(msgspec.Struct, frozen=True):
-    """Everything below ``tail_lsn`` (exclusive) is on a write quorum."""
+    """Reports that all records below ``tail_lsn`` are now committed."""
 
     tail_lsn: int
 
@@ -94,7 +94,11 @@ class Stopped(msgspec.Struct, frozen=True):
 
 
 class ReplicaSealed(msgspec.Struct, frozen=True):
-    """One replica is sealed, which suggests that another node is taking over."""
+    """Reports that a replica has sealed the segment, and so rejects further records.
+
+    This suggests that another node is taking over. The sequencer continues for as long as the
+    unsealed replicas can form a write quorum.
+    """
 
     node: NodeId
     reason: str
@@ -129,7 +133,7 @@ class PeerState(Enum):
 
 
 class ReplicaProgress(msgspec.Struct):
-    """The sequencer's view of one replica."""
+    """Tracks what the sequencer has sent to one replica, and what the replica has acknowledged."""
 
     member: Member
     is_local: bool
@@ -164,9 +168,10 @@ class ReplicaProgress(msgspec.Struct):
 
 
 class SequencerCore:
-    """The state machine of one segment's sequencer.
+    """Orders a log segment's records, and decides what to send to replicas and when to commit.
 
-    ``committed`` and ``next_offset`` are exclusive tails, with ``committed <= next_offset``. The
+    This class performs no I/O: the caller sends the messages and feeds in the responses. Offsets
+    below ``next_offset`` have been assigned, and those below ``committed`` are committed. The
     ``queued`` callback returns the number of bytes in the send queue for a node.
     """
 
@@ -228,9 +233,10 @@ class SequencerCore:
         )
 
     def prefer_replicas(self, nodes: Sequence[NodeId]) -> None:
-        """Prefers these nodes for the write quorum, because followers read from them.
+        """Gives ``nodes`` priority when choosing which replicas receive new records immediately.
 
-        This has no effect if the segment spans zones, where the nearest replicas are preferred.
+        Pass the nodes from which the partition's followers read the log. This has no effect if the
+        segment spans zones, where the nearest replicas are preferred.
         """
         if nodes != self._preferred and not self._spans_zones:
             self._preferred = nodes
@@ -371,10 +377,10 @@ class SequencerCore:
         return _join_batches(chosen, self.committed)
 
     def release(self, *, to_deferred: bool) -> list[NodeId]:
-        """Returns the nodes that need to be told the current committed tail.
+        """Returns the replicas that haven't yet been told how far the segment is committed.
 
-        The caller must send it to them, because they are now recorded as up to date. Deferred
-        replicas are skipped unless ``to_deferred`` is set.
+        The caller must send ``committed`` to each of them, because this call marks them as up to
+        date. Deferred replicas are skipped unless ``to_deferred`` is set.
         """
         recipients: list[NodeId] = []
         for node, peer in self._peers.items():
@@ -386,7 +392,10 @@ class SequencerCore:
     # --- Responses ------------------------------------------------------------------------------
 
     def on_ack(self, node: NodeId, ack: StoreAck, now: float = 0.0) -> Committed | None:
-        """Records a replica's synced tail. Returns the new committed tail if it has advanced."""
+        """Handles a replica's acknowledgement that it has synced records to disk.
+
+        Returns a ``Committed`` event if more records are now on a write quorum.
+        """
         invariant(ack.local_tail <= self.next_offset, "an ack is at most the next offset", ack=ack)
         peer = self._peers[node]
         # A delayed ack from a lost disk refers to records that no longer exist (I-22). An ack
@@ -410,11 +419,12 @@ class SequencerCore:
         return self._commit(now)
 
     def begin_hello(self, node: NodeId) -> int | None:
-        """Returns the tail that a replica must still have, or None if no Hello is needed.
+        """Prepares for a *Hello*, which asks a newly connected replica which records it has.
 
-        A Hello is the ``GetSegmentStates`` request that precedes the first store on a session. The
-        tail is captured before it is sent, because an ack that overtakes the response would
-        otherwise make the replica appear to have lost records.
+        Returns the offset up to which the replica has acknowledged records, to be passed to
+        ``on_hello``, or None if no Hello is needed. Call this before sending the request
+        (``GetSegmentStates``). Otherwise, an ack that overtakes the response would make the replica
+        appear to have lost records.
         """
         peer = self._peers.get(node)
         if peer is None or peer.is_local or self.stopped is not None:
@@ -429,10 +439,11 @@ class SequencerCore:
         acked_before: int,
         now: float,
     ) -> Event | None:
-        """Handles a replica's response to a Hello.
+        """Handles a newly connected replica's report of which records it has.
 
-        ``state`` is None if the replica doesn't have the segment. ``acked_before`` is the result of
-        ``begin_hello``.
+        Replication resumes from there, unless the replica is sealed, has a different disk or has
+        lost records that it had acknowledged. ``state`` is None if the replica doesn't have the
+        segment. ``acked_before`` is the result of ``begin_hello``.
         """
         peer = self._peers.get(member.node)
         if peer is None or peer.is_local or self.stopped is not None:
@@ -482,7 +493,7 @@ class SequencerCore:
         return self._exclude(peer, rejection.reason)
 
     def on_down(self, node: NodeId) -> None:
-        """Handles a lost connection. Unacknowledged stores are resent after the next Hello."""
+        """Stops sending to a disconnected replica until ``on_hello`` reports that it is back."""
         peer = self._peers.get(node)
         if peer is not None and peer.state is PeerState.LIVE and not peer.is_local:
             peer.state = PeerState.DOWN
@@ -586,9 +597,11 @@ class SequencerCore:
         self._assign_deferred()
 
     def _assign_deferred(self) -> None:
-        """Defers the replicas that aren't needed to form a write quorum of live, fast replicas.
+        """Decides which replicas receive records immediately, and which in periodic batches.
 
-        Across zones, a replica whose round trip is still unknown is neither deferred nor relied on.
+        A replica is deferred to the periodic batches if other live, fast replicas already form a
+        write quorum. Across zones, a replica whose round-trip time is still unknown is neither
+        deferred nor counted towards that quorum.
         """
         local = [p.member.node for p in self._local_peers if self._is_reliable(p)]
         remote = [p.member.node for p in self._remote_peers if self._is_reliable(p)]
@@ -631,7 +644,7 @@ class SequencerCore:
 
 
 def _batches_of(store: Store) -> Iterator[Batch]:
-    """Splits a store into batches of at most ``STORE_BATCH_BYTES_MAX`` bytes.
+    """Splits a ``Store`` message into batches of at most ``STORE_BATCH_BYTES_MAX`` bytes.
 
     A record that exceeds the limit gets its own batch.
     """
@@ -650,7 +663,7 @@ def _batches_of(store: Store) -> Iterator[Batch]:
 
 
 def _join_batches(batches: list[Batch], kgt: int) -> list[Store]:
-    """Merges consecutive batches into as few stores as the size limit allows."""
+    """Merges consecutive batches into as few ``Store`` messages as the size limit allows."""
     stores: list[Store] = []
     records: list[bytes] = []
     first = batches[0].store

@@ -1,8 +1,9 @@
-"""Completes a chain that was restored from an outdated copy of the metadata.
+"""Repairs a log's list of segments (its *chain*) after outdated metadata has been restored.
 
-If a zone is lost together with the majority of the metadata, the remaining member may have missed
-the last takeovers. Their segments can hold acknowledged records. Each such record is also on a disk
-in the remaining zone (I-27), so these disks, the *witnesses*, know every segment that matters.
+If a zone is lost together with most of the metadata voters, the surviving voter may have missed the
+latest leader changes. The segments that those leaders opened can hold acknowledged records. Each
+such record is also on a disk in the surviving zone (I-27), so these disks, the *witnesses*, know
+every segment that matters.
 
 If a witness is lost as well, it may have had the only remaining copy of a record or of a whole
 segment. Nothing can prove where the log ends then, so only an unsafe close lets it continue.
@@ -24,7 +25,7 @@ _EPOCHS_SINCE = 50_000
 
 
 class WitnessedSegment(msgspec.Struct, frozen=True):
-    """A segment, and its state on each witness that has it."""
+    """A log segment found on the surviving disks, with the state that each of them reported."""
 
     ref: SegmentRef
     states: dict[Member, SegmentState]
@@ -41,10 +42,11 @@ class WitnessedSegment(msgspec.Struct, frozen=True):
 
 
 def mark_stale(meta: PartitionMeta, witnesses: Iterable[Member]) -> PartitionMeta:
-    """Marks a restored register as possibly outdated, by listing the witness disks to check.
+    """Returns a partition's restored metadata, marked as possibly lacking the latest segments.
 
-    The epoch is also advanced by a wide margin, so that the next leader outranks any leader that
-    was recorded only in the lost metadata.
+    The next leader will look for those segments on the disks in ``witnesses``. The epoch is also
+    advanced by a wide margin, so that this leader outranks any leader that was recorded only in the
+    lost metadata.
     """
     return replace(meta, epoch=meta.epoch + _EPOCHS_SINCE, witnesses=tuple(witnesses))
 
@@ -84,12 +86,12 @@ def complete(
     base_lsns: Mapping[SegmentRef, int],
     lost: Sequence[Member] = (),
 ) -> PartitionMeta:
-    """Returns the register with the missing segments appended, the last of them open.
+    """Returns ``meta`` extended with the segments that only the surviving disks know about.
 
-    ``base_lsns`` maps each missing segment to its first LSN, if any of its records could be read.
-    The original nodesets are unknown, so each segment is assigned the witnesses that have it, with
-    a rule that requires all of them for a seal. Any ``lost`` witnesses are added to the open
-    segment, which can then only be closed unsafely.
+    The last of them is left open. ``base_lsns`` maps each missing segment to its first LSN, if any
+    of its records could be read. The original nodesets are unknown, so each segment is assigned the
+    witnesses that have it, with a rule that requires all of them for a seal. Any ``lost`` witnesses
+    are added to the open segment, which can then only be closed unsafely.
 
     Raises:
         MetadataRegressed: a missing segment's first LSN is unknown, although no witness is lost.
@@ -122,10 +124,10 @@ def known_tail(opened: SegmentMeta, sightings: Sequence[WitnessedSegment]) -> in
 def finish(
     meta: PartitionMeta, sightings: Sequence[WitnessedSegment], lost: Sequence[Member] = ()
 ) -> PartitionMeta:
-    """Returns the register with its witnesses cleared, which marks the chain as complete.
+    """Clears the mark set by ``mark_stale``, once the new leader has opened its own segment.
 
-    The newly opened segment is renumbered if necessary, so that its index doesn't collide with a
-    segment on any witness.
+    That segment is renumbered if necessary, so that its index doesn't collide with a segment on any
+    of the surviving disks.
     """
     opened = meta.chain[-1]
     index = max([opened.index, *(each.ref.segment + 1 for each in sightings)])

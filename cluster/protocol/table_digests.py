@@ -26,7 +26,10 @@ class TablesComparison(msgspec.Struct, frozen=True):
 def compare_replicas(
     detector: FailureDetector, partition: int, meta: PartitionMeta
 ) -> TablesComparison | None:
-    """Runs ``compare_tables`` on the partition's live replicas."""
+    """Checks whether a partition's live replicas have identical tables, using their digests.
+
+    Returns None until all of them have reported a digest for the same LSN.
+    """
     opened = open_segment(meta)
     leader = opened.writer.node if opened is not None else None
     return compare_tables(live_replicas(detector, partition, meta), leader)

@@ -52,7 +52,7 @@ class DurabilityMode(Enum):
 
 
 class ReplicaDurability(msgspec.Struct, frozen=True, kw_only=True):
-    """This node's view of what one current replica has made durable."""
+    """How much of the log one replica has saved in its tables, as far as this node knows."""
 
     node: int
     # The last LSN synced to the replica's tables, or 0 if it has never reported one.
@@ -66,7 +66,10 @@ class ReplicaDurability(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Durability(msgspec.Struct, frozen=True, kw_only=True):
-    """A point-in-time view of where a partition's records are stored."""
+    """How much of a partition's log is committed, in snapshots, and in each replica's tables.
+
+    These positions determine how far the log can safely be trimmed.
+    """
 
     # The last committed record (inclusive).
     committed_lsn: int
@@ -205,7 +208,11 @@ class TrimCore:
         self._floors: deque[tuple[int, int]] = deque()
 
     def step(self, now_ms: int, durability: Durability) -> int | None:
-        """Returns the new trim point (inclusive), if any. ``now_ms`` must be monotonic."""
+        """Returns the LSN up to which the log should now be trimmed (inclusive).
+
+        Returns None if there is nothing new to trim. Call this periodically, with ``now_ms`` from a
+        monotonic clock.
+        """
         invariant(
             self._last_step_ms is None or now_ms >= self._last_step_ms,
             "the trim clock only grows",
@@ -241,7 +248,7 @@ class TrimCore:
 
     @property
     def floor_age_ms(self) -> int:
-        """Milliseconds since the floor last moved."""
+        """Milliseconds since the highest LSN that may be trimmed (the *floor*) last moved."""
         if not self._floors or self._last_step_ms is None:
             return 0
         return self._last_step_ms - self._floors[-1][0]

@@ -47,7 +47,10 @@ class UnsafeCloseAssessment(msgspec.Struct, frozen=True, kw_only=True):
     refusal: str | None = None
 
     def close(self, by: str, at_ms: int) -> UnsafeClose:
-        """Returns the authorization to store in the partition's register."""
+        """Returns a record stating that the operator ``by`` has authorized this unsafe close.
+
+        The caller stores it in the partition's metadata, for the next leader to carry out.
+        """
         return UnsafeClose(
             self.segment.index,
             self.segment.epoch,
@@ -76,7 +79,7 @@ def examine(
     holes: Iterable[tuple[int, int]],
     applied_epoch: int = 0,
 ) -> UnsafeCloseAssessment:
-    """Assesses an open segment for an unsafe close.
+    """Determines whether a segment with lost disks may be force-closed, and where it would end.
 
     Args:
         states: The state of each authoritative replica that responded, or None if the replica

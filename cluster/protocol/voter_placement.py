@@ -133,10 +133,11 @@ def choose_voters(nodes: Nodes, fit: Collection[NodeId], count: int) -> set[Node
 def replace_voters(
     nodes: Nodes, voters: frozenset[NodeId], failed: Collection[NodeId], spare: Collection[NodeId]
 ) -> frozenset[NodeId] | None:
-    """Returns the voters with all ``failed`` ones replaced, or None if that isn't an improvement.
+    """Returns a new set of voters in which ``spare`` nodes replace all the ``failed`` ones.
 
-    As long as a failed voter may return with its disk, its replacement neither shares a host with
-    another voter nor leaves all voters in one zone.
+    Returns None if there are too few spares, or if the healthy voters aren't a majority. While a
+    failed voter may still return with its disk, this also returns None if the change would make
+    more voters share a host, or confine them all to one zone.
     """
     target = voters.difference(failed)
     if 2 * len(target) <= len(voters) or len(spare) < len(failed):

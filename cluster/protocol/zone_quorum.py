@@ -92,10 +92,11 @@ def storing_zones(nodes: Nodes) -> set[str]:
 
 
 def advance(cluster: ClusterMeta, nodes: Nodes, detector: FailureDetector) -> ClusterMeta | None:
-    """Returns the cluster's register with stronger replication, or None if no change is due.
+    """Returns cluster settings with stronger replication, if the nodes can now support it.
 
     If the number of copies was lowered for lack of nodes, it is restored once enough nodes are
-    running. Otherwise, the zone quorum is enabled once the cluster is ready for it.
+    running. Otherwise, the zone quorum is enabled once the cluster is ready for it. Returns None if
+    no change is due.
     """
     if cluster.full_replication:
         running = sum(each.is_alive for each in _staying(nodes, detector.alive()))
@@ -140,7 +141,7 @@ def disable(cluster: ClusterMeta) -> ClusterMeta:
 
 
 def check_drain(cluster: ClusterMeta, nodes: Nodes, node: NodeId) -> None:
-    """Checks that the cluster can still commit without a node.
+    """Checks that records could still be stored in two zones after draining ``node``.
 
     Raises:
         MembershipRefused: the zone quorum is on, and only one zone would be left.
@@ -158,10 +159,11 @@ def check_drain(cluster: ClusterMeta, nodes: Nodes, node: NodeId) -> None:
 def continue_in_zone(
     cluster: ClusterMeta, nodes: Nodes, zone: str, now_ms: int = 0
 ) -> Continuation:
-    """Removes all nodes outside a zone, and lets the zone commit alone. This is idempotent.
+    """Returns the metadata updates that let ``zone`` continue alone after losing the other zone.
 
-    The nodes are removed rather than marked lost, so that the survivors reject their connections.
-    The zone quorum is re-enabled automatically once a second zone has enough nodes.
+    All nodes outside the zone are removed rather than marked lost, so that the survivors reject
+    their connections. The zone quorum is re-enabled automatically once a second zone has enough
+    nodes. The operation is idempotent.
 
     Raises:
         MembershipRefused: the zone may lack acknowledged records.
@@ -226,7 +228,7 @@ def check_zone_has_log(nodes: Nodes, partitions: Partitions, zone: str) -> None:
 
 
 def give_up(value: NodeMeta, now_ms: int = 0) -> NodeMeta:
-    """Returns the node's register, marked as forcibly removed and with its disk lost."""
+    """Returns a node's metadata, updated to remove it without draining and mark its disk lost."""
     return replace(
         lose_storage(value, value.storage_uuid),
         storage=StorageState.DISABLED,

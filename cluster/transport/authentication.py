@@ -34,7 +34,7 @@ class TlsFiles(msgspec.Struct, frozen=True, kw_only=True):
     server_name: str = ""
 
     def check(self) -> None:
-        """Validates the files.
+        """Loads the files into a throwaway TLS context, to detect misconfiguration early.
 
         Raises:
             InvalidConfiguration: a file is unreadable or isn't PEM, or the key doesn't match the
@@ -105,7 +105,7 @@ def make_context(certificates: Certificates, protocol: int) -> ssl.SSLContext:
 
 
 class ClusterSecret(msgspec.Struct, frozen=True):
-    """The cluster secret, as read from a file."""
+    """The shared secret with which a cluster's nodes authenticate each other."""
 
     # The normalized secret, which doesn't depend on the file's encoding or line endings.
     value: Secret[bytes]

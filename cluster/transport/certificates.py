@@ -32,7 +32,7 @@ def make_certificates(
     password: str = "",
     verbatim: Secret[bytes] | None = None,
 ) -> DerivedCertificates:
-    """Generates a key, and signs it with the authority derived from ``secret``.
+    """Generates a TLS key and certificate that any node with the same ``secret`` will trust.
 
     Args:
         others: Additional secrets to trust, so that a secret can be rotated without downtime.
@@ -40,7 +40,7 @@ def make_certificates(
         verbatim: The secret as older releases read it. If given, its authority signs the
             certificate and is cross-signed by the authority for ``secret``, so nodes that know
             either form accept the chain. The two authorities have the same name, which exempts the
-            link from the path length limit.
+            cross-signed certificate from the path length limit.
     """
     authority_key, authority = _make_authority(cluster, secret)
     trusted = [authority, *(_make_authority(cluster, other)[1] for other in others)]

@@ -21,7 +21,11 @@ _RATIO_MAX = 0.7  # compressed or encrypted content doesn't reach this, even in 
 
 
 class Compressor:
-    """A compressor shared by all of a node's sessions. Call ``refill`` on every fabric tick."""
+    """Compresses outgoing frames with zlib, within a byte budget that limits the CPU cost.
+
+    All of a node's sessions share one instance. Call ``refill`` once a second (``FABRIC_TICK_MS``)
+    to reset the budget.
+    """
 
     def __init__(self) -> None:
         self.refill()

@@ -1,4 +1,4 @@
-"""Asynchronous responses for message handlers, which are plain functions and can't await."""
+"""Lets message handlers, which can't await, respond to a request from a background task."""
 
 from collections.abc import Awaitable
 

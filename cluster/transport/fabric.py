@@ -84,9 +84,11 @@ class _Member:
 
 
 class Fabric:
-    """Implements ``Transport`` on top of a ``Network``, and acts as that network's ``Listener``.
+    """Keeps this node connected to every other member, and routes messages to their handlers.
 
-    If ``compresses`` is true, sessions with members in other zones use compression.
+    It implements ``Transport`` on top of a ``Network``, and accepts incoming connections as that
+    network's ``Listener``. If ``compresses`` is true, traffic to members in other zones is
+    compressed.
     """
 
     def __init__(
@@ -347,7 +349,7 @@ class Fabric:
                 port_closed(node)
 
     async def _run_member_session(self, member: _Member, session: Session) -> None:
-        """Runs an outgoing session, and notifies the listeners when it opens and closes."""
+        """Runs an outgoing session, calling the ``on_session`` callbacks as it opens and closes."""
         peer = session.peer
         member.session = session
         self._counters.sessions_opened += 1
@@ -475,7 +477,7 @@ class Fabric:
         return [*outbound, *self._inbound.values(), *self._short_sessions]
 
     def _record_identity(self, peer: Peer) -> None:
-        """Records an authenticated peer, and ends the sessions of its earlier processes."""
+        """Records an authenticated peer. If its node has restarted, closes the old sessions."""
         if self._admission.remember(peer):
             self._close_outdated()
 

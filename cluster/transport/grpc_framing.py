@@ -31,7 +31,7 @@ def frame(message: bytes) -> bytes:
 
 
 def trailers(status: int, message: str = "") -> Headers:
-    """Returns the trailers that end a response."""
+    """Returns the HTTP/2 trailers that end a gRPC response with the given status code."""
     headers: Headers = [(b"grpc-status", b"%d" % status)]
     if message:
         headers.append((b"grpc-message", quote(message, safe=" !#$&'()*+,/:;=?@[]").encode()))

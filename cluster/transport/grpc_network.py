@@ -227,7 +227,7 @@ class GrpcNetwork:
 
 
 class _Call(Protocol):
-    """The HTTP side of a stream: an ``Exchange`` or a ``_Request``."""
+    """The HTTP/2 call under a ``_Stream``: a server's ``Exchange`` or a client's ``_Request``."""
 
     @property
     def is_writable(self) -> bool: ...

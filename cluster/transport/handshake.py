@@ -51,7 +51,10 @@ _HUNG_UP = (
 
 
 class _RepeatedRejection(msgspec.Struct):
-    """A recurring rejection. Timestamps come from the event loop's clock."""
+    """Tracks handshakes that keep failing for the same reason, to decide when to log them.
+
+    Timestamps come from the event loop's clock.
+    """
 
     rejection: Rejection
     last_at: float
@@ -89,7 +92,9 @@ class Handshaker:
     async def dial(
         self, address: str, node: NodeId | None, purpose: Purpose
     ) -> tuple[FrameStream, Peer]:
-        """Opens a stream, and returns it with the peer's verified identity.
+        """Connects to ``address``, and returns the stream and the peer's verified identity.
+
+        ``node`` is the node expected at that address, or None to accept any node.
 
         Raises:
             ConnectionBroken: the connection failed or timed out.
@@ -147,10 +152,11 @@ class Handshaker:
             return None
 
     def check_single_call(self, certificate_names: Sequence[str] | None) -> None:
-        """Authenticates the sender of a unary call, which has no handshake.
+        """Authenticates the sender of a unary gRPC call by the names in its TLS certificate.
 
         Raises:
-            NotAuthenticated: its certificate isn't allowed, or doesn't prove the cluster secret.
+            NotAuthenticated: none of the names is allowed, or this node requires proof of the
+                cluster secret in a handshake, which unary calls don't have.
         """
         if self._cluster.secret is not None:
             raise NotAuthenticated(
@@ -191,7 +197,11 @@ class Handshaker:
             log.debug("fabric.dial.failed", address=address, node=node, reason=reason)
 
     def refusals(self) -> tuple[Rejection, ...]:
-        """Returns recent rejections in both directions, excluding transient ones."""
+        """Returns the recent handshakes that this node or a peer has rejected.
+
+        Rejections that may be transient, as when a node is still starting, are included only once
+        they have outlasted a grace period.
+        """
         since = self._loop.time() - FABRIC_REJECTED_ACTIVE_MS / 1000
         entries = self._rejections.values()
         return tuple(

@@ -45,7 +45,10 @@ response. Any other exception is a bug: it is logged, and the requester gets ``R
 """
 
 StreamHandler = Callable[[Peer, Q], AsyncGenerator[Message, None]]
-"""Produces a stream's messages at the reader's pace. It is closed when the reader stops."""
+"""An async generator function that yields the responses to a streaming request.
+
+The generator advances only as fast as the requester reads, and is closed when the requester stops.
+"""
 
 
 class PeerAddress(msgspec.Struct, frozen=True, kw_only=True):

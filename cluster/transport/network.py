@@ -91,11 +91,14 @@ class Listener(Protocol):
         ...
 
     def reject(self, address: str, error: PerdureError) -> None:
-        """Called if a process was refused before it could open a stream."""
+        """Called to report that an incoming connection was rejected before it opened a stream."""
         ...
 
     def redeem(self, ticket: str) -> Callable[[asyncio.Transport], None] | None:
-        """Consumes a pipe ticket. Returns its callback, or None if the ticket is invalid."""
+        """Called when another node presents a single-use ticket to open a raw byte tunnel.
+
+        Returns the callback that takes over the connection, or None if the ticket is invalid.
+        """
         ...
 
 
@@ -112,7 +115,9 @@ class Network(Protocol):
         ...
 
     async def open_pipe(self, address: str, ticket: str) -> tuple[asyncio.Transport, bytes]:
-        """Opens a pipe to ``host:port``, and returns it with any bytes already received.
+        """Opens a raw byte tunnel to the node at ``host:port``, which issued ``ticket``.
+
+        Returns the connection and any bytes already received on it.
 
         Raises:
             ConnectionBroken: the connection failed.

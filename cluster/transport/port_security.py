@@ -22,7 +22,10 @@ from perdure.core.errors import InvalidConfiguration
 
 
 class PortSecurity(msgspec.Struct, frozen=True, kw_only=True):
-    """Security settings. Certificates are loaded from ``tls`` or derived from the secret."""
+    """The settings for authenticating and encrypting connections between nodes.
+
+    Certificates are either loaded from the files in ``tls`` or derived from the cluster secret.
+    """
 
     secret_file: str | None = None
     # A second secret that is also accepted during a rotation.
@@ -37,10 +40,10 @@ class PortSecurity(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ProtectedPort:
-    """Creates networks that share one set of certificates.
+    """Holds the cluster port's address and credentials, and creates ``GrpcNetwork`` instances.
 
-    Pass the ``security`` attribute to the node's other processes, so that they don't have to derive
-    their own.
+    If certificates are derived from the secret, the ``security`` attribute contains them. Pass it
+    to the node's other processes, so that they don't have to derive their own.
     """
 
     def __init__(

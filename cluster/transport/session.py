@@ -1,6 +1,6 @@
-"""A session over one stream: its send queue, pending requests and incoming messages.
+"""Sessions: multiplexes requests, responses and one-way messages over a connection to a peer.
 
-``cluster/transport/fabric.py`` dials, and decides which processes may have a session.
+Opening connections, and deciding which peers may connect, is left to ``fabric.py``.
 """
 
 import asyncio
@@ -177,7 +177,7 @@ class Outbox:
         return frames[0] if len(frames) == 1 else b"".join(frames)
 
     def _refill(self) -> None:
-        """Admits delayed messages and wakes waiters if the queue has drained enough."""
+        """Enqueues held-back messages and wakes ``wait_drained``, if the queue is short enough."""
         while self._delayed and self.queued_bytes <= limits.FABRIC_QUEUE_BYTES_HIGH:
             self.put(self._delayed.popleft())
         if self._drained is not None and self.queued_bytes <= limits.FABRIC_QUEUE_BYTES_HIGH:
@@ -195,7 +195,10 @@ class Handlers:
         self.open_to_guests: set[type[Message]] = set()
 
     def handle(self, peer: Peer, message: Message, respond: Respond) -> PerdureError | None:
-        """Passes a message to its handler. Returns the reason if it wasn't handled."""
+        """Passes a message to the handler registered for its class.
+
+        Returns an error for the sender if no handler accepts the message, or if the handler raises.
+        """
         kind = type(message)
         handler = self.messages.get(kind)
         if handler is None or (peer.node == GUEST and kind not in self.open_to_guests):
@@ -297,7 +300,10 @@ class Session:
     def call(
         self, request: Request[Any], timeout_s: float, on_response: OnResponse
     ) -> Callable[[], None]:
-        """Sends a request without waiting; see ``Transport.call``."""
+        """Sends a request, and later passes its response or error to ``on_response``.
+
+        Returns a function that cancels the callback. This implements ``Transport.call``.
+        """
         pending = PendingRequest(on_response, type(request))
         self._number += 1
         number = self._number
@@ -331,7 +337,11 @@ class Session:
             )
 
     def tick(self) -> None:
-        """Runs once per tick: sends a ping if idle, and ends silent and stalled sessions."""
+        """Runs the periodic keep-alive check.
+
+        This sends a ping if the session is idle, and closes the session if the peer has sent
+        nothing, or read nothing, for too long.
+        """
         self._ticks_silent += 1
         if self._ticks_silent > FABRIC_SILENT_TICKS_MAX:
             self.close("the other node was silent for too long")
@@ -348,7 +358,10 @@ class Session:
             outbox.put(encode(Ping()))
 
     def close(self, reason: str) -> None:
-        """Ends the session; ``run`` returns soon. Idempotent: the first reason is kept."""
+        """Closes the session and drops any unsent messages, which makes ``run`` return.
+
+        Further calls do nothing, so ``end_reason`` keeps the first reason given.
+        """
         if self.is_open:
             self.is_open = False
             self.end_reason = reason

@@ -41,11 +41,13 @@ _NUMBER = 1  # the request number; each stream has just one request
 async def receive_stream(
     stream: FrameStream, peer: Peer, request: Request[Any], counters: Counters
 ) -> AsyncGenerator[Any, None]:
-    """Requests a message stream over a new network stream, and yields its messages.
+    """Sends a streaming request over ``stream``, and yields the responses as they arrive.
+
+    ``stream`` must be dedicated to this request, and is closed afterwards.
 
     Raises:
-        Unreachable: the connection ended before the message stream, or sent invalid data.
-        PerdureError: the error with which the other node ended the message stream.
+        Unreachable: the connection closed before the last response, or carried invalid data.
+        PerdureError: the other node responded with this error.
     """
     outbox = Outbox(stream, counters)
     decoder = FrameDecoder()
@@ -81,7 +83,7 @@ async def receive_stream(
 
 
 class StreamServer:
-    """Serves one message stream."""
+    """Serves one streaming request, sending responses only as fast as the peer reads them."""
 
     def __init__(self, stream: FrameStream, peer: Peer, counters: Counters) -> None:
         self._stream = stream

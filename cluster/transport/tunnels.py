@@ -1,4 +1,4 @@
-"""Pipes: raw byte tunnels that carry third-party connections between two nodes.
+"""Pipes: raw byte tunnels through which a node relays a worker's connection to another node.
 
 A node requests a pipe over its authenticated session, receives a single-use ticket, and presents
 that ticket on a new connection. The pipe thus inherits the session's authentication, with or
@@ -27,14 +27,17 @@ class PipeExpected(Message, frozen=True, tag=21):
 
 
 class ExpectedPipes:
-    """The tickets that have been issued but not yet redeemed."""
+    """Tracks the single-use tickets with which other nodes may open a tunnel to this one."""
 
     def __init__(self, entropy: Entropy) -> None:
         self._entropy = entropy
         self._takes: dict[str, Take] = {}
 
     def expect(self, take: Take) -> PipeExpected:
-        """Issues a single-use ticket that expires after ``FABRIC_CONNECT_MS``."""
+        """Issues a ticket for one tunnel, whose connection will be passed to ``take``.
+
+        The ticket expires after ``FABRIC_CONNECT_MS``.
+        """
         ticket = f"{self._entropy.bits(_TICKET_BITS):032x}"
         self._takes[ticket] = take
         loop = asyncio.get_running_loop()

@@ -43,7 +43,10 @@ _NOT_FOUND = 404
 
 
 class SingleCalls:
-    """The cluster port's HTTP application, which passes unary calls and pipes to ``listener``."""
+    """Handles the HTTP requests on the cluster port that don't belong to a session.
+
+    These are unary gRPC calls and requests to open a tunnel. Both are passed on to ``listener``.
+    """
 
     body_bytes_max = limits.FABRIC_FRAME_BYTES_MAX
 
@@ -77,7 +80,7 @@ class SingleCalls:
         self._listener.answer(request, names, partial(_respond, exchange))
 
     def _open_pipe(self, exchange: Exchange) -> None:
-        """Redeems the ticket, upgrades the connection and passes it to the ticket's callback."""
+        """Upgrades the HTTP connection to a raw byte tunnel, if the ticket in its path is valid."""
         take = self._listener.redeem(exchange.target.removeprefix(tunnels.PATH))
         if take is None:
             exchange.reject(_NOT_FOUND, "the ticket of the pipe isn't valid")
