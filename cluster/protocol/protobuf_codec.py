@@ -156,7 +156,7 @@ class _Source:
         self, kinds: list[Any], oneof: OneofDescriptor, value: str, *, is_optional: bool
     ) -> tuple[str, str]:
         if len(kinds) != len(oneof.fields):
-            raise TypeError(f"{oneof.full_name} has another number of types")
+            raise TypeError(f"{oneof.full_name} has a different number of types")
         fills, reads = dict[Any, Fill](), dict[str | None, Read]()
         for kind, field in zip(kinds, oneof.fields, strict=True):
             fills[kind], reads[field.name] = field_converter(kind, field)
@@ -172,7 +172,7 @@ def _read_nothing(_: Any) -> None:
 
 
 def _reject_missing(message: Any) -> Any:
-    raise ValueError(f"{message.DESCRIPTOR.name} lacks a choice, or has one of an unknown type")
+    raise ValueError(f"{message.DESCRIPTOR.name} has a oneof that is unset or of an unknown type")
 
 
 @cache

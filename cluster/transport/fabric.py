@@ -217,7 +217,7 @@ class Fabric:
             raise Unreachable(f"can't open a stream to node {to}: {failure}") from failure
         if peer != session.peer or not session.is_open:
             stream.close()
-            raise Unreachable(f"node {to} restarted while the stream was opened: request it again")
+            raise Unreachable(f"node {to} restarted while the stream was being opened: try again")
         self._requested[stream] = session
         try:
             items = receive_stream(stream, peer, request, self._counters)

@@ -92,7 +92,7 @@ class MessageReader:
 def _length(data: bytes | bytearray, at: int) -> int:
     is_compressed, length = _PREFIX.unpack_from(data, at)
     if is_compressed:
-        raise BadFrame("a compressed message, which was not agreed")
+        raise BadFrame("a message is compressed, but compression was not negotiated")
     if length > limits.FABRIC_FRAME_BYTES_MAX:
         raise BadFrame(f"a message of {length} bytes is too long")
     return int(length)

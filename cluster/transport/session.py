@@ -288,7 +288,7 @@ class Session:
                 ) from failure
         if not self.is_open:
             raise Unreachable(
-                f"the session to node {self.peer.node} has ended: it is dialled again"
+                f"the session to node {self.peer.node} has ended and will be reopened"
             )
         future: asyncio.Future[Any] = loop.create_future()
         cancel = self.call(request, max(deadline - loop.time(), 0.0), partial(_settle, future))
@@ -432,7 +432,7 @@ class Session:
             pending.answer(message)
         else:
             pending.fail(
-                f"the response to {pending.kind.__name__} has a wrong type: "
+                f"the response to {pending.kind.__name__} has the wrong type: "
                 f"{type(message).__name__}"
             )
 

@@ -83,7 +83,7 @@ class SingleCalls:
         """Upgrades the HTTP connection to a raw byte tunnel, if the ticket in its path is valid."""
         take = self._listener.redeem(exchange.target.removeprefix(tunnels.PATH))
         if take is None:
-            exchange.reject(_NOT_FOUND, "the ticket of the pipe isn't valid")
+            exchange.reject(_NOT_FOUND, "the tunnel ticket is invalid or has expired")
             return
         headers = [(b"connection", b"Upgrade"), (b"upgrade", tunnels.PROTOCOL)]
         if (transport := exchange.upgrade(headers)) is not None:
