@@ -91,6 +91,9 @@ class FolderStorage:
 
 
 def open_metadata(storage: NodeStorage, disk: Disk) -> FileMetadata:
-    """Opens a standalone node's metadata store. On-disk storage gets an I/O thread pool."""
+    """Opens the file-based metadata store of a node that isn't part of a cluster.
+
+    If ``storage`` is on disk, the store uses a thread pool for its I/O.
+    """
     has_files = isinstance(storage, FolderStorage)
     return FileMetadata(disk, PoolExecutor("metadata", METADATA_THREADS) if has_files else None)

@@ -138,7 +138,10 @@ def allow_open_files() -> int:
 
 
 def protect_data(folder: Path) -> None:
-    """Makes the data directory private, in case an older release or an operator left it open."""
+    """Restricts the data directory's permissions to its owner, or logs a warning if that fails.
+
+    An older release or an operator may have left the directory readable by other users.
+    """
     try:
         make_private(folder)
     except OSError as error:
@@ -157,7 +160,11 @@ def tune_garbage_collection() -> None:
 
 
 def explain_start_failure(error: OSError, base_dir: Path) -> PerdureError | None:
-    """Converts a startup ``OSError`` to an error with advice, or None if it indicates a bug."""
+    """Translates an ``OSError`` at startup into an error that tells the operator what to do.
+
+    Handles a full disk and an unwritable data directory. Returns None for any other error, which is
+    treated as a bug.
+    """
     match error.errno:
         case errno.ENOSPC | errno.EDQUOT:
             return DiskFull(

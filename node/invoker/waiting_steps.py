@@ -29,9 +29,10 @@ class HandlerSession(Session, Protocol):
 
 
 class WaitingSteps:
-    """Tracks an attempt whose steps are waiting for slots in their worker.
+    """Moves an invocation to another worker when its steps have waited too long for a slot.
 
-    The attempt counts as *blocked* while some of its steps are waiting and none is running.
+    An attempt is *blocked* while some of its steps are waiting and none is running. Once it has
+    been blocked for long enough, it joins the deployment's queue for the next free slot.
     """
 
     def __init__(self, session: HandlerSession, attempt: AttemptStream, workers: Workers) -> None:

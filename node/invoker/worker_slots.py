@@ -27,9 +27,10 @@ from perdure.node.invoker.concurrency_limiter import ConcurrencyLimiter, QueuedS
 HELD_STEPS_PER_WORKER_MAX = 64
 
 RequestSlots = Callable[[str, list[str]], Coroutine[Any, Any, dict[str, int] | None]]
-"""Requests a worker's free slots per handler, given the handlers that are waiting.
+"""Asks a worker how many free slots it has for each handler.
 
-Returns None if the worker doesn't respond. Handlers missing from the response have no limit.
+The arguments are the worker's ID and the handlers that have invocations waiting. Returns None if
+the worker doesn't respond. Handlers missing from the response have no limit.
 """
 
 Rank = tuple[int, int]
@@ -52,7 +53,11 @@ class HeldStep(NamedTuple):
 
 
 class WorkerCredit:
-    """A worker's latest offer of slots, and the attempts that have started since."""
+    """This node's estimate of a worker's free slots.
+
+    The estimate is the worker's *offer*, which is the number of free slots that it last reported
+    for each handler, minus the attempts that have started since and are still running.
+    """
 
     def __init__(self, id: str, is_distant: bool) -> None:
         self.id = id
@@ -96,7 +101,7 @@ class WorkerCredit:
         return min(own, largest - len(self.attempts))
 
     def has_slot(self, handler: str) -> bool:
-        """Returns whether another attempt could run a step immediately."""
+        """Returns whether a new attempt of ``handler`` could run a step here without waiting."""
         if self.free is None:
             return False
         free = self.free.get(handler)
@@ -106,7 +111,11 @@ class WorkerCredit:
 
 
 def best_of(workers: list[WorkerCredit], handler: str) -> str | None:
-    """Returns the worker with the most free slots, preferring this zone. None if all are full."""
+    """Returns the ID of the best worker to run ``handler``, or None if all are full.
+
+    Prefers workers that can run a step immediately, then those in this node's zone, and then the
+    one with the most free slots.
+    """
     free = [each for each in workers if each.available(handler) > 0]
     best = max(
         free,
@@ -149,9 +158,11 @@ class DeploymentSlots:
         self._maybe_full.discard(self.workers.pop(id))
 
     def choose(self, handler: str, has_grant: bool) -> str | None:
-        """Returns the worker for an attempt, "" if any will do, or None if the attempt must wait.
+        """Chooses the worker that should run a new attempt of ``handler``.
 
-        ``has_grant`` means that the attempt has already queued, and may go ahead of the queue.
+        Returns a worker's ID, "" if any worker will do, or None if the attempt must wait for a
+        slot. Set ``has_grant`` if the attempt has already waited its turn, so that it doesn't queue
+        again.
         """
         if self._waiting and (handler, "") in self._waiting and not has_grant:
             return None
@@ -179,13 +190,17 @@ class DeploymentSlots:
         return worker in self._usable(host)
 
     def hold(self, queued: QueuedStart, step: HeldStep) -> None:
-        """Marks a queue entry as a step that may still get a slot on its current worker."""
+        """Records that the entry ``queued`` belongs to a step that is also waiting in a worker.
+
+        The step may still get a slot there. Until then, ``_review`` periodically checks whether to
+        recall it.
+        """
         self._held[queued] = step
         if not self._review_timer.is_pending:
             self._review_timer.start(SLOTS_POLL_MS / 1000, self._review)
 
     def on_refused(self, worker: str, handler: str) -> None:
-        """Zeroes a worker's offer for ``handler``, because a refusal showed it to be stale."""
+        """Marks a worker as full for ``handler`` after it has refused to reserve a slot."""
         if (credit := self.workers.get(worker)) is not None and credit.free is not None:
             credit.free[handler] = credit.smallest_offer = 0
             self._maybe_full.add(credit)
@@ -221,7 +236,7 @@ class DeploymentSlots:
                 self._wake_soon()
 
     def release_all(self) -> None:
-        """Makes all waiting invocations choose their route again, most urgent first."""
+        """Empties all queues, so that their invocations are routed again in priority order."""
         for _, queued in self._remove([*self._waiting]):
             queued.start()
 

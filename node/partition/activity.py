@@ -1,4 +1,4 @@
-"""Updates the invocation history and the change feed as records are applied."""
+"""Collects statistics and notifies the web UI of changes as partitions apply their logs."""
 
 from collections import Counter
 from collections.abc import Iterable
@@ -111,7 +111,10 @@ class Activity:
 def read_course(
     store: PartitionStore, id: InvocationId, row: Invocation, now_ms: int, entries_max: int
 ) -> InvocationTimeline:
-    """Reads an invocation's events and its last ``entries_max`` journal entries."""
+    """Loads the data needed to reconstruct an invocation's timeline.
+
+    This is its events, its attempt history and its last ``entries_max`` journal entries.
+    """
     if isinstance(row, Scheduled | Inboxed):
         return InvocationTimeline(row=row, now_ms=now_ms)
     length = row.progress.journal_length
@@ -131,7 +134,10 @@ def read_course(
 
 
 def _cost_of(course: InvocationTimeline) -> int:
-    """Returns the cost of reading a timeline, in entries. Large entries count as several."""
+    """Estimates the cost of reading a timeline, which determines how long sampling pauses.
+
+    Each journal entry costs 1, and so does every ``HISTORY_ENTRY_BYTES`` of payload.
+    """
     read_bytes = sum(len(entry.payload) for entry in course.entries)
     return len(course.entries) + read_bytes // HISTORY_ENTRY_BYTES
 

@@ -18,10 +18,11 @@ NOTIFICATIONS_PENDING_MAX = 1_000
 
 
 class Topic(msgspec.Struct, frozen=True):
-    """A resource that a page can watch.
+    """A resource that a page of the web UI can watch for changes.
 
-    The `overview`, `cluster` and `registry` topics have no name. The `invocation`, `service` and
-    `job` topics use ``name`` to identify the resource.
+    ``topic`` is the kind of resource. For `invocation`, `service` and `job`, ``name`` says which
+    one, as in ``Topic("service", "Greeter")``. The `overview`, `cluster` and `registry` topics have
+    no name.
     """
 
     topic: str
@@ -36,7 +37,10 @@ RESET = Topic("reset")
 
 
 class PageSubscription:
-    """One page's pending notifications. ``on_change`` is called whenever a topic is queued."""
+    """The topics that one open page is watching, and the notifications it has yet to collect.
+
+    ``on_change`` is called whenever a notification is queued.
+    """
 
     def __init__(self, topics: Iterable[Topic], on_change: Callable[[Topic], object]) -> None:
         self.topics = frozenset(topics)
@@ -105,13 +109,16 @@ class ChangeFeed:
             self._settle(topic)
 
     def take(self, subscription: PageSubscription) -> list[Topic]:
-        """Collects a page's pending notifications and marks their topics as due again."""
+        """Returns and clears a page's pending notifications, and re-arms their topics.
+
+        The next change to any of those topics will notify the page again.
+        """
         taken = subscription.take()
         self._renew(subscription.topics if RESET in taken else taken)
         return taken
 
     def is_due(self, kind: str) -> bool:
-        """Returns whether any topic of this kind is due."""
+        """Returns whether any page is waiting for a change to a topic of the given kind."""
         return self._due_kinds[kind] > 0
 
     def add(self, topic: Topic) -> None:

@@ -39,9 +39,10 @@ Propose = Callable[[FireTimers, Callable[[Outcome], None]], None]
 
 
 class DelayScan:
-    """Scans queued invocations during one leadership term, with at most one record in flight.
+    """A background scan that retries the queued invocations that a new deployment may unblock.
 
-    ``on_row`` is called for each queued invocation that a scan reads.
+    An instance lasts for one leadership term. It proposes one ``FireTimers`` record at a time, and
+    calls ``on_row`` for every queued invocation that it reads.
     """
 
     def __init__(
@@ -95,7 +96,11 @@ class DelayScan:
             self.start()
 
     def _delay_of(self, status_key: bytes) -> list[bytes]:
-        """Returns ``[timer key]`` if the invocation should be retried now, and otherwise ``[]``."""
+        """Returns the key of a queued invocation's retry timer, as a list of at most one item.
+
+        The list is empty unless the invocation is backing off from an error that a new deployment
+        could fix.
+        """
         id = split_status_key(status_key)[2]
         row = self._store.invocations.get(id)
         self._on_row(id, row)

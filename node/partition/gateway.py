@@ -37,7 +37,7 @@ class LocalPartition(msgspec.Struct, frozen=True):
 
 
 class FoundInvocation(msgspec.Struct, frozen=True):
-    """An invocation's target and, if it has finished, its result."""
+    """The response to a lookup: which handler an invocation runs, and its result, if any."""
 
     target: Target
     result: Result | None
@@ -53,21 +53,33 @@ OnFound = Callable[[FoundInvocation | PerdureError | None], None]
 """Receives the invocation, None if it is unknown, or an error if no leader was reachable."""
 
 OnHolderFound = Callable[[InvocationId | PerdureError | None], None]
-"""Receives a unique key's holder, None if it is free, or an error if no leader was reachable."""
+"""A callback that receives the id of the invocation holding a unique key.
+
+It receives None if the key is free, or an error if no leader was reachable.
+"""
 
 Cancel = Callable[[], None]
 """Cancels a wait, so that its callback is never called."""
 
 
 AdviseClient = Callable[[str, int], bytes]
-"""Returns the ``BUCKETS_HEADER`` for a call's service and partition key, or empty bytes."""
+"""Builds the routing hint that is sent to a client in the ``BUCKETS_HEADER``.
+
+Takes a call's service and partition key. Returns empty bytes if there is no hint to give.
+"""
 
 ChoosePartitionKey = Callable[[str, int], int]
-"""Maps a service and a random bucket to a partition key, for calls that can run anywhere."""
+"""Chooses the partition key for a call that may run on any partition.
+
+The arguments are the name of the service and a random bucket number.
+"""
 
 
 class Gateway(Protocol):
-    """Access to all partitions, implemented by ``LocalGateway`` and ``RoutedGateway``."""
+    """The interface for sending commands to any partition, and for reading its state.
+
+    ``LocalGateway`` implements it for a single node, and ``RoutedGateway`` for a cluster.
+    """
 
     @property
     def partition_count(self) -> int: ...
@@ -80,7 +92,9 @@ class Gateway(Protocol):
         ...
 
     async def confirm(self, partition: PartitionId) -> None:
-        """Waits for confirmation that ``store`` contains every write acknowledged so far.
+        """Waits until this node has confirmed that it still leads the partition.
+
+        Reads from ``store`` then include every write that was acknowledged before this call.
 
         Raises:
             PartitionUnavailable: Another node may be leading the partition.
@@ -168,7 +182,10 @@ class Gateway(Protocol):
         ...
 
     def session_of(self, invocation: InvocationId) -> InvocationSession | None:
-        """Returns the invocation's running session for display, or None."""
+        """Returns the invoker's session for an invocation, or None if it isn't running here.
+
+        The session is used to show live details, such as the number of attempts so far.
+        """
         ...
 
     def lacks_worker(self, invocation: InvocationId, handler: str) -> bool:
@@ -176,7 +193,7 @@ class Gateway(Protocol):
         ...
 
     def is_host_missing(self, invocation: InvocationId, row: Invoked) -> bool:
-        """Returns whether the invocation is queued for a host that has no worker for it."""
+        """Returns whether the invocation is waiting because its required host has no worker."""
         ...
 
 

@@ -61,7 +61,7 @@ class Slow(msgspec.Struct, frozen=True):
 
 
 class Sample(msgspec.Struct, frozen=True):
-    """The time breakdown of a sampled invocation."""
+    """How long one sampled invocation spent queued, working, waiting and backing off."""
 
     at_ms: int
     duration_ms: int
@@ -69,7 +69,7 @@ class Sample(msgspec.Struct, frozen=True):
 
 
 class StepSample(msgspec.Struct, frozen=True):
-    """One step of a sampled invocation."""
+    """The name and duration of one step in a sampled invocation."""
 
     at_ms: int
     name: str
@@ -131,7 +131,7 @@ class HandlerHistory:
         self._sampled_until_ms = 0
 
     def add(self, ended: EndedInvocation) -> None:
-        """Records a finished invocation."""
+        """Adds a finished invocation to the totals and, if it qualifies, to ``slowest``."""
         self.fine.add(ended)
         self.coarse.add(ended)
         slowest = self.slowest
@@ -160,7 +160,11 @@ class HandlerHistory:
 
 
 class InvocationHistory:
-    """The history of all handlers since ``since_ms``, when this process started."""
+    """Statistics on finished invocations, keyed by service, handler and deployment.
+
+    They are kept only in memory, so they go back no further than ``since_ms``, when this process
+    started.
+    """
 
     def __init__(self, since_ms: int) -> None:
         self.since_ms = since_ms

@@ -30,10 +30,10 @@ _AFTER: dict[int, PhaseKind] = {
 
 
 class Phase(NamedTuple):
-    """One interval in an invocation's timeline.
+    """A period that an invocation spent in one state, such as working or backing off.
 
-    A `turn` phase is time spent queued, for example for a key. A `failed` phase is a failed
-    attempt.
+    In a `turn` phase, the invocation is queued, for example for a virtual object's lock. A `failed`
+    phase is an attempt that ended in an error.
     """
 
     kind: PhaseKind
@@ -42,7 +42,7 @@ class Phase(NamedTuple):
 
 
 class Step(NamedTuple):
-    """The interval between a journal command and its result."""
+    """The time span of one journaled operation, such as a step, a call or a sleep."""
 
     name: str
     began_at_ms: int
@@ -61,7 +61,7 @@ class TimeBreakdown(NamedTuple):
 
 
 class InvocationTimeline(msgspec.Struct, frozen=True, kw_only=True):
-    """The recorded history of an invocation up to ``now_ms``."""
+    """The raw data from which an invocation's phases are reconstructed, as of ``now_ms``."""
 
     row: Invocation
     now_ms: int
@@ -78,7 +78,11 @@ class InvocationTimeline(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def phases_of(course: InvocationTimeline) -> list[Phase]:
-    """Returns an invocation's phases in order, without splitting attempts at their waits."""
+    """Divides an invocation's lifetime into phases, in chronological order.
+
+    Time that a running attempt spent waiting, as for a call or a sleep, is still counted as part of
+    the attempt. Pass the result to ``with_waits`` to separate it.
+    """
     row, spec = course.row, course.row.spec
     due_at_ms = max(spec.created_at_ms, spec.execute_at_ms)
     if isinstance(row, Scheduled):
@@ -186,7 +190,10 @@ def _arrival(entry: Entry) -> Arrival | None:
 
 
 def _with_attempts(phases: list[Phase], course: InvocationTimeline) -> Iterable[Phase]:
-    """Replaces the most recent phases with the session's attempts, whose times are exact."""
+    """Corrects the most recent phases using the attempt times held by the running session.
+
+    Those times are exact, whereas ``phases`` was inferred from stored events.
+    """
     if not course.failed_attempts:
         return phases
     first_ms = course.failed_attempts[0][0]
@@ -209,7 +216,10 @@ def _with_attempts(phases: list[Phase], course: InvocationTimeline) -> Iterable[
 
 
 def steps_of(entries: Sequence[Entry], until_ms: int) -> list[Step]:
-    """Returns a journal's steps and waits. Unfinished ones extend to ``until_ms``."""
+    """Returns the time span of each step and wait, by pairing journal entries with their results.
+
+    Operations that have no result yet are treated as ending at ``until_ms``.
+    """
     steps: list[Step] = []
     open_steps: dict[int, tuple[str, int, bool]] = {}
     former_ms = entries[0].appended_at_ms if entries else 0
@@ -242,10 +252,11 @@ def steps_of(entries: Sequence[Entry], until_ms: int) -> list[Step]:
 
 
 def idle_waits(course: InvocationTimeline, is_waiting: bool) -> list[Step]:
-    """Returns the wait before each suspension, and the current wait if ``is_waiting`` is true.
+    """Returns the periods during which an attempt sat idle before it was suspended.
 
-    Each wait is measured from the last journal entry before it. This covers waits that ``steps_of``
-    can't see: those for a signal, or for a call that is older than the loaded entries.
+    If ``is_waiting`` is true, the running attempt's current wait is included too. Each period
+    starts at the preceding journal entry. This covers waits that ``steps_of`` can't see: those for
+    a signal, or for a call that is older than the loaded entries.
     """
     ends = [
         (event.after_index - course.first, event.appended_at_ms)
@@ -279,9 +290,10 @@ def _name_of(message: Any) -> str:
 def with_waits(
     phases: Iterable[Phase], steps: Iterable[Step], waits_max: int | None = None
 ) -> list[Phase]:
-    """Splits attempts into working and waiting phases, using the ``waits_max`` longest waits.
+    """Returns ``phases`` with each attempt split into periods of working and waiting.
 
     An attempt counts as waiting while it has a pending call, timer or similar, and no running step.
+    If ``waits_max`` is given, only that many of the longest waits are split out.
     """
     waits = sorted(sorted(_waits_of(steps), key=lambda wait: wait[0] - wait[1])[:waits_max])
     split: list[Phase] = []

@@ -276,7 +276,10 @@ class Leader:
         self._append(encode_command(command), proposed, partition_key, is_urgent)
 
     def propose_effects(self, effects: Effects, on_applied: OnApplied) -> None:
-        """Proposes an attempt's effects. See ``propose``."""
+        """Proposes the output of a running attempt, such as its new journal entries.
+
+        Raises the same errors as ``propose``.
+        """
         self.propose(effects, partition_key_of(effects.id), on_applied)
 
     def receive(self, source: int, sequence: int, message: Outgoing) -> int:
@@ -320,10 +323,11 @@ class Leader:
         return 0
 
     def skip_messages(self, source: int, sequence: int) -> None:
-        """Skips messages that their source has deleted, if data loss explains the gap.
+        """Stops expecting outbox messages that the ``source`` partition can no longer resend.
 
-        ``sequence`` is the last deleted message. Without data loss there can be no gap, so this
-        does nothing.
+        After losing log records, this partition may ask for messages that it had already
+        acknowledged, and that ``source`` has since deleted. ``sequence`` is the last of them. Does
+        nothing unless data loss explains the gap.
 
         Raises:
             PerdureError: See ``propose``.
@@ -393,7 +397,11 @@ class Leader:
             raise error
 
     def act(self, actions: list[Action], command: Command) -> None:
-        """Performs the actions of an applied record."""
+        """Carries out the side effects of an applied record, such as starting attempts.
+
+        This is called on followers too. They only notify ``observe``, and watch for the
+        announcement that makes this node the leader.
+        """
         if self.observe is not None:
             self.observe(self._processor.store, command, actions, self._is_leading)
         if not self._is_leading:
@@ -448,10 +456,10 @@ class Leader:
                     self.duties.act(action)
 
     def raise_apply_version(self, version: int) -> None:
-        """Proposes raising the apply version to ``version``, if it is currently lower.
+        """Proposes raising the partition's apply version to ``version``, if it is lower.
 
-        All nodes must support the version. If the log is rejecting records, this does nothing, so
-        call it again later.
+        This enables the commands of a newer release, so all nodes must support the version. If the
+        log is rejecting records, this does nothing, so call it again later.
         """
         if self._is_leading and self._is_accepting:
             self._versions.raise_to(version, self._propose_own)

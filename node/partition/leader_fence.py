@@ -29,7 +29,7 @@ FENCE_RETRY_MS = 100
 
 
 class Fence:
-    """Tracks when leadership was last confirmed during one term."""
+    """Holds back new attempts unless this node's leadership has been confirmed recently."""
 
     def __init__(self, segment_log: SegmentLog[Proposed], clock: Clock) -> None:
         self._log = segment_log

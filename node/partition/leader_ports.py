@@ -14,19 +14,29 @@ from perdure.node.invoker.interfaces import StreamWriters
 from perdure.proto.stream_frames import Publication
 
 RouteMessage = Callable[[PartitionId, int, int, Outgoing], int]
-"""Sends an outbox message: (source, target, sequence, message).
+"""Sends an outbox message from one partition to another.
 
-Returns 0, or the sequence that the target expects instead. May raise PerdureError.
+Called as ``(source, target, sequence, message)``. Returns 0 or, if earlier messages are missing,
+the sequence number that the target expects next. May raise PerdureError.
 """
 
 RouteApplied = Callable[[PartitionId, int, int], None]
-"""Acknowledges messages to their source: (target, source, last applied sequence)."""
+"""Tells the sending partition that its outbox messages have been applied, up to ``sequence``.
+
+Called as ``(target, source, sequence)``.
+"""
 
 RouteDropped = Callable[[PartitionId, int, int], None]
-"""Informs a target that the source no longer has messages: (source, target, last sequence)."""
+"""Tells the receiving partition that the messages up to ``sequence`` can no longer be resent.
+
+Called as ``(source, target, sequence)``.
+"""
 
 Observe = Callable[[PartitionStore, Command, list[Action], bool], None]
-"""Called after each record, on followers too; the last argument is whether this node leads."""
+"""A callback that sees every applied record, on followers as well as on the leader.
+
+Called as ``(store, command, actions, is_leading)``.
+"""
 
 
 class StreamDuties(Protocol):

@@ -7,7 +7,7 @@ from perdure.engine.commands.actions import Action
 
 
 class Part(Protocol):
-    """A component that runs for the duration of one leader term."""
+    """A background component that runs only while this node leads the partition."""
 
     def start(self) -> None:
         """Starts the component, picking up any unfinished work from the tables."""
@@ -22,12 +22,18 @@ class LeaderTask(Part, Protocol):
     """A leader component provided by another package. Each term gets a new instance."""
 
     def act(self, action: Action) -> None:
-        """Performs an action, or ignores it if it is meant for another task."""
+        """Carries out a side effect of an applied record.
+
+        Each action is offered to all tasks, so a task must ignore those that it doesn't handle.
+        """
         ...
 
 
 class Duties:
-    """A leader's set of tasks, which ``make`` recreates for each term."""
+    """Starts and stops a leader's ``LeaderTask`` objects as a group, and forwards actions to them.
+
+    ``make`` is called at the start of each term to create a fresh set of tasks.
+    """
 
     def __init__(self) -> None:
         self.make: Callable[[], Sequence[LeaderTask]] = tuple

@@ -70,14 +70,17 @@ class LeaderTimers:
         return now_ms - min(now_ms, self._shared.next_at_ms or now_ms, *times)
 
     def count_waiting(self) -> Counter[str]:
-        """Estimates how many overdue timers are waiting for capacity, by service."""
+        """Estimates, per service, how many due timers are held back by a handler's backlog."""
         waiting = Counter[str]()
         for queue in self._waiting():
             waiting[queue.handler.partition("/")[0]] += queue.count
         return waiting
 
     def longest_waits(self) -> Iterator[tuple[str, int]]:
-        """Like ``Invoker.longest_waits``, for handlers whose timers are waiting for capacity."""
+        """Yields (handler, longest wait in ms) for each handler whose due timers are held back.
+
+        This complements ``Invoker.longest_waits``. Handlers with no connected worker are skipped.
+        """
         now_ms = self._clock.now_ms()
         for queue in self._waiting():
             if not self._get_invoker().lacks_worker(queue.handler):

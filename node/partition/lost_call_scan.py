@@ -33,7 +33,10 @@ _SCAN_COUNT = 256
 
 
 class LostCallScan:
-    """Scans for lost calls during one leadership term, with at most one record in flight."""
+    """A background scan that asks other partitions to resend results that may have been lost.
+
+    An instance lasts for one leadership term, and proposes one ``RequestResults`` record at a time.
+    """
 
     def __init__(self, store: PartitionStore, partition_count: int, propose: Propose) -> None:
         self._store = store
@@ -75,7 +78,10 @@ class LostCallScan:
             self._continue_at(lower)
 
     def _step_schedules(self, lower: bytes) -> None:
-        """Requests results for a batch of schedules. The last batch completes the scan."""
+        """Re-requests the results of unfinished runs for the next batch of schedules.
+
+        Schedules are scanned after invocations, so the last batch also marks the scan as complete.
+        """
         table = self._store.schedules
         rows = table.scan(lower, _SCAN_COUNT)
         waiting = [schedule_address(split_schedule_key(key)) for key, row in rows if row.running]

@@ -35,9 +35,10 @@ _REJECTED_RETRY_SECONDS = 0.05
 _SCAN_COUNT = 1024
 
 Deliver = Callable[[int, int, Outgoing], int]
-"""Sends (target partition, sequence, message) to the target's leader; may raise PerdureError.
+"""Sends an outbox message to the leader of the target partition.
 
-Returns 0, or the sequence that the target expects instead.
+Called as ``(target, sequence, message)``. Returns 0 or, if earlier messages are missing, the
+sequence number that the target expects next. May raise PerdureError.
 """
 
 
@@ -182,7 +183,10 @@ class OutboxSender:
                 self._stall_timer.start(OUTBOX_STALL_MS / 1000, self._resend_stalled)
 
     def _skip_gap(self, partition: int, channel: _Channel) -> None:
-        """Skips the sequence numbers lost with the data, resuming at the start of the next era."""
+        """Advances ``channel`` past a gap in the sequence numbers, to the next stored message.
+
+        A gap appears only after data loss, when numbering restarts in a new range (an *era*).
+        """
         rows = self._store.outbox.scan(outbox_key(partition, channel.sent + 1), 1)
         to, first = split_outbox_key(rows[0][0]) if rows else (partition, 0)
         invariant(

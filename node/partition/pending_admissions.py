@@ -20,7 +20,10 @@ Waiter = Callable[[Result | PerdureError], None]
 
 
 class UndecidedCalls:
-    """Holds the responses to calls that await a pool's decision. Each client gets one outcome."""
+    """Holds back the responses to calls that a shared pool has yet to admit or reject.
+
+    Each waiting client is answered exactly once, by ``decide``, ``end`` or ``stop``.
+    """
 
     def __init__(self, store: PartitionStore) -> None:
         self._store = store
@@ -45,7 +48,10 @@ class UndecidedCalls:
             on_applied(outcome if rejection is None else rejection)
 
     def end(self, id: InvocationId, result: Result) -> None:
-        """Responds to the clients of a call that was cancelled or killed before the decision."""
+        """Responds to the waiting clients of an invocation that ended before the pool decided.
+
+        This happens when the invocation is cancelled or killed. The clients receive ``result``.
+        """
         for outcome, on_applied, _ in self._held.pop(id, ()):
             on_applied(Existing(0, result, 0, _is_repeat(outcome), _joined(outcome)))
 

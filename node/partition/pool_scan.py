@@ -19,7 +19,10 @@ Propose = Callable[[RefreshPools, Callable[[Outcome], None]], None]
 
 
 class PoolScan:
-    """Scans the pools during one leadership term, with at most one record in flight."""
+    """A background scan that re-evaluates pools with waiting invocations after a rule change.
+
+    An instance lasts for one leadership term, and proposes one ``RefreshPools`` record at a time.
+    """
 
     def __init__(self, store: PartitionStore, propose: Propose) -> None:
         self._store = store

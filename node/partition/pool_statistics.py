@@ -1,4 +1,7 @@
-"""Metrics on running and waiting invocations, for pools with an exact-match rule."""
+"""Per-pool metrics on running and waiting invocations.
+
+A pool is measured only if a rule names it exactly, without a ``*`` wildcard.
+"""
 
 from collections.abc import Sequence
 
@@ -30,7 +33,7 @@ _ROWS_MAX = 200
 
 
 class PoolStatistics(msgspec.Struct, frozen=True):
-    """The usage of a scope, or of a limit key within a scope."""
+    """The concurrency limit of one pool, and how many invocations are running or waiting in it."""
 
     pool: str
     limit: int | None
@@ -41,7 +44,10 @@ class PoolStatistics(msgspec.Struct, frozen=True):
 
 
 def read_pools(partitions: Sequence[LocalPartition], now_ms: int) -> tuple[PoolStatistics, ...]:
-    """Returns statistics for pools with an exact-match rule, in partitions led by this node."""
+    """Returns statistics for each pool that a rule names without a wildcard.
+
+    Pools in partitions that this node doesn't lead are omitted.
+    """
     if not partitions:
         return ()
     rules = partitions[0].processor.store.ruleset.rules

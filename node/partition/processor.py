@@ -53,7 +53,7 @@ OnApplied = Callable[[Outcome], None]
 """Called with a command's outcome once its record is committed and applied."""
 
 OnLost = Callable[[PerdureError], None]
-"""Called instead if this node can no longer learn the outcome."""
+"""Called with an error if this node can no longer learn whether a command was applied."""
 
 
 class Proposed(msgspec.Struct, frozen=True):
@@ -206,7 +206,7 @@ class Processor:
 
     @property
     def next_lsn(self) -> int:
-        """LSN of the next record to feed."""
+        """The LSN of the next record that ``feed`` expects."""
         return self.store.applied_lsn + len(self._committed) + 1
 
     @property
@@ -248,9 +248,10 @@ class Processor:
             )
 
     def pause(self) -> None:
-        """Stops applying records until ``resume`` is called. Proposers wait in the meantime.
+        """Stops applying records until ``resume`` is called.
 
-        Keep the pause short, because a leader continues to accept proposals.
+        Keep the pause short: a leader continues to accept commands, and their callers get no
+        response until the pause ends.
         """
         self._is_paused = True
 
@@ -356,9 +357,10 @@ class Processor:
     # --- Comparing ------------------------------------------------------------------------------
 
     def _freeze_for_comparison(self) -> None:
-        """Flushes the tables as of the last applied record, and passes them to ``on_comparison``.
+        """Starts a flush, so that replicas can compare their tables at exactly the same LSN.
 
-        If an earlier flush is still running, applying waits for it. If flushes are held or failing,
+        Afterwards, ``on_comparison`` receives a snapshot of the flushed tables. If an earlier flush
+        is still running, no more records are applied until it ends. If flushes are held or failing,
         the comparison is skipped.
         """
         if self._is_held or self._is_closed or self.flush_error is not None:
@@ -388,8 +390,8 @@ class Processor:
     def hold_flushes(self, on_idle: Callable[[], None]) -> None:
         """Blocks new flushes until ``release_flushes``, and calls ``on_idle`` once none is running.
 
-        To get a consistent cut, hold all partitions and then call ``flush_held`` on each in the
-        same event loop iteration.
+        To save all partitions as of the same instant, call this on each of them, and then call
+        ``flush_held`` on each within a single event loop iteration.
         """
         self._is_held = True
         self._when_flushes_idle(on_idle)

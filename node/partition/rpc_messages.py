@@ -63,7 +63,7 @@ class FindInvocation(Request[InvocationFound], frozen=True, tag=0x0404):
 
     partition: int
     invocation: InvocationId
-    # See ``Gateway.look_up``.
+    # Whether ``invocation`` was derived from a workflow key. See ``Gateway.look_up``.
     is_key: bool = False
 
 
@@ -74,7 +74,7 @@ class KeyHolderFound(Message, frozen=True, tag=0x0438):
 
 
 class FindKeyHolder(Request[KeyHolderFound], frozen=True, tag=0x0439):
-    """Asks the partition's leader for the unfinished invocation with a unique key."""
+    """Asks the partition's leader which unfinished invocation holds a unique key."""
 
     partition: int
     digest: bytes
@@ -97,7 +97,10 @@ class WatchInvocation(Request[Ended], frozen=True, tag=0x0406):
 
 
 class UnwatchInvocation(Message, frozen=True, tag=0x0407):
-    """Cancels the ``WatchInvocation`` or ``ResultPushed`` with the same ticket."""
+    """Tells the leader that the sender is no longer waiting for an invocation's result.
+
+    ``ticket`` identifies the ``WatchInvocation`` or ``Propose`` that asked for the result.
+    """
 
     ticket: int
 
@@ -121,7 +124,10 @@ class Delivered(Message, frozen=True, tag=0x0409):
 
 
 class DeliveryRejected(Message, frozen=True, tag=0x040A):
-    """Reports that ``target`` rejected a message, so ``source`` must resend unacknowledged ones."""
+    """Reports that partition ``target`` couldn't accept an outbox message from ``source``.
+
+    The source then resends every message that the target hasn't acknowledged.
+    """
 
     source: int
     target: int
@@ -130,7 +136,10 @@ class DeliveryRejected(Message, frozen=True, tag=0x040A):
 
 
 class TablesChunk(Message, frozen=True, tag=0x040B):
-    """A batch of table rows in key order. The stream's first row contains the applied LSN."""
+    """Part of the streamed response to ``CopyTables``: a batch of rows in key order.
+
+    The first row of the stream contains the applied LSN.
+    """
 
     rows: tuple[tuple[bytes, bytes], ...]
 
@@ -149,7 +158,10 @@ class LeaderStarted(Message, frozen=True, tag=0x0412):
 
 
 class MessagesDropped(Message, frozen=True, tag=0x0413):
-    """Tells ``target`` that ``source`` no longer has the messages up to ``sequence``."""
+    """Tells ``target`` that ``source`` has deleted its outbox messages up to ``sequence``.
+
+    This is sent when a partition that has lost data asks for messages it had already acknowledged.
+    """
 
     source: int
     target: int
@@ -157,7 +169,7 @@ class MessagesDropped(Message, frozen=True, tag=0x0413):
 
 
 def encode_outcome(outcome: Outcome) -> Applied:
-    """Converts a command's outcome into a response for the node that proposed it."""
+    """Converts a command's outcome to the ``Applied`` response for the node that proposed it."""
     match outcome:
         case Accepted():
             return Applied(accepted=outcome.execute_at_ms, run=outcome.invocation)
@@ -173,7 +185,7 @@ def encode_outcome(outcome: Outcome) -> Applied:
 
 
 def decode_outcome(applied: Applied) -> Outcome:
-    """The inverse of ``encode_outcome``."""
+    """Reconstructs a command's outcome from the leader's ``Applied`` response."""
     if applied.accepted is not None:
         return Accepted(applied.accepted, applied.run)
     if applied.existing is not None:

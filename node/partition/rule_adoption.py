@@ -31,7 +31,11 @@ class RuleSource(Protocol):
 
 
 class RuleAdoption:
-    """Proposes ``AdoptRules`` during one term. ``source`` returns None if there are no rules."""
+    """Copies changes to the cluster rules into a partition, by proposing ``AdoptRules`` commands.
+
+    An instance lasts for one leadership term. ``source`` returns this node's view of the rules, or
+    None if there is none.
+    """
 
     def __init__(
         self,

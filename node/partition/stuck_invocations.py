@@ -13,7 +13,9 @@ from perdure.node.invoker.invocation_session import NEEDS_CORRECTION
 
 
 def check_waiting(store: PartitionStore, invocation: InvocationId) -> None:
-    """Checks whether a caller may wait for an invocation.
+    """Prevents a caller from waiting for an invocation that can't finish without a code fix.
+
+    Callers may still wait for an invocation that was paused for any other reason.
 
     Raises:
         InvocationPaused: The invocation is paused until its code is fixed.
@@ -29,7 +31,10 @@ def check_waiting(store: PartitionStore, invocation: InvocationId) -> None:
 
 
 def explain(invocation: InvocationId) -> InvocationPaused:
-    """Builds the ``InvocationPaused`` error, omitting details as callers may be untrusted."""
+    """Returns the error that tells a caller that the invocation is paused until its code is fixed.
+
+    The underlying failure is left out, because the caller may be untrusted.
+    """
     return InvocationPaused(
         f"{format_invocation_id(invocation)} is paused until its code is fixed: you can fetch its "
         "result after an operator resumes it"

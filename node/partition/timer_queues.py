@@ -40,13 +40,16 @@ _SLEEPS_PER_ATTEMPT_MAX = 256
 
 
 class Attempts(Protocol):
-    """The timer queues' view of a partition's attempts."""
+    """The information that ``TimerQueues`` needs from the invoker to pace a burst of timers."""
 
     def is_starting(self, id: InvocationId) -> bool:
-        """Returns whether an invocation is near the front of the queue for an attempt."""
+        """Returns whether an invocation is waiting to run, but isn't behind a long backlog."""
 
     def sleeps_of(self, id: InvocationId) -> Mapping[int, int]:
-        """Maps the running attempt's sleeps, if any, from completion ID to wake-up time."""
+        """Returns the wake-up time of each sleep in an invocation's running attempt.
+
+        The keys are completion IDs. The mapping is empty if no attempt is running.
+        """
 
 
 class Overdue(msgspec.Struct, frozen=True):
@@ -108,7 +111,7 @@ class TimerQueues:
         return is_first or self._sleeps[0] is key
 
     def put_back(self, keys: list[bytes]) -> None:
-        """Requeues timers that could not be proposed."""
+        """Requeues timers taken by ``take_due``, after the log has refused to record them."""
         for key in keys:
             self._lower_head(key)
 
@@ -128,9 +131,10 @@ class TimerQueues:
         return queue.visit_at_ms
 
     def take_due(self, now_ms: int, limit: int) -> list[bytes]:
-        """Returns up to ``limit`` timers to fire, in order.
+        """Removes and returns the keys of up to ``limit`` due timers, earliest first.
 
-        They must be applied or put back before the next call.
+        Before calling this again, either wait until the record that fires them has been applied, or
+        return them with ``put_back``.
         """
         due: list[bytes] = []
         # Queues that are on time go first, but leave part of the record to the others.
@@ -233,7 +237,11 @@ class TimerQueues:
         return due
 
     def _count(self, queue: _Queue, now_ms: int) -> None:
-        """Advances the incremental count of a queue's due timers."""
+        """Updates ``queue.counted``, the estimate of due timers that is reported in metrics.
+
+        Each call resumes where the last one stopped and reads a limited number of rows, so a large
+        burst takes several calls to count.
+        """
         if queue.counted_until < queue.head:
             queue.counted = 0
         first = max(queue.counted_until, queue.head)

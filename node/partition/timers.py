@@ -23,10 +23,16 @@ _REJECTED_RETRY_SECONDS = 0.1
 _SLEEP_SECONDS_MAX = 5.0
 
 Scan = Callable[[bytes, int], list[bytes]]
-"""Returns up to ``limit`` timer keys in ascending order, starting at ``lower``."""
+"""Reads timer keys from a table, in ascending order.
+
+Called as ``(lower, limit)``. Returns up to ``limit`` keys, starting at ``lower``.
+"""
 
 Fire = Callable[[list[bytes], Callable[[], None]], None]
-"""Proposes due timers; calls the callback once they are applied. May raise PerdureError."""
+"""Proposes a ``FireTimers`` command for the given timer keys.
+
+The second argument is called once the command has been applied. May raise PerdureError.
+"""
 
 
 class DueTimers(Protocol):
@@ -81,7 +87,7 @@ class TimerWindow:
         return due
 
     def put_back(self, keys: list[bytes]) -> None:
-        """Requeues timers that could not be proposed."""
+        """Requeues timers taken by ``take_due``, after the log has refused to record them."""
         for key in keys:
             heapq.heappush(self._heap, key)
 
@@ -97,9 +103,10 @@ class TimerWindow:
 
 
 class TimerService:
-    """Fires timers when they are due, and retries shortly if the log rejects them.
+    """Sleeps until timers are due, and then fires them by proposing a record to the log.
 
-    The service waits at least ``pause_ms`` between records.
+    Only one record is in flight at a time, with at least ``pause_ms`` between records. If the log
+    rejects a record, the service retries after a short delay.
     """
 
     def __init__(self, timers: DueTimers, clock: Clock, fire: Fire, *, pause_ms: int = 0) -> None:

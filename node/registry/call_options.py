@@ -40,7 +40,11 @@ LABELS_NEED_UPGRADE = "labels and deadlines need all nodes to run release 0.6.0:
 
 
 class DeclaredOptions(msgspec.Struct, frozen=True):
-    """The label templates and relative deadline that a handler declares."""
+    """The default labels and deadline that a handler declares for calls to it.
+
+    Each label is a template that is evaluated per call. ``deadline_ms`` is a duration, measured
+    from when the call is due to start.
+    """
 
     labels: tuple[tuple[str, Template], ...] = ()
     deadline_ms: int | None = None
@@ -53,9 +57,10 @@ class DeclaredOptions(msgspec.Struct, frozen=True):
 def read_declared(
     metadata: Mapping[str, str], content_type: str | None = None
 ) -> DeclaredOptions | None:
-    """Parses the options in a handler's metadata, or returns None if there are none.
+    """Parses the labels and deadline in a handler's metadata. Returns None if it has neither.
 
-    ``content_type`` is the content type of the handler's input.
+    An invalid declaration doesn't raise, but sets ``problem`` on the result. ``content_type`` is
+    the content type of the handler's input.
     """
     labels = tuple(
         (key.removeprefix(LABEL_METADATA), text)
@@ -138,7 +143,7 @@ def resolve_host(values: TemplateValues, has_workers: bool) -> str:
 def evaluate_label(
     declared: DeclaredOptions, name: str, template: Template, values: TemplateValues
 ) -> str | None:
-    """Returns the value of a declared label, or None if the call has no value for it.
+    """Evaluates a label's template for a call, or returns None if a value it needs is missing.
 
     Raises:
         ValueError: The value is too long, or comes from an input that can't be read as JSON.

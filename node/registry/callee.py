@@ -75,7 +75,7 @@ class Callee(msgspec.Struct, frozen=True):
 
 
 class Resolver(Protocol):
-    """Resolves callees and generates IDs for new invocations."""
+    """Looks up the target when one handler calls another, and assigns the new invocation's ID."""
 
     def resolve(self, callee: Callee) -> CallInfo:
         """Returns a call's invocation ID, handler kind and retention periods.
@@ -87,11 +87,11 @@ class Resolver(Protocol):
 
 
 class CatalogueResolver:
-    """Resolves callees to the latest registered revisions.
+    """A ``Resolver`` that looks up each callee in the latest revision of its service.
 
     Args:
         version: Returns the apply version, which determines the features that all nodes support.
-        choose_partition_key: See ``new_invocation_id``.
+        choose_partition_key: Places calls that can run on any partition. See ``new_invocation_id``.
     """
 
     def __init__(

@@ -31,7 +31,7 @@ from perdure.node.registry.templates import TemplateValues
 from perdure.proto.automatic_keys import is_automatic
 
 HANDLER_PREFIX = "service://"
-"""The scheme that marks a handler path in settings that also accept a URL."""
+"""The prefix that distinguishes a handler from a URL, as in ``service://Greeter/greet``."""
 
 
 class HandlerCall(msgspec.Struct, frozen=True, kw_only=True):
@@ -77,13 +77,13 @@ def parse_handler_path(path: str, catalogue: Catalogue) -> tuple[str, str | None
 def resolve(
     catalogue: Catalogue, call: HandlerCall, source: Source, clock: Clock, entropy: Entropy
 ) -> Invoke:
-    """Validates a call and returns its command, using the service's latest revision.
+    """Validates a call against its service's latest revision, and builds the ``Invoke`` command.
 
     Private handlers are allowed here. The ingress enforces visibility for its own requests.
 
     Raises:
-        NotFound: there is no such handler.
-        BadRequest: the call is not valid for this handler.
+        NotFound: There is no such handler.
+        BadRequest: The call is not valid for this handler.
     """
     route = catalogue.latest(call.service, call.handler)
     if route is None:
@@ -216,7 +216,10 @@ def make_invoke(
 
 
 def _has_own_id(call: HandlerCall) -> bool:
-    """Returns whether the caller relies on the invocation ID, which rules out coalescing."""
+    """Returns whether a call needs its own invocation, and so can't be debounced or batched.
+
+    It does if its result goes to a sink, or if its caller chose an idempotency key.
+    """
     key = call.idempotency_key
     return call.sink is not None or (key is not None and not is_automatic(key))
 

@@ -45,7 +45,7 @@ ENGINE_ONLY = "perdure.engine-only"
 """The metadata key that marks a built-in handler as callable only by the engine."""
 EMBEDDED_HOST = "embedded.invalid"
 STICKY = "perdure.sticky"
-"""The metadata key that marks a handler whose invocations each stay on one host."""
+"""The metadata key for a sticky handler, which runs all attempts of an invocation on one host."""
 _SDK = "perdure-sdk-"
 _SDK_BEFORE_0_6 = "perdure-sdk-python"  # later releases append their version
 _DAY_MS = 24 * 3600 * 1000
@@ -73,7 +73,7 @@ class Defaults(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Effective(msgspec.Struct, frozen=True, kw_only=True):
-    """A handler's settings after all overrides have been applied."""
+    """The settings in effect for a handler, merged from its own, its service's and the server's."""
 
     inactivity_timeout_ms: int
     abort_timeout_ms: int
@@ -126,11 +126,18 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     reusable_kind: int = 0
 
     def target(self, path: str) -> str:
-        """Returns the request target for a protocol path, such as ``/invoke/S/h``."""
+        """Returns the HTTP request target for a path such as ``/invoke/Greeter/greet``.
+
+        This adds the path prefix and query string from the deployment's URI.
+        """
         return f"{self.path_prefix}{path}{self.query}"
 
     def declared_input(self, accepted_at_ms: int) -> str | None:
-        """Returns the input declaration that was in effect when a call was accepted, if any."""
+        """Returns the handler's input declaration as it was when a call was accepted, if known.
+
+        It may differ from the current one if new code has been deployed since then. See
+        ``input_history.py``.
+        """
         for declaration in self.inputs:
             if accepted_at_ms < declaration.until_ms:
                 return declaration.declared
@@ -194,7 +201,7 @@ class Catalogue:
         self.shared_pools: Mapping[str, HandlerPools] = {}
 
     def on_workers_changed(self) -> None:
-        """Invalidates cached routing decisions after the set of connected versions changes."""
+        """Clears cached routes, which depend on which code versions have workers connected."""
         self._latest.clear()
         self._former.clear()
         self._missing.clear()
@@ -215,10 +222,11 @@ class Catalogue:
         return route
 
     def former(self, service: str, handler: str) -> list[Route]:
-        """Returns fallback routes for new calls when a program's newest version is at capacity.
+        """Returns routes to older versions that can take calls while the newest is at capacity.
 
-        Older code may not understand a changed input, or state that newer code has written. Objects
-        and workflows therefore have no fallback, and neither do handlers whose interface changed.
+        Older code may not understand a changed input, or state that newer code has written. The
+        list is therefore empty for objects and workflows, and omits versions in which the handler
+        has a different input or output.
         """
         key = (service, handler)
         if key not in self._former:
@@ -231,7 +239,7 @@ class Catalogue:
         return self._former[key]
 
     def is_handler_missing(self, service: str, handler: str) -> bool:
-        """Returns whether the program has connected workers, but none serves this handler."""
+        """Returns whether the service's program has workers, but none serves this handler."""
         key = (service, handler)
         if key not in self._missing:
             self._missing[key] = is_handler_missing(self.registry, *key, self._presence)
@@ -260,7 +268,11 @@ class Catalogue:
     def successor(
         self, deployment_id: str, service: str, handler: str, incompatible: Container[str]
     ) -> Route | None:
-        """Returns the route for resuming an invocation whose version has no workers, or None."""
+        """Returns the route to another version that can take over a pinned invocation, or None.
+
+        This is used when the pinned deployment, ``deployment_id``, has no workers left. Deployments
+        in ``incompatible`` are skipped.
+        """
         successor = find_successor(
             self.registry, deployment_id, service, handler, self._presence, incompatible
         )

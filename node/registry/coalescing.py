@@ -18,7 +18,10 @@ _GROUP_BYTES = 16
 
 
 class CoalescedCall(msgspec.Struct, frozen=True, kw_only=True):
-    """The parts of a call that determine its group. Header names must be lowercase."""
+    """The details of a call that decide which other calls it is debounced or batched with.
+
+    Header names must be lowercase.
+    """
 
     service: str
     handler: str
@@ -28,7 +31,11 @@ class CoalescedCall(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CoalescingRule:
-    """A handler's debouncing or batching settings, with the grouping template parsed."""
+    """Applies a handler's debouncing or batching settings to incoming calls.
+
+    Calls are grouped by the value of the ``settings.by`` template. Only calls in the same group can
+    share an invocation.
+    """
 
     def __init__(self, settings: CoalescingRow, defaults: Defaults = ()) -> None:
         self.settings = settings
@@ -87,7 +94,11 @@ class CoalescingRule:
         )
 
     def input_alone(self, body: bytes) -> bytes:
-        """Returns the input for an uncoalesced call, wrapped as a batch of one if necessary."""
+        """Returns the input for a call that bypasses debouncing or batching and runs by itself.
+
+        A batch handler still expects a JSON array, so ``body`` is wrapped in one unless callers
+        already send lists.
+        """
         if not self.is_batch or self.settings.takes_lists:
             return body
         return b"[" + (body or b"null") + b"]"

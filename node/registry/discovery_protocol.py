@@ -76,7 +76,7 @@ class DiscoveryResponse(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TooLong(msgspec.Struct, frozen=True):
-    """A response that exceeded the size limit or timed out."""
+    """The outcome of a discovery request whose response was too large or took too long."""
 
     reason: str
     # True if retrying wouldn't help.
@@ -100,10 +100,10 @@ class ManifestFound(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def check_headers(headers: dict[str, str]) -> dict[str, str]:
-    """Validates additional headers, and returns them with lowercase names.
+    """Validates a deployment's custom request headers, and returns them with lowercase names.
 
     Raises:
-        BadRequest: a header is malformed or reserved for the HTTP client.
+        BadRequest: A header is malformed or reserved for the HTTP client.
     """
     checked: dict[str, str] = {}
     for name, value in headers.items():
@@ -116,7 +116,7 @@ def check_headers(headers: dict[str, str]) -> dict[str, str]:
 
 
 def target_of(endpoint: Endpoint, path: str) -> tuple[Origin, str]:
-    """Returns the origin and request target for a protocol path.
+    """Returns the origin and HTTP request target for a path on an endpoint, e.g. ``/discover``.
 
     Cleartext requests use HTTP/2 with prior knowledge unless ``use_http_11`` is set. This matters
     because SDKs infer their protocol mode from the request's HTTP version. Over TLS, the version is

@@ -40,9 +40,9 @@ _ROLE_ARN = re.compile(r"arn:aws[a-z-]{0,30}:iam::[0-9]{12}:role/[\w+=,.@/-]{1,5
 
 
 class Candidate(msgspec.Struct, frozen=True, kw_only=True):
-    """A discovered endpoint that is to be registered.
+    """A request to register an endpoint as a deployment, with the manifest fetched from it.
 
-    ``uri`` and ``http_version`` are empty if ``function`` is set.
+    For an AWS Lambda function, ``function`` is set, and ``uri`` and ``http_version`` are empty.
     """
 
     id: str
@@ -63,7 +63,7 @@ class Candidate(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Change(Enum):
-    """The effect of a registration."""
+    """Whether a registration created a deployment, overwrote one, or changed nothing."""
 
     CREATED = "created"
     UNCHANGED = "unchanged"
@@ -332,9 +332,10 @@ def _check_type(latest: Service | None, service: Service) -> None:
 def _install(
     registry: Registry, deployment: Deployment, moved_services: dict[str, str]
 ) -> Registry:
-    """Adds or replaces a deployment.
+    """Returns a copy of the registry with ``deployment`` added or replaced.
 
-    Services that it no longer contains fall back to their newest revision in another deployment.
+    ``moved_services`` maps service names to the deployment that now receives their calls. Services
+    that ``deployment`` no longer contains fall back to their newest revision elsewhere.
     """
     deployments = {**registry.deployments, deployment.id: deployment}
     latest = {**registry.latest, **moved_services}

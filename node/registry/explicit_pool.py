@@ -1,4 +1,7 @@
-"""Pool selection for ``perdure.Limits/take``, whose input is the name of a shared pool."""
+"""Selects the shared pool for calls to the built-in handler ``perdure.Limits/take``.
+
+Other handlers declare their pools in advance. This one takes the pool's name as its input.
+"""
 
 import msgspec
 
@@ -18,7 +21,7 @@ class TakenPool(HandlerPools):
         super().__init__([])
 
     def enter(self, flow: FlowControl | None, values: TemplateValues) -> FlowControl | None:
-        """Returns ``flow`` with the shared pool that the call's input specifies.
+        """Returns the call's flow control settings, with the pool named in its input added.
 
         If the pool name is invalid, ``flow`` is returned unchanged, and the call fails when it
         runs.
@@ -32,10 +35,12 @@ class TakenPool(HandlerPools):
 
 
 def name_of(content: bytes) -> str:
-    """Parses and normalizes a JSON-encoded shared pool name.
+    """Parses a shared pool's name from a JSON string such as ``"@openai/acme"``.
+
+    Components after the first are replaced by their hashes if they aren't valid names.
 
     Raises:
-        BadRequest: the input is not a valid pool name.
+        BadRequest: The input is not a valid pool name.
     """
     try:
         parts = msgspec.json.decode(content, type=str).split("/")

@@ -1,7 +1,7 @@
-"""Parses and validates endpoint manifests.
+"""Parses and validates manifests, the JSON documents in which endpoints list their services.
 
-Unknown fields are ignored, because an SDK may be newer than the server. An invalid field is
-rejected with its location and the reason.
+Unknown fields are ignored, because an SDK may be newer than the server. The error for an invalid
+field says where it is and what is wrong with it.
 """
 
 import re
@@ -40,7 +40,7 @@ _CONTENT_TYPE = re.compile(r"^[^\s/;]+/[^\s/;]+(\s*;.*)?$")
 _OUTDATED_SDK = re.compile(r"^restate-sdk-typescript/1\.[012]\.")
 
 _EAGER_STATE = "perdure.eager-state"
-"""The metadata key for a JSON array of the only state keys to send with each attempt."""
+"""The metadata key that limits which state is preloaded. Its value is a JSON array of keys."""
 
 _UNREADABLE = (msgspec.DecodeError, RecursionError, UnicodeDecodeError)
 

@@ -21,7 +21,11 @@ _NAME = re.compile(r"@[A-Za-z0-9_.-]{1,35}")
 
 
 def name_of(handlers: str, pool: str) -> str:
-    """Returns a membership's key, which is unique per handler pattern and top-level pool."""
+    """Returns the key under which a membership is stored, such as ``Agent/* @openai``.
+
+    Only the first component of ``pool`` is used, so a handler pattern has at most one membership in
+    each top-level pool.
+    """
     return f"{handlers} {first_name(pool)}"
 
 
@@ -79,10 +83,12 @@ def is_shared_name(text: str) -> bool:
 
 
 def parse_pool(pool: str, defaults: Defaults = ()) -> tuple[Template, ...]:
-    """Parses a shared pool name into one template per component. The first must be a literal.
+    """Parses a name such as ``@openai/{header:x-tenant}`` into one template per component.
+
+    The first component names the shared pool, and can't contain placeholders.
 
     Raises:
-        Unprocessable: the name is malformed.
+        Unprocessable: The name is malformed.
     """
     parts: list[str] = _PART.findall(pool)
     if (

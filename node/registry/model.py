@@ -61,7 +61,7 @@ class RetryOptions(
 
 
 class StatePreload(msgspec.Struct, frozen=True):
-    """The state that is sent at the start of an attempt."""
+    """Selects the keys of an object's or workflow's state to send when an attempt starts."""
 
     # None sends all state, up to the size limit.
     keys: tuple[str, ...] | None = None
@@ -214,9 +214,9 @@ class Registry(msgspec.Struct, frozen=True):
 
 
 def declaring(services: Iterable[Service], *prefixes: str) -> set[str]:
-    """Returns the ``Service/handler`` names of handlers with a matching metadata key.
+    """Finds the handlers that have a metadata key starting with any of ``prefixes``.
 
-    A key matches if it starts with any of ``prefixes``.
+    Returns their names in the form ``Service/handler``.
     """
     return {
         f"{service.name}/{handler.name}"

@@ -40,7 +40,11 @@ class Pool(NamedTuple):
 
 
 class HandlerPools:
-    """A handler's shared pools, in acquisition order (see ``engine/pools/shared_pools.py``)."""
+    """The shared pools that a handler's calls count against.
+
+    They are sorted in the order that a call acquires its slots. See
+    ``engine/pools/shared_pools.py``.
+    """
 
     def __init__(self, pools: list[Pool]) -> None:
         self.pools = sorted(pools, key=lambda pool: (pool.rank, pool.name))
@@ -48,10 +52,13 @@ class HandlerPools:
         self._priority = min(fixed, default=None)
 
     def enter(self, flow: FlowControl | None, values: TemplateValues) -> FlowControl | None:
-        """Returns ``flow`` with the call's pool names and priority filled in.
+        """Returns a call's flow control settings, with its shared pools and priority added.
+
+        The pool names are rendered from ``values``. A priority set on a pool membership takes
+        precedence over the one in the call's headers.
 
         Raises:
-            ScopeError: the header ``x-perdure-urgency`` is invalid.
+            ScopeError: The ``x-perdure-urgency`` header is invalid.
         """
         scope, limit_key = (flow.scope, flow.limit_key) if flow is not None else ("", "")
         priority = self._priority

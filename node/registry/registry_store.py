@@ -24,7 +24,7 @@ from perdure.node.registry.versions import Presence
 log = logger("registry")
 
 KEY = "schema"
-"""The register that stores all deployments."""
+"""The key under which the registry is stored in the cluster metadata."""
 _ATTEMPTS_MAX = 8
 
 

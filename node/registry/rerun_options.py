@@ -1,8 +1,9 @@
 """Resolves the pools, priority and labels of a rerun.
 
-A rerun preserves the options chosen by the caller, but re-evaluates the declared ones. No extra
-state is needed to tell them apart: the caller's options are headers in the recorded input, which
-every rerun copies. A caller can influence its pools only through their templates.
+A rerun keeps the options that the caller chose, but re-evaluates those that the handler declares.
+No extra state is needed to tell them apart: the caller's options are headers in the recorded input,
+which every rerun copies. Callers never choose shared pools directly. They only supply values for
+the placeholders in pool names.
 """
 
 from msgspec.structs import replace

@@ -30,7 +30,10 @@ from perdure.proto.input_values import (
 MISSING = "none"
 
 Identity = tuple[str, *tuple[int, ...]]
-"""A rendered template, followed by the lengths of its parts if the text alone is ambiguous."""
+"""A key for comparing requests by their placeholder values, as built by ``Template.identify``.
+
+It holds the rendered text, followed by the length of each part if the text alone is ambiguous.
+"""
 
 _PART = re.compile(r"\{([^{}]*)\}")
 _NAMES = frozenset({"service", "handler", "key", "scope"})
@@ -49,7 +52,7 @@ class TemplateValues(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Template:
-    """A parsed template."""
+    """A string whose placeholders, such as ``{header:x-tenant}``, are filled in per request."""
 
     def __init__(self, text: str, defaults: Defaults = ()) -> None:
         """Parses ``text``. ``defaults`` provides the values of omitted handler arguments.

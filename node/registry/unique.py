@@ -1,6 +1,7 @@
 """Resolves a call's unique key from its header or from its handler's metadata.
 
-Both have the form ``join:KEY`` or ``replace:KEY``. The key is a template in the metadata, and a
+If an unfinished invocation has the same key, the call either joins or replaces it, so both sources
+have the form ``join:KEY`` or ``replace:KEY``. The key is a template in the metadata, and a
 percent-encoded literal in the header.
 """
 
@@ -36,7 +37,10 @@ _template = lru_cache(maxsize=1024)(Template)
 
 
 def claim_key(command: Invoke, handler: Handler, headers: Mapping[str, str], body: bytes) -> Invoke:
-    """Adds the unique key to a command. See ``identify_call`` for the arguments and errors."""
+    """Returns a copy of ``command`` that claims the call's unique key when it is applied.
+
+    The invocation ID may change. See ``identify_call`` for the arguments and errors.
+    """
     if command.coalescing is not None:
         raise BadRequest(COALESCING_CONFLICT)
     id, coalescing = identify_call(command.id, command.target, command.flow, handler, headers, body)
@@ -55,12 +59,14 @@ def identify_call(
     headers: Mapping[str, str],
     body: bytes,
 ) -> tuple[InvocationId, CoalescingOptions]:
-    """Returns an invocation ID on the unique key's partition, and options that claim the key.
+    """Evaluates a call's unique key, and returns the invocation ID and options that enforce it.
 
-    Either the header or the metadata must be present. Header names must be lowercase.
+    Calls with the same key must reach the same partition, so ``id`` is moved to the key's partition
+    unless a scope or object key already determines it. The key must be given in ``headers``, whose
+    names must be lowercase, or in the handler's metadata.
 
     Raises:
-        BadRequest: the key is invalid, or the call can't have one.
+        BadRequest: The key is invalid, or the call can't have one.
     """
     scope = flow.scope if flow is not None else ""
     if handler.kind == HandlerKind.WORKFLOW_RUN:

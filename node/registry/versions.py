@@ -1,7 +1,8 @@
-"""Version selection for programs whose workers connect to the server.
+"""Chooses which version of a program receives calls.
 
-Each version of a program is a deployment. Routing depends on which versions currently have workers,
-so a rollout or rollback needs no action from an operator.
+A *program* is an application whose workers connect to the server, and each version of its code is a
+deployment. Routing depends on which versions currently have workers, so a rollout or rollback needs
+no action from an operator.
 """
 
 from collections.abc import Container, Mapping
@@ -10,7 +11,10 @@ from urllib.parse import urlsplit
 from perdure.node.registry.model import Deployment, Registry
 
 PROGRAM, VERSION = "perdure.program", "perdure.program-version"
-"""Deployment metadata keys. ``perdure.version`` could be mistaken for perdure's own version."""
+"""The deployment metadata keys that hold a program's name and version.
+
+The latter isn't called ``perdure.version``, which could be mistaken for perdure's own version.
+"""
 
 
 def is_program(deployment: Deployment) -> bool:
@@ -66,7 +70,10 @@ def preferred_version(registry: Registry, service: str) -> Deployment:
 
 
 def find_former(registry: Registry, service: str, presence: Presence) -> list[str]:
-    """Returns the IDs of connected versions, newest first, except ``find_version``'s choice."""
+    """Returns the deployment IDs of a service's fallback versions, newest first.
+
+    These are all versions with connected workers, other than the one that receives new calls.
+    """
     newest = find_version(registry, service, presence)
     if newest is None or not is_program(registry.deployments[newest]):
         return []
@@ -144,7 +151,10 @@ def _serves(deployment: Deployment, service: str, handler: str) -> bool:
 
 
 def _newest(versions: list[Deployment], deployment: Deployment, presence: Presence) -> str | None:
-    """Returns the ID of the newest connected version, preferring ``deployment`` itself."""
+    """Returns the ID of the best of ``versions`` that has workers, or None if none has any.
+
+    Prefers versions with workers on this node, then ``deployment`` itself, and then the newest.
+    """
     for hosts in (presence.connected, presence.reserve):
         if connected := [each for each in versions if host_of(each) in hosts]:
             return max(connected, key=lambda each: (each is deployment, each.created_at_ms)).id
