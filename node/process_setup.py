@@ -168,7 +168,7 @@ def explain_start_failure(error: OSError, base_dir: Path) -> PerdureError | None
     match error.errno:
         case errno.ENOSPC | errno.EDQUOT:
             return DiskFull(
-                f"the node can't start, because the disk of {base_dir} is full ({error}): free "
+                f"the node can't start because the disk holding {base_dir} is full ({error}): free "
                 "some space, then start it again. Nothing is lost"
             )
         case errno.EACCES | errno.EPERM | errno.EROFS if error.filename is not None:

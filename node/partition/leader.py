@@ -484,7 +484,7 @@ class Leader:
     def step_down(self) -> None:
         """Stops leading. Proposals that are still in progress end with an unknown outcome."""
         self._end_term(
-            OutcomeUnknown("this node stopped leading the partition: repeat the request by its id")
+            OutcomeUnknown("this node stopped leading the partition: retry with the same ID")
         )
 
     def on_halted(self, error: PerdureError) -> None:
