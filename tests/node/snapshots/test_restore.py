@@ -300,7 +300,7 @@ def test_restore_rejects_tables_that_contradict_manifest(
         store.put(chunk_key(1, lying.lsn, lying.id, number), found.content)
     forged = snapshot_files.put_manifest(store, lying)
     members = [document.members[0], SetMember(1, forged), document.members[2]]
-    with pytest.raises(SnapshotDamaged, match="those of partition 2"):
+    with pytest.raises(SnapshotDamaged, match="belong to partition 2"):
         run_restore(store, make_set(members), target)
     assert not target.folder.exists()
 
