@@ -156,7 +156,11 @@ class Durable(BaseDurabilityCapability[AgentDepsT]):
     async def wrap_run(
         self, ctx: RunContext[AgentDepsT], *, handler: WrapRunHandler
     ) -> AgentRunResult[Any]:
-        """Runs the agent. In a handler, threads are disabled and replays aren't traced."""
+        """Runs the agent, with tracing suppressed during replay.
+
+        In a handler, functions that Pydantic AI would run in a thread run inline instead, except
+        within steps.
+        """
         if not self.in_durable_context:
             return await super().wrap_run(ctx, handler=handler)
         with (

@@ -70,9 +70,10 @@ def destination_options(command: Callable[..., int | None]) -> Callable[..., int
 @snapshots.command("list")
 @destination_options
 def list_(store: ObjectStore, loaded: ResolvedConfig, as_json: bool) -> None:
-    """List the snapshot sets of all generations, newest first.
+    """List all snapshot sets at the destination, newest first.
 
-    BYTES is what a restore would download. Uploads are usually much smaller.
+    The BYTES column shows how much a restore would download. Creating a set usually uploads much
+    less.
     """
     from perdure.node.snapshots.generations import read_generations
 

@@ -2,8 +2,8 @@
 
 The server can't read an input that a payload codec has encoded. In that case, the caller looks up
 the values before encoding and sends them in a header, as a JSON object that maps pointers to
-strings. The object's ``missing`` member lists the pointers without a value, each in braces. Release
-0.6.0 doesn't send that member.
+strings. Pointers that have no value are concatenated under the ``missing`` key, as in
+``"{/a}{/b}"``. Release 0.6.0 doesn't send that key.
 
 Callers may omit arguments that have a default, so a handler's metadata includes the defaults that
 its templates refer to.

@@ -168,9 +168,10 @@ def write_rows(
 
 
 def _clear(cursor: "lmdb.Cursor[memoryview]", lower: bytes, upper: bytes) -> list[bytes]:
-    """Deletes the entries that lie entirely within ``[lower, upper)``.
+    """Deletes the LMDB entries whose rows all lie within ``[lower, upper)``.
 
-    Blocks that straddle a boundary are kept. Returns their in-range keys for the caller to delete.
+    An entry may be a block of several rows. Blocks that cross either bound are kept, and the keys
+    of their rows within the range are returned for the caller to delete.
     """
     keys: list[bytes] = []
     has_entry = cursor.set_range(lower)

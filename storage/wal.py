@@ -87,7 +87,7 @@ class WalSizes(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class WalFile:
-    """An active log file and the index of its records."""
+    """One file of the write-ahead log, with an index of its records."""
 
     __slots__ = ("end", "file", "index", "nonce", "seq", "size")
 

@@ -87,7 +87,8 @@ class StreamConnection(Protocol):
 class RequestStream:
     """An outgoing request, whose response is delivered to ``listener``.
 
-    Data delayed by flow control is sent only if the optional ``may_resume`` callback returns True.
+    If ``may_resume`` is given, it is called before sending data that flow control has held back,
+    and can return False to delay it further.
     """
 
     __slots__ = (

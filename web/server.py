@@ -222,10 +222,9 @@ class HttpServer:
     async def retire(self, idle_seconds: float) -> None:
         """Stops listening and winds down connections, so clients can move to another server.
 
-        To avoid losing requests, each connection closes only after its next response. Idle HTTP/1.1
-        connections stay open for ``idle_seconds``, because a request may be in flight. A client
-        that has just connected is about to send a request and won't retry it, so it gets at least
-        ``LAST_REQUEST_MS``.
+        Requests in progress are allowed to finish. Recently used HTTP/1.1 connections stay open for
+        up to ``idle_seconds``, in case a request is in flight. If a client has yet to send its
+        first request, which it wouldn't retry, the wait is at least ``LAST_REQUEST_MS``.
         """
         self.stop_accepting()
         self.is_retiring = True

@@ -34,7 +34,10 @@ class QuorumRule(msgspec.Struct, frozen=True):
         return [member.node for member in self.nodeset]
 
     def is_write_quorum(self, nodes: Collection[NodeId]) -> bool:
-        """True if a record is committed once these nodes have it (I-4, I-27)."""
+        """Returns whether storing a record on these nodes is enough to commit it.
+
+        See invariants I-4 and I-27 in ``cluster/DESIGN.md``.
+        """
         if len(nodes) < self.replication:
             return False
         if not self.zones:

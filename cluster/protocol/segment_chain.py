@@ -153,8 +153,8 @@ def extend(
 ) -> PartitionMeta | None:
     """Closes the open segment at ``tail_offset`` and opens the next one in the claimed epoch.
 
-    The new segment may have a different nodeset, so a leader changes its nodeset by claiming its
-    own partition again. Returns None if another process has claimed the partition in the meantime.
+    To change its nodeset, a leader claims its own partition again and then calls this function.
+    Returns None if another process has claimed the partition in the meantime.
     """
     # Competing recoverers may have found different tails. Only the latest claimant's tail counts.
     if meta.claim != own_claim:

@@ -50,7 +50,7 @@ class Replay:
         failing: Collection[int | str] = (),
         is_latest: Callable[[ReplayedCommand], bool] = lambda _: False,
     ) -> None:
-        """Prepares a replay.
+        """Prepares to replay ``recording`` against the handlers in ``app``.
 
         Args:
             failing: The numbers or names of the steps that the server reports as failing.

@@ -157,8 +157,7 @@ class Durable:
     ) -> Run[R]:
         """Runs a handler until it first waits, without skipping time.
 
-        Use ``advance`` to move the clock forward. The arguments are the same as for ``run``. See
-        ``Durable.run``.
+        Use ``advance`` to move the clock forward. See ``Durable.run``.
         """
         run: Run[R] = self._do(self._start(handler, args, kwargs))
         self.settle(until_ms=self._engine.clock.now_ms())

@@ -79,7 +79,7 @@ class _Restarted(msgspec.Struct):
 
 
 class Handle(Generic[R]):
-    """The methods that ``Started`` and ``Listed`` share."""
+    """A handle to an invocation. This is the base class of ``Started`` and ``Listed``."""
 
     __slots__ = ()
     id: str

@@ -92,7 +92,7 @@ class TaskFailed(StepFailed, code=500):
             if not error.caused_by(TimeoutError):
                 raise
 
-    It is a ``StepFailed``, and describes the task's exception in the same way.
+    As with any ``StepFailed``, use ``caused_by`` to check which exception the task raised.
     """
 
     exception: str

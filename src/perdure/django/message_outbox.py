@@ -52,10 +52,10 @@ HANDLER = f"{DjangoMessage.service_name}/deliver"
 
 @step
 def contact_server(message: Message) -> None:
-    """Posts a ``send`` message to the ingress, or checks the target of any other kind of message.
+    """Delivers a ``send`` message. For other messages, checks that the target can receive them.
 
     Signals, awakeable values and cancellations are delivered afterwards by
-    ``DjangoMessage.deliver``, through its journal. The journal doesn't report rejections, so
+    ``DjangoMessage.deliver``, as journaled operations. Those don't report rejections, so
     without this check an undeliverable message would be dropped silently.
 
     Raises:
