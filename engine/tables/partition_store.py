@@ -107,7 +107,7 @@ class Flush:
 
 
 class PartitionStore(Layers):
-    """All tables of one partition."""
+    """A partition's state: one attribute per table, and the LSNs applied and flushed so far."""
 
     def __init__(self, env: KeyValueStore, fingerprint: bytes, partition: int) -> None:
         super().__init__(env)
@@ -230,7 +230,7 @@ class PartitionStore(Layers):
         return min((each for each in groups if each is not None), default=None)
 
     def _next_group(self, table: TableId, lower: bytes, upper: bytes) -> bytes | None:
-        """Returns a table's lowest object key prefix in the range, even if it was just deleted."""
+        """Like ``_next_of``, but searches a single table."""
         prefix = bytes([table])
         stored = next(self.kv_store.scan(prefix + lower, prefix + upper), None)
         keys = [stored[0][1:]] if stored is not None else []

@@ -220,9 +220,10 @@ def queue_and_line_of(row: Inboxed | Queued) -> tuple[bytes, int]:
 
 
 def branch_line(line: int) -> int:
-    """Converts a queue's FIFO number to the matching FIFO number in the queue's ancestors.
+    """Returns the FIFO number that a queue's ancestors use for the queue's FIFO ``line``.
 
-    See ``line_of`` and ``STARTED`` for the two numbering schemes.
+    A queue numbers its FIFOs as described in ``line_of``. Branches and pools use the priority for
+    new invocations, and the priority plus ``STARTED`` for resuming ones.
     """
     return line >> 1 if line & 1 else (line >> 1) + STARTED
 
@@ -269,7 +270,7 @@ def root_of(key: bytes) -> bytes:
 
 
 def turn_key(key: bytes, line: int, position: int) -> bytes:
-    """Returns the ``pool_turns`` key for the given position in one of a node's FIFOs."""
+    """Returns the ``pool_turns`` key for a position in a FIFO of a pool, branch or queue."""
     return key + line.to_bytes(1) + position.to_bytes(8)
 
 

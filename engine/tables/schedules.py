@@ -184,7 +184,10 @@ def schedule_address(name: str) -> InvocationId:
 
 
 def is_schedule_address(address: InvocationId) -> bool:
-    """Returns whether a caller's id is a ``schedule_address`` rather than a real invocation id."""
+    """Returns whether a caller's id is a ``schedule_address`` rather than a real invocation id.
+
+    Only the length is checked, so this is also true for a ``source_partition_address``.
+    """
     return len(address) > INVOCATION_ID_BYTES
 
 

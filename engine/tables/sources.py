@@ -83,8 +83,9 @@ def partition_key_of_source(subscription: str, source_partition: str) -> int:
 def source_partition_address(subscription: str, source_partition: str) -> InvocationId:
     """Returns the address to which a source partition's invocations report their completion.
 
-    Only a sample of them do, for backpressure (see ``engine/sources.py``). The address consists of
-    a placeholder invocation id, used for routing, and the source partition's table key.
+    The reports are used for backpressure, and only a sample of the invocations send one (see
+    ``engine/sources.py``). The address consists of a placeholder invocation id, used for routing,
+    and the source partition's table key.
     """
     home = make_invocation_id(partition_key_of_source(subscription, source_partition), 0)
     return InvocationId(home + source_partition_key(subscription, source_partition))

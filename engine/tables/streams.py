@@ -51,7 +51,7 @@ ITEM_OVERHEAD_BYTES = 32
 
 
 class StreamRewrite(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A break: a change to a stream's existing content, starting at ``position``.
+    """Records a *break*, which is a change to a stream's existing content from ``position`` on.
 
     Break numbers increase over time, even across streams that reuse a name. A stream's first break
     marks its creation.
@@ -212,7 +212,10 @@ def invocation_streams(invocation: InvocationId) -> bytes:
 
 
 def free_streams(prefix: str) -> bytes:
-    """Returns the key prefix of the standalone streams whose names start with ``prefix``."""
+    """Returns the key prefix of the standalone streams whose names start with ``prefix``.
+
+    A very long ``prefix`` is truncated, in which case other streams may match as well.
+    """
     return _FREE + prefix.encode()[: _KEY_BYTES_MAX - _HASH_BYTES]
 
 

@@ -180,9 +180,10 @@ class Rows(Generic[V]):
         return self._encode_key(key) + b"\0"
 
     def scan(self, lower: bytes, limit: int) -> list[tuple[bytes, V]]:
-        """Returns up to ``limit`` rows in stored key order, starting at ``lower``.
+        """Returns up to ``limit`` rows in LMDB key order, starting at ``lower``.
 
-        ``lower`` is empty, a result of ``after``, or a key in its stored form.
+        Pass ``b""`` to start at the beginning, or ``after(key)`` to continue after a row. Any other
+        bound must already be encoded with the table's ``ENCODE_KEY`` function.
         """
         upper = bytes([self._table + 1])
         rows: list[tuple[bytes, V]] = []
@@ -207,7 +208,8 @@ class Rows(Generic[V]):
     def keys_back(self, lower: bytes, upper: bytes) -> Iterator[bytes]:
         """Yields the keys in ``[lower, upper)`` in descending order.
 
-        Both bounds must be in their stored form. Writing to the table invalidates the iterator.
+        Both bounds must already be encoded with the table's ``ENCODE_KEY`` function. Writing to the
+        table invalidates the iterator.
         """
         table, prefix, encode_key = self._table, self._prefix, self._encode_key
         active, frozen = self._store.active, self._store.frozen
@@ -340,7 +342,8 @@ class Groups(Generic[V]):
     def scan_first(self, group: bytes, bytes_max: int) -> tuple[list[tuple[bytes, V]], bool]:
         """Like ``scan``, but stops reading from LMDB after roughly ``bytes_max`` bytes.
 
-        Also returns whether the result is complete.
+        Returns ``(rows, is_complete)``. Unflushed rows are always included, so an incomplete result
+        may have gaps.
         """
         is_complete = True
 

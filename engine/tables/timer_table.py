@@ -45,9 +45,10 @@ class TimerTable:
         self.shared: Rows[int] = Rows(store, TableId.TIMERS, int)
 
     def begin_queues(self, lsn: int) -> None:
-        """Switches to per-handler timer queues at ``lsn``.
+        """Records that per-handler timer queues were enabled at ``lsn``.
 
-        If the shared queue contains any timers, runs that were accepted earlier keep using it.
+        This keeps runs that were accepted earlier on the shared queue. If that queue is empty,
+        nothing is recorded, and all runs use the new queues.
         """
         if self.shared.scan(b"", 1):
             self._sequences.put(SHARED_TIMERS_UNTIL, lsn)

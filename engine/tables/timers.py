@@ -67,12 +67,12 @@ class Outgoing(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 def outbox_counter(target_partition: int) -> bytes:
-    """Returns the key in ``sequences`` for the number of the last message sent to a partition."""
+    """Returns the ``sequences`` key of the counter that numbers messages sent to a partition."""
     return b"out" + target_partition.to_bytes(4)
 
 
 def inbound_counter(source_partition: int) -> bytes:
-    """Returns the key in ``sequences`` for the number of the last message from a partition."""
+    """Returns the ``sequences`` key that tracks the last message received from a partition."""
     return b"in" + source_partition.to_bytes(4)
 
 
@@ -94,9 +94,9 @@ RESULT_REQUESTS = b"ask"
 
 
 def result_request_key(partition: int) -> bytes:
-    """Returns the key in ``sequences`` that marks results from ``partition`` as possibly lost.
+    """Returns the ``sequences`` key that marks call results from ``partition`` as possibly lost.
 
-    The row exists while call results still have to be requested again after data loss. Its value is
-    the LSN at which this became necessary.
+    The row is written when either partition has lost data, and deleted once the results have been
+    requested again. Its value is the LSN at which it was written.
     """
     return RESULT_REQUESTS + partition.to_bytes(4)

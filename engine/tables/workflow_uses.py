@@ -55,5 +55,8 @@ def latest_key(key_id: InvocationId) -> bytes:
 
 
 def pending_key(key_id: InvocationId) -> bytes:
-    """Returns the row key used to reserve a workflow key until a call is accepted."""
+    """Returns the key of the row that reserves a workflow key for a new workflow.
+
+    The reservation lasts until no shared pool can reject the call that started the workflow.
+    """
     return key_id + b"p"

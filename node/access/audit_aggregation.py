@@ -29,10 +29,10 @@ class RepeatedEvents(Generic[E]):
         self._kinds: dict[Hashable, _Kind[E]] = {}
 
     def is_first(self, kind: Hashable, event: E, now_ms: int) -> bool:
-        """Returns True if the event is the first of its kind, and so should be logged now.
+        """Records an event, and returns True if it is the first of its kind and should be logged.
 
-        A repeat is counted for ``take_due`` instead. While ``kinds_max`` kinds are being tracked,
-        events of any new kind are dropped.
+        Repeats are counted, and later reported by ``take_due``. If ``kinds_max`` kinds are already
+        being tracked, an event of a new kind is dropped, and the result is False.
         """
         known = self._kinds.get(kind)
         if known is not None:

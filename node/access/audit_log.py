@@ -48,7 +48,7 @@ _DISCONNECTED = 499  # the status that proxies log when a client disconnects bef
 
 
 class AuditStatistics(msgspec.Struct, frozen=True):
-    """Counts the lines written and the events that couldn't be written since startup."""
+    """The number of audit lines written, and of events that failed to be written, since startup."""
 
     lines: int = 0
     failures: int = 0
@@ -114,11 +114,14 @@ class AuditLog:
         self._append(replace(self._event(audited), of=number, outcome=outcome))
 
     def note(self, audited: AuditedRequest, status: int) -> None:
-        """Records a completed request that changes nothing, such as a sign-in."""
+        """Records a completed request, such as a sign-in, without waiting for the disk."""
         self._append(replace(self._event(audited), outcome=status))
 
     def reject(self, audited: AuditedRequest, status: int) -> None:
-        """Records a rejection, writing at most one line per minute for each caller and reason."""
+        """Records a rejected request.
+
+        Repeats with the same caller, address and reason are coalesced into one line per minute.
+        """
         event = replace(self._event(audited), outcome=status)
         kind = (audited.caller, audited.source, audited.subject)
         if self._rejections.is_first(kind, event, event.at_ms):
@@ -133,7 +136,9 @@ class AuditLog:
             self._append(event)
 
     async def redact(self, values: Sequence[str]) -> int:
-        """Removes object keys and label values from the log. Returns the number of changed lines.
+        """Redacts the object keys and label values listed in ``values`` throughout the log.
+
+        Returns the number of lines that were changed.
 
         Raises:
             AuditUnwritable: redaction failed, and some lines may still contain the values.
@@ -155,7 +160,10 @@ class AuditLog:
 
     @property
     def head(self) -> Head:
-        """The number and digest of the last line that this node has written or published."""
+        """The sequence number and digest of the last event written.
+
+        Until the first write, this is the head that was published before the node started.
+        """
         return self._head
 
     # --- Publishing and closing -----------------------------------------------------------------
@@ -217,7 +225,7 @@ class AuditLog:
             self._write_waiting()
 
     def _write_waiting(self) -> None:
-        """Writes all queued events as one batch."""
+        """Hands all queued events to the writer thread, or marks the log idle if there are none."""
         batch, self._waiting = self._waiting, []
         if not batch:
             self._is_idle.set()

@@ -180,9 +180,9 @@ class Authenticator:
 
     @property
     def is_exposed(self) -> bool:
-        """True if other machines can use the port without credentials, perhaps unintentionally.
+        """True if other machines can use the port without credentials.
 
-        This is false if the node's configuration explicitly opens the port.
+        A port that the node's configuration explicitly opens doesn't count as exposed.
         """
         return self.setting is AuthMode.AUTO and not self.is_local and not self.is_closed
 
@@ -198,11 +198,13 @@ class Authenticator:
         return PortStatistics(self.port, self.is_exposed, self._rejected_count)
 
     def admit(self, exchange: Exchange, *, needs_key: bool = True) -> Caller:
-        """Authenticates a request, and replaces its credentials with the caller's name.
+        """Authenticates a request, sets ``exchange.caller`` and returns the caller.
 
-        Stripping the credentials ensures that no later code can record or forward them. Pass
-        ``needs_key=False`` for a request that a closed port would also serve, so that it isn't
-        counted as unauthenticated.
+        The API key or token is removed from the headers, so that no later code can record or
+        forward it, and an authenticated caller's name is added as ``x-perdure-caller``.
+
+        Anonymous requests are counted in ``unidentified``. Pass ``needs_key=False`` to skip this
+        for a request that would be served even if the port were closed. It has no other effect.
 
         Raises:
             CredentialsMissing: the port is closed, and the request has no credentials.
@@ -335,10 +337,10 @@ class Authenticator:
             callers.count(address[0], program, self._clock.now_ms())
 
     def identify_key(self, key: str) -> Caller:
-        """Returns the caller that an API key belongs to.
+        """Returns the caller that an API key belongs to, and records that the key was used.
 
         Raises:
-            CredentialsRefused: the key is not valid.
+            CredentialsRefused: the key is malformed, unknown or expired.
         """
         digest = digest_of(key)
         known = self._table().by_digest.get(digest)

@@ -43,8 +43,8 @@ class Caller:
     ) -> bool:
         """Returns whether the caller has a permission for the given target.
 
-        Passing None for ``service``, ``handler`` or ``key`` asks about all services, handlers or
-        objects. ``key`` is also None for an unkeyed service.
+        If ``service``, ``handler`` or ``key`` is None, the permission must cover all services,
+        handlers or objects, respectively. ``key`` is also None for an unkeyed service.
         """
         return permission in self._everywhere or any(
             permission in permissions and grant.reaches(service, handler, key)
@@ -52,7 +52,10 @@ class Caller:
         )
 
     def has_partial_access(self, permission: Permission, service: str) -> bool:
-        """Returns whether the caller has a permission for any handler or object of a service."""
+        """Returns whether the caller has a permission for at least part of a service.
+
+        A permission that is restricted to certain handlers or objects is enough.
+        """
         return permission in self._everywhere or any(
             permission in permissions and grant.reaches_part(service)
             for permissions, grant in self._limited

@@ -13,7 +13,10 @@ _KNOWN = frozenset(Permission)
 
 
 class GrantMessage(msgspec.Struct, frozen=True):
-    """The wire format of a ``Grant``. An empty restriction, such as ``services``, allows all."""
+    """The wire format of a ``Grant``.
+
+    As in a ``Grant``, an empty ``services``, ``handlers`` or ``keys`` means unrestricted.
+    """
 
     rights: tuple[str, ...]
     services: tuple[str, ...]
@@ -44,7 +47,8 @@ def to_message(caller: Caller) -> CallerMessage:
 def from_message(message: CallerMessage | None) -> Caller:
     """Rebuilds a caller, ignoring permissions that this release doesn't know.
 
-    None means that the other node is acting on its own behalf, and is not restricted.
+    If ``message`` is None, the other node is acting on its own behalf, and the unrestricted
+    ``ANONYMOUS`` caller is returned.
     """
     if message is None:
         return ANONYMOUS

@@ -19,10 +19,12 @@ class FileDigests:
         """The digests by node. Empty if this node has no access file."""
 
     async def exchange(self, content: bytes | None) -> None:
-        """Publishes the digest of this node's file, and reads the other nodes' digests.
+        """Publishes the digest of this node's access file, and loads all digests into ``known``.
+
+        ``content`` is None if this node has no access file, in which case ``known`` is cleared.
 
         Raises:
-            MetadataUnavailable: the registers can't be read or written now.
+            MetadataUnavailable: the registers can't be read or written.
         """
         digest = sha256(content).digest() if content is not None else _NO_FILE
         if digest != self._published:

@@ -31,7 +31,10 @@ _WITHOUT_BODY = ("GET", "HEAD", "DELETE")
 
 
 class IdentityRules:
-    """Authenticates callers without an API key, and grants permissions by the configured rules."""
+    """Authenticates callers by token, session cookie, client certificate or proxy headers.
+
+    A caller's permissions come from the configured rules that match its claims.
+    """
 
     def __init__(self, issuers: Issuers) -> None:
         self.issuers = issuers
@@ -157,7 +160,7 @@ def _is_cross_site(exchange: Exchange) -> bool:
 
 
 def read_names(certificate: dict[str, Any]) -> dict[str, list[str]]:
-    """Returns a client certificate's subject and alternative names, grouped by kind."""
+    """Returns a certificate's common name and its DNS, URI and email names, keyed by claim."""
     subject = [pair for group in certificate.get("subject", ()) for pair in group]
     names_by_kind = dict[str, list[str]]()
     for kind, name in (*certificate.get("subjectAltName", ()), *subject):

@@ -158,7 +158,10 @@ class Issuers:
         return None
 
     def identify(self, token: str, address: str = "") -> Caller:
-        """Verifies a token and returns its caller, rate-limiting checks by client ``address``.
+        """Verifies a token and returns the caller that it identifies.
+
+        The result is cached. Tokens that aren't in the cache count against a rate limit for the
+        client's ``address``, and against an overall limit.
 
         Raises:
             CredentialsRefused: the token is invalid, or its issuer is not trusted.
@@ -259,7 +262,7 @@ class Issuers:
     # --- Keys -------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Refreshes each issuer's public keys as they fall due, until cancelled."""
+        """Fetches the issuers' public keys and keeps them up to date, until cancelled."""
         while True:
             self._changed.clear()
             now = self._clock.monotonic()

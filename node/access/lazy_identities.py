@@ -39,7 +39,11 @@ class LazyIdentities:
         return self._rules.issuers if self._rules is not None else None
 
     def replace(self, access: Access) -> None:
-        """Replaces the rules, importing their implementation on first use."""
+        """Applies the identity rules in ``access``.
+
+        The first time there are any, this imports their implementation, installs it on the
+        authenticators and starts the task that fetches issuers' keys.
+        """
         if self._rules is None:
             if not access.has_identity_rules:
                 return

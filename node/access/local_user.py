@@ -32,7 +32,10 @@ def admit_local_user(exchange: Exchange) -> None:
 
 
 def local_user(exchange: Exchange) -> int | None:
-    """Returns the peer's user ID, or None if the connection is not a Unix socket."""
+    """Returns the peer's user ID, or None if the connection is not a Unix socket.
+
+    Returns -1, which matches no user, if the operating system can't identify the peer.
+    """
     connected = exchange.get_extra_info("socket")
     if connected is None or connected.family != socket.AF_UNIX:
         return None

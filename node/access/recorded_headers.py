@@ -17,9 +17,9 @@ class RecordedHeaders:
         self.credentials: set[str] = set()
 
     def select(self, fields: dict[str, str]) -> dict[str, str]:
-        """Filters out the excluded headers, and notes any credential headers that remain.
+        """Returns ``fields`` without the excluded headers. Header names must be lowercase.
 
-        The names in ``fields`` must be lowercase.
+        The names of any remaining credential headers are added to ``self.credentials``.
         """
         if not self._excluded.isdisjoint(fields):
             fields = {name: fields[name] for name in fields if name not in self._excluded}

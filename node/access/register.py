@@ -37,7 +37,10 @@ class AuthMode(StrEnum):
 
 
 class Port(StrEnum):
-    """A port that can require an API key. Only ingress and admin have a cluster-wide mode."""
+    """A port that can require an API key.
+
+    Authentication can be configured cluster-wide only for the ingress and admin ports.
+    """
 
     INGRESS = "ingress"
     ADMIN = "admin"
@@ -120,7 +123,11 @@ def expiring_keys(access: Access, now_ms: int) -> dict[str, int]:
 
 
 def overlay(register: Access, file: Access) -> Access:
-    """Merges the stored settings with those from the access file, which take precedence."""
+    """Merges the stored settings with those from the access file.
+
+    The file takes precedence, except where it leaves a port's mode as ``auto``. Certificate rules
+    from both sources apply.
+    """
     return replace(
         register,
         ingress=file.ingress if file.ingress is not AuthMode.AUTO else register.ingress,

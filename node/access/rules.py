@@ -121,7 +121,8 @@ def check_issuer(issuer: Issuer) -> None:
     """Validates an issuer's URLs and audience.
 
     Raises:
-        ValueError: the settings would allow forged tokens, or tokens meant for other servers.
+        ValueError: a URL is malformed or insecure (see ``check_issuer_url``), or the audience is
+            empty, which would allow tokens meant for other servers.
     """
     check_issuer_url(issuer.url)
     if issuer.jwks_url is not None:
@@ -172,7 +173,10 @@ def _equals(actual: object, expected: object) -> bool:
 
 
 def _check_conditions(when: dict[str, Any], path: str = "when") -> None:
-    """Checks that the conditions are strings, integers, booleans, or nested tables of these."""
+    """Raises ``ValueError`` unless ``when`` is a valid table of conditions.
+
+    Values must be strings, integers, booleans or nested tables. Strings and tables can't be empty.
+    """
     if not when:
         raise ValueError(f"{path} is empty, so it would match every caller: specify a claim")
     for name, expected in when.items():

@@ -126,7 +126,9 @@ def read(value: str, sessions: Sessions, now_ms: int, cookie: str = COOKIE) -> b
 
 
 def find_sessions(headers: Headers, sessions: Sessions, now_ms: int) -> dict[str, str]:
-    """Returns a request's valid session cookies, keyed by cookie name.
+    """Returns a request's correctly signed, unexpired session cookies, keyed by cookie name.
+
+    Revocation isn't checked here (see ``has_ended``).
 
     This cluster's own cookie name comes first, followed by the name that all clusters shared in
     earlier releases. Another cluster's cookie under the shared name fails verification.

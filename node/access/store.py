@@ -126,7 +126,8 @@ class AccessStore(WatchedRegister[Access]):
     async def change(self, edit: Callable[[Access], Access]) -> Access:
         """Applies ``edit`` to the stored access settings, and returns the new settings.
 
-        This waits until all live nodes have seen the change.
+        This asks the other live nodes to reload the settings, and waits until each has responded or
+        timed out.
 
         Raises:
             MetadataConflict, MetadataUnavailable: the register can't be written.
@@ -174,8 +175,8 @@ class AccessStore(WatchedRegister[Access]):
     def _use_file(self, access: Access) -> None:
         """Applies the access file's new content.
 
-        An empty file is usually an accident, so it doesn't reopen any ports that the file had
-        closed.
+        An empty file is usually an accident, so any ports that the previous content closed stay
+        closed. If the file is empty at startup, it is treated as closing both ingress and admin.
         """
         assert self._file is not None
         if self._file.is_empty:
