@@ -130,7 +130,10 @@ class SocketApplication:
         """
 
     def on_head(self, exchange: Exchange) -> None:
-        """Authenticates the caller by API key if there is one, or else as the local user."""
+        """Authenticates the caller by API key if there is one, or else as the local user.
+
+        Requests that ``scrape`` handles skip this check.
+        """
         if self._is_scrape(exchange):
             return
         if not exchange.target.startswith(CONNECT):

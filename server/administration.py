@@ -123,7 +123,7 @@ class Administration:
         return plane is not None and plane.membership.is_host_leaving()
 
     def readiness_blockers(self) -> Iterable[str]:
-        """Returns the reasons why the node isn't ready yet. Empty if it isn't in a cluster."""
+        """Returns the reasons why a cluster node isn't ready yet. A standalone node has none."""
         cluster = self.statistics().cluster
         if cluster is None:
             return ()
@@ -141,7 +141,7 @@ class Administration:
         return count_workers(registry.registry, registry.presence, processes)
 
     def _count_waiting(self) -> dict[str, int]:
-        """Returns the number of waiting invocations for each worker-based service."""
+        """Counts the invocations waiting for capacity, for each service that runs on workers."""
         waiting = Counter[str]()
         for local in self._node.runtime.partitions:
             waiting += local.leader.invoker.count_waiting() + local.leader.timers.count_waiting()

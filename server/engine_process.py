@@ -49,7 +49,10 @@ class EngineProcess:
         return self._machine.find_failing(self._name, Status.HEALTHY)
 
     async def run(self) -> None:
-        """Periodically updates this node's entry in ``MachineStatus``, until cancelled."""
+        """Periodically publishes this node's status and updates its ``DRAINED`` marker file.
+
+        Runs until it is cancelled.
+        """
         while True:
             self._machine.report(self._name, self._read_status())
             self._record_drain()

@@ -1,6 +1,7 @@
 """Backup handling for a standalone node that starts with no data.
 
-The node either restores a backup, or verifies that it isn't overlooking one by starting empty.
+If ``cluster.restore-from`` is set, the node restores that backup. Otherwise, it refuses to start
+empty if its snapshot destination already holds a backup.
 """
 
 import os
@@ -17,7 +18,7 @@ log = logger("node")
 
 
 def has_data(config: Config) -> bool:
-    """Returns whether the node's data directory has been created."""
+    """Returns whether the node's data directory has been initialized."""
     return os.path.exists(config.base_dir / config.node_name / MARKER)
 
 
@@ -31,10 +32,10 @@ def needs_preparation(config: Config) -> bool:
 
 
 async def prepare_single_node(config: Config, on_progress: Callable[[str], None]) -> None:
-    """Prepares the first start of a single node that has no data.
+    """Restores a backup for a standalone node with no data, or checks that it may start empty.
 
-    If ``cluster.restore-from`` is set, the data directory is restored atomically. Otherwise, this
-    checks that there is no backup that should be restored. The work runs in a separate thread, so
+    If ``cluster.restore-from`` is set, the data directory is restored atomically. Otherwise, the
+    snapshot destination must not hold a backup. The work runs in a separate thread, so
     ``on_progress`` must be thread-safe. Cancellation doesn't wait for that thread.
 
     Raises:

@@ -207,7 +207,7 @@ class HttpListeners:
         return HttpServer(application, make_codec, self._clock, limits, _chain_checks(*checks))
 
     def stop_accepting(self) -> None:
-        """Stops accepting connections, but leaves existing ones open."""
+        """Stops accepting connections and removes ``admin.sock``. Open connections are kept."""
         for held in self._held.values():
             held.close()
         self._held.clear()
@@ -300,7 +300,7 @@ def open_certificate(tls: TlsConfig) -> "CurrentContext | None":
 
 
 def _behind(gate: Authenticator | None, on_head: OnHead) -> OnHead:
-    """Wraps ``on_head`` so that a request is held until ``gate`` can authenticate it."""
+    """Wraps ``on_head`` to defer a request while ``gate`` fetches the public key for its token."""
     if gate is None:
         return on_head
 

@@ -112,7 +112,7 @@ def _check_overlap(configs: list[Config]) -> None:
 
 
 def _check_omitted(config: Config, count: int) -> None:
-    """Refuses to lower the process count if that would drop a node that hasn't been drained."""
+    """Raises ``InvalidConfiguration`` if ``count`` omits a process that hasn't been drained."""
     needed = {number: name for number, name in _find_needed(config).items() if number > count}
     if needed:
         drains = " and ".join(f"`perdure nodes remove {name} --drain`" for name in needed.values())

@@ -93,7 +93,7 @@ class Node:
         return self._startup.report_ready(components)
 
     def cancel_start(self) -> None:
-        """Cancels a ``start`` that is waiting for other nodes."""
+        """Cancels ``start`` at any step that can block indefinitely, such as joining a cluster."""
         self._shutdown.is_requested = True
         self._startup.cancel_waits()
 
@@ -181,7 +181,7 @@ class Node:
 
     @property
     def components(self) -> CoreComponents:
-        """The components of a node that has started."""
+        """The node's core components. They are available only once ``start`` has opened them."""
         assert self._components is not None
         return self._components
 
@@ -197,7 +197,7 @@ class Node:
 
     @property
     def worker_group(self) -> "WorkerGroup | None":
-        """The workers that this node supervises, once they have been started."""
+        """The workers that this node supervises, or None if it hasn't started any."""
         return self._workers.group if self._workers is not None else None
 
     def socket_path(self) -> str:
@@ -228,10 +228,12 @@ class Node:
     async def stop(self, *, is_clean: bool) -> None:
         """Shuts the node down, and closes everything that it has opened.
 
-        If ``is_clean`` is true, clients can move to another node, and waiting requests get up to
-        ``shutdown-timeout`` to finish. The node then hands over leadership and flushes its tables.
-        Otherwise, the components are simply closed. Supervised workers are stopped first, while the
-        ports are still open.
+        Supervised workers are stopped first, while the ports are still open. If ``is_clean`` is
+        true, the node then asks clients to reconnect elsewhere, waits for pending requests, hands
+        over leadership and flushes its tables. Otherwise, the components are simply closed.
+
+        The wait for requests is limited to ``shutdown-timeout``, or to a short fixed period if the
+        node supervises workers or is read-only.
         """
         self._shutdown.is_requested = True
         components = self._components

@@ -53,6 +53,9 @@ def run(
 ) -> int:
     """Runs a node until a stop signal or a fatal error, and returns the exit code.
 
+    If the node requests a restart, the process re-executes itself instead of returning. In one of
+    several engine processes, this returns 1 and leaves the restart to the supervisor.
+
     Args:
         sibling_sockets: The admin sockets of the other engine processes that share the ports.
         machine: The status of those processes, if they belong to a multi-machine cluster.

@@ -16,10 +16,10 @@ REPORT_SIGNALS: Final = (signal.SIGUSR1, signal.SIGUSR2)
 
 
 def stop_signals() -> list[signal.Signals]:
-    """Returns the signals that stop this process.
+    """Returns the signals that should stop this process.
 
-    Signals that are already ignored stay ignored: SIGHUP under ``nohup``, and SIGQUIT in a
-    background job.
+    SIGTERM and SIGINT are always included. SIGHUP and SIGQUIT are omitted if they are already
+    ignored, as happens under ``nohup`` and in a background job, respectively.
     """
     optional = (signal.SIGHUP, signal.SIGQUIT)
     not_ignored = [each for each in optional if signal.getsignal(each) is not signal.SIG_IGN]

@@ -281,7 +281,10 @@ class Startup:
         return self._storage.open(), None, metrics
 
     def _join_machine(self) -> "EngineProcess | None":
-        """Starts publishing this node's status, if it is one of a machine's engine processes."""
+        """Starts sharing this node's status with the other engine processes on its machine.
+
+        Returns None unless the machine runs several engine processes and belongs to a cluster.
+        """
         if self._host.machine is None:
             return None
         from perdure.server.engine_process import EngineProcess
@@ -389,7 +392,10 @@ class Startup:
         )
 
     async def _load_access(self, metadata: NodeMetadata) -> PortAuthenticators:
-        """Loads the access settings and API keys, and watches for external changes if needed."""
+        """Loads the access settings and API keys, and returns the ports' authenticators.
+
+        In a cluster, or if an access file is configured, this also starts watching for changes.
+        """
         authenticators = make_authenticators(
             self._config,
             metadata.registers,

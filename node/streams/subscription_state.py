@@ -281,7 +281,7 @@ class SubscriptionState:
         return None
 
     def count_streams(self, now_ms: int) -> None:
-        """Updates the stream counts that listings and metrics report."""
+        """Updates the stream counts and backlog timestamp that listings and metrics report."""
         known = self.subscription
         behind_count = sum(each.is_behind for each in self.cursors.values())
         since_ms = now_ms if self._has_moved else known.behind_since_ms or now_ms
@@ -293,11 +293,10 @@ class SubscriptionState:
         )
 
     def begin(self, id: str, now_ms: int, worker: str = "") -> list[StreamLink]:
-        """Records that a consumer is being notified, or that ``worker`` has claimed the lease.
+        """Starts a wake with the given ``id``, or lets ``worker`` claim the one in progress.
 
-        ``id`` identifies the new ``Wake``, unless one is already in progress. A webhook's lease
-        starts immediately, and a ``pull-wake`` lease only when it is claimed. Returns the streams
-        that have unprocessed content.
+        A webhook's lease starts immediately, but a ``pull-wake`` lease starts only when a worker
+        claims it. Returns up to ``SUBSCRIPTION_WAKE_STREAMS_MAX`` streams with unprocessed content.
         """
         known = self.subscription
         has_lease = bool(worker) or known.spec.type == WEBHOOK
@@ -335,7 +334,7 @@ class SubscriptionState:
         self.subscription = replace(self.subscription, failures=0, problem="", retry_at_ms=0)
 
     def fail(self, problem: str, now_ms: int, jitter: float) -> None:
-        """Records a failure to notify the consumer, and sets a retry time with exponential backoff.
+        """Ends the wake after a failed delivery, and sets a retry time with exponential backoff.
 
         ``jitter`` is a random factor close to 1 that scales the delay.
         """
@@ -350,10 +349,10 @@ class SubscriptionState:
         )
 
     def next_poll(self) -> int:
-        """Returns when to check on the subscription next: when its lease or backoff ends.
+        """Records and returns the time of the next poll, which the caller must then schedule.
 
-        The time is recorded as scheduled, so the caller must schedule the poll. Returns 0 if no
-        poll is needed, or if one is already due by then.
+        A poll is due when the lease or backoff ends. Returns 0 if no poll is needed, or if one is
+        already scheduled for that time or earlier.
         """
         known = self.subscription
         due_ms = known.wake.ends_at_ms if known.wake is not None else known.retry_at_ms

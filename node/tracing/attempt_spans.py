@@ -117,7 +117,11 @@ class AttemptTrace:
                     self._add_event(type_name(effect.type_code))
 
     def end(self, outcome: str, error: str | None) -> None:
-        """Ends and emits the attempt's span. ``error`` is the failure message, if any."""
+        """Ends and emits the attempt's span. ``error`` is the failure message, if any.
+
+        The spans of unfinished steps are emitted as errors if the attempt failed, and are discarded
+        otherwise.
+        """
         for step in self._steps.values():
             if error is not None:
                 self._end_step(step, UNFINISHED)

@@ -25,8 +25,9 @@ class CollectorAddress(msgspec.Struct, frozen=True):
 def read_collector_addresses(url: str) -> tuple[CollectorAddress, ...]:
     """Returns the addresses to try for a ``tracing-endpoint`` URL, most likely first.
 
-    An ``http`` or ``https`` URL without a path could mean either protocol. gRPC is tried first on
-    its standard port, 4317. For HTTP, the path defaults to ``/v1/traces``.
+    An ``http`` or ``https`` URL could mean either gRPC or HTTP. If it uses gRPC's standard port,
+    4317, gRPC is tried first. Otherwise HTTP is tried first, followed by gRPC if the URL has no
+    path. For HTTP, the path defaults to ``/v1/traces``.
     """
     parts = urlsplit(url)
     is_secure = parts.scheme in _SECURE

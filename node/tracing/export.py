@@ -18,16 +18,16 @@ class Sink(Protocol):
 
     @property
     def problem(self) -> str:
-        """The reason why the last export failed, or an empty string."""
+        """An error message if the last export failed, or an empty string otherwise."""
         ...
 
     def close(self) -> None:
-        """Flushes queued spans. This may block."""
+        """Flushes queued spans and stops exporting. This may block."""
         ...
 
 
 class Tracing:
-    """A handle to the running span exporter, which the node uses to emit spans and to stop it."""
+    """A handle through which the node emits spans and shuts down the exporter."""
 
     def __init__(self, sink: Sink, closing: Executor) -> None:
         self._sink = sink
@@ -36,7 +36,7 @@ class Tracing:
 
     @property
     def problem(self) -> str:
-        """The reason why the last export failed, or an empty string."""
+        """An error message if the last export failed, or an empty string otherwise."""
         return self._sink.problem
 
     async def aclose(self, *, is_clean: bool) -> None:

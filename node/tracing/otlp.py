@@ -56,13 +56,16 @@ class OtlpSink:
         return self._exporter.problem
 
     def emit(self, span: Span) -> None:
-        """Queues a span without blocking."""
+        """Queues a span without blocking. If the queue is full, the oldest span is dropped."""
         self._waiting.append(span)
         if len(self._waiting) == TRACE_SPANS_PER_BATCH_MAX:
             self._is_due.set()
 
     def close(self) -> None:
-        """Flushes the queued spans, with a timeout. This blocks, so keep it off the event loop."""
+        """Flushes the queued spans and stops the export thread, giving up after a timeout.
+
+        This blocks, so don't call it from the event loop.
+        """
         self._exporter.begin_shutdown()
         self._is_closing = True
         self._is_due.set()
@@ -82,7 +85,7 @@ class OtlpSink:
 
 
 class Sender:
-    """One protocol (gRPC or HTTP) to try with the collector. Its exporter is created on demand."""
+    """Lazily creates the exporter for one protocol that the collector may speak (gRPC or HTTP)."""
 
     def __init__(self, protocol: str, make: Callable[[], Exporter]) -> None:
         self.protocol = protocol
@@ -121,7 +124,7 @@ class StoppableExporter:
 
     @property
     def problem(self) -> str:
-        """The reason why the last export failed, or an empty string."""
+        """An error message if the last export failed, or an empty string otherwise."""
         protocols = " and ".join(each.protocol for each in self._senders)
         return (
             f"the collector hasn't accepted any traces over {protocols}" if self._has_failed else ""

@@ -29,7 +29,10 @@ class GrpcExporter:
         self._call = make_call(_METHOD)
 
     def export(self, request: bytes) -> bool:
-        """Sends a batch. The export timeout includes the time spent waiting for a connection."""
+        """Sends a batch, and returns whether the collector accepted it.
+
+        Time spent waiting for a connection counts toward the export timeout.
+        """
         try:
             self._call(
                 request,

@@ -112,7 +112,10 @@ class WebhookDelivery:
         self.client.close()
 
     def failing(self) -> dict[str, str]:
-        """Returns the error for each enabled hook whose last request failed."""
+        """Returns the error for each enabled hook whose last request failed, by hook name.
+
+        Also discards the errors of hooks that have since been changed or removed.
+        """
         hooks = self._ruleset().hooks
         failures = self._last_failures = {
             name: each for name, each in self._last_failures.items() if hooks.get(name) == each[0]

@@ -154,9 +154,10 @@ def forward_events(ruleset: Ruleset, handlers: Container[str], catalogue: Catalo
 
 
 def handlers_with_call_options(services: Iterable[Service]) -> set[str]:
-    """Returns the handlers that declare per-call options, such as pools or debouncing.
+    """Returns the ``Service/handler`` names of the handlers that declare per-call options.
 
-    Hooks must reach these handlers through ``WebhookDelivery.forward``, which applies the options.
+    Hooks must reach these handlers through ``WebhookDelivery.forward``, which applies options such
+    as pools and debouncing.
     """
     return declaring(services, *_CALL_METADATA)
 

@@ -1,6 +1,6 @@
 """Secret references of the form ``env:NAME`` or ``file:/path``.
 
-Settings store only the reference, which keeps secrets out of registers, logs and backups.
+Settings store only the reference, which keeps secrets out of the metadata store, logs and backups.
 """
 
 import os

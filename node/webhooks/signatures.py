@@ -62,7 +62,8 @@ class WrongSignature(Exception):
 class SigningKey:
     """Signs Durable Streams webhooks with Ed25519, and issues tokens to stream consumers.
 
-    Both keys are derived from ``secret``, which must be the same on all nodes.
+    The signing key and the token key are both derived from ``secret``, which must be the same on
+    all nodes.
     """
 
     def __init__(self, secret: bytes) -> None:
@@ -82,7 +83,7 @@ class SigningKey:
         return msgspec.json.encode({"keys": [key]})
 
     def sign(self, timestamp: int, body: bytes) -> str:
-        """Returns the value of a request's ``webhook-signature`` header."""
+        """Signs a timestamp and body, and returns the ``webhook-signature`` header value."""
         signature = self._private_key.sign(f"{timestamp}.".encode() + body)
         return f"t={timestamp},kid={self.id},ed25519={_base64url(signature)}"
 

@@ -138,8 +138,8 @@ class ConnectedWorkers:
         """Returns the ids of the workers that should receive a deployment's new requests.
 
         Workers that are draining or full are excluded, as are those on other hosts if ``host`` is
-        given. Of the rest, only the best tier is returned: responsive workers are preferred, and
-        then those that aren't supervised by another node.
+        given. Unresponsive workers are returned only if there are no responsive ones. Within either
+        group, workers supervised by another node are returned only if there are no others.
         """
         ranked: dict[tuple[bool, bool], list[str]] = {}
         for id, worker in self._on_host(host).items():
@@ -171,7 +171,7 @@ class ConnectedWorkers:
         return any(each.has_capacity() and not each.is_draining for each in connections)
 
     def is_distant(self, worker: WorkerInfo) -> bool:
-        """Returns whether requests to a worker are known to leave this node's zone."""
+        """Returns whether a worker, or the node that relays it, is known to be in another zone."""
         return bool(self.zone) and not {worker.zone, worker.relay_zone} <= {self.zone, ""}
 
     def is_responsive(self, id: str) -> bool:

@@ -38,7 +38,7 @@ class CrashLoops:
         self._lost: dict[str, CrashSite] = {}  # workers that have yet to reconnect or be replaced
 
     def find(self, now_ms: int) -> dict[str, str]:
-        """Returns the workers that are in a crash loop, with the cause of the last crash."""
+        """Maps a description of each crash-looping worker to the cause of its last crash."""
         return {
             streak.worker: streak.cause
             for streak in self._streaks.values()

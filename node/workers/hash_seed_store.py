@@ -28,7 +28,9 @@ class HashSeedStore:
         self._seed: HashSeed | None = None
 
     async def load(self) -> HashSeed:
-        """Returns the seed. If several nodes create it concurrently, they all get the same one.
+        """Returns the cluster's hash seed, creating and storing it if there isn't one yet.
+
+        If several nodes try to create it concurrently, they all get the same seed.
 
         Raises:
             PerdureError: The metadata can't be read or written now.

@@ -57,10 +57,11 @@ class Claimant:
             raise Conflict(describe_owner(next(iter(deployment.services)), deployment))
 
     def claim(self, registry: Registry, program: str, services: set[str]) -> Registry:
-        """Makes this caller the owner of a program's unowned deployments.
+        """Returns a registry in which this caller owns a program's previously unowned deployments.
 
         A deployment is unowned if its owner is empty or is an API key that is no longer valid. It
-        is claimed only if ``services`` includes all of its services. Returns the updated registry.
+        is claimed only if ``services`` includes all of its services. The node's own OS user never
+        becomes an owner.
         """
         claimed = {
             id: replace(deployment, metadata={**deployment.metadata, OWNER: self.name})

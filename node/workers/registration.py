@@ -92,7 +92,8 @@ def find_owners(
 ) -> dict[str, str]:
     """Finds the services in ``names`` that belong to another program, project or owner.
 
-    Returns a mapping from service name to the owning deployment's id.
+    Returns a mapping from service name to the owning deployment's id. The mapping is empty if
+    ``announcement.replaces`` is set, because the worker then takes those services over.
     """
     if announcement.replaces:
         return {}
@@ -184,7 +185,11 @@ def _latest(registry: Registry, names: set[str]) -> dict[str, Deployment]:
 def _identity(
     registry: Registry, announcement: Announcement, claimant: Claimant, own: set[str]
 ) -> dict[str, str]:
-    """Returns a new version's owner and project, normally inherited from the previous version."""
+    """Returns the metadata that records a new version's owner and project.
+
+    Both are inherited from the previous version. If there is none, or ``announcement.replaces`` is
+    set, the claimant becomes the owner. A project named in the announcement takes precedence.
+    """
     identity = {OWNER: claimant.name}
     previous = next(iter(_latest(registry, own).values()), None)
     if previous is not None and not announcement.replaces:

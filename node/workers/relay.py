@@ -59,7 +59,7 @@ Returns a callback that takes over the connection, or raises PerdureError to rej
 
 
 class OtherNodes:
-    """Relays this node's workers to other nodes, and accepts the workers that they relay."""
+    """Relays worker connections to other nodes, and accepts those relayed to this node."""
 
     def __init__(
         self,
@@ -100,7 +100,8 @@ class OtherNodes:
     ) -> None:
         """Relays a worker's connection to another node.
 
-        ``upgrade`` returns the worker's upgraded connection, or None if it has disconnected.
+        Once that node has accepted the worker, ``upgrade`` is called with the response headers. It
+        returns the upgraded connection, or None if the worker has disconnected.
 
         Raises:
             PerdureError: The other node is unreachable or rejected the worker.

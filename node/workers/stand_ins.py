@@ -15,6 +15,7 @@ from perdure.node.workers.ownership import OWNER, PROJECT
 def follow_workers(registry: Registry, hosts: Container[str], *, may_fall_back: bool) -> Registry:
     """Points each service's latest revision at a version that has connected workers.
 
+    A fallback that differs only in code isn't recorded, because calls are routed to it anyway.
     Returns the updated registry, or the same object if nothing changed.
 
     Args:

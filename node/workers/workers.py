@@ -193,7 +193,11 @@ class Workers:
         self._is_listening.set()
 
     def on_connected(self, id: str) -> None:
-        """Handles a new connection from a worker, which may be returning after an outage."""
+        """Handles a new connection from a worker, which may be returning after an outage.
+
+        Asks the worker for its running steps, sends its freeze limit, starts tracking its slots,
+        and wakes the attempts that were waiting for the worker or its host.
+        """
         self._absent_since.pop(id, None)
         self._run(self._request_claims(id, self._subscribers))
         self._run(self._send_freeze_limit(id))
@@ -241,7 +245,8 @@ class Workers:
     async def _send_freeze_limit(self, id: str) -> None:
         """Tells a worker how long it may be frozen before its supervisor replaces it.
 
-        Any of its handlers could be holding the GIL, so the longest timeouts apply.
+        Any of its handlers could be holding the GIL, so the limit is based on the handler with the
+        longest timeouts.
         """
         worker, catalogue = self.describe(id, ""), self._catalogue()
         if (deployment := catalogue.registry.deployments.get(worker.deployment)) is None:

@@ -93,9 +93,10 @@ class EngineSupervisor:
         self._failed: int | None = None
 
     def run(self, on_ready: Callable[[list[ReadyInfo]], None]) -> int:
-        """Supervises the processes until a stop signal arrives or initial startup fails.
+        """Starts and supervises the engine processes, and returns the exit code.
 
-        ``on_ready`` is called once, when all processes are serving. Returns the exit code.
+        Runs until a stop signal arrives, initial startup fails, or every process has been removed
+        from the cluster. ``on_ready`` is called once, when all processes are serving.
         """
         with ExitStack() as stack:
             self._catch_signals(stack)
@@ -324,6 +325,8 @@ class SharedPorts:
 
     def reserve(self, address: Address, key: str) -> Address:
         """Binds an address and returns it, with port 0 replaced by the assigned port.
+
+        ``key`` names the setting that the address came from, for the error message.
 
         Raises:
             AddressInUse: another program is using the address.

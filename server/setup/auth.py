@@ -25,10 +25,10 @@ log = logger("access")
 def make_authenticators(
     config: Config, metadata: Registers, clock: Clock, entropy: Entropy, start: Start
 ) -> PortAuthenticators:
-    """Creates the authenticators for the ingress, admin and metrics ports.
+    """Creates the authenticators for the ingress and admin ports, and the metrics port if closed.
 
-    They know no API keys until the caller awaits ``store.load()`` on the result, which must happen
-    before the ports accept requests. ``start`` is used to spawn background tasks.
+    Before the ports accept requests, the caller must load the API keys by awaiting ``store.load()``
+    on the result. ``start`` is used to spawn background tasks.
     """
     digests = FileDigests(metadata, config.node_name) if config.is_clustered else None
     if config.auth.access_file is None:

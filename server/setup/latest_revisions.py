@@ -37,8 +37,8 @@ class LatestRevisions:
     async def on_announced(self, deployment: Deployment) -> None:
         """Recomputes the latest revisions, counting a new worker of ``deployment`` as connected.
 
-        This is called during the worker's handshake. Its deployment doesn't take over a service
-        from a preferred version that still has workers.
+        This is called during the worker's handshake. A service stays with its preferred version
+        (the newest, unless an operator chose another) as long as that version has workers.
 
         Raises:
             MetadataConflict, MetadataUnavailable: The registry can't be written now.

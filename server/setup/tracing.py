@@ -11,7 +11,7 @@ from perdure.node.tracing import export, tracer
 def open_tracing(
     config: Config, identity: Identity, clock: Clock, entropy: Entropy
 ) -> tuple[export.Tracing, tracer.Tracer]:
-    """Returns the node's span exporter and tracer."""
+    """Starts exporting spans to ``tracing-endpoint``, and returns the exporter and a tracer."""
     assert config.tracing_endpoint is not None
     headers = [(name, value.reveal()) for name, value in config.tracing_headers]
     resource = {

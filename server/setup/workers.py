@@ -115,11 +115,11 @@ class ConnectedPrograms:
     def accept(self, process: WorkerInfo, is_local: bool) -> Callable[[asyncio.Transport], None]:
         """Accepts a worker that connected to another node, which relays its connection to this one.
 
-        Returns a callback to call with the connection's transport. ``is_local`` means that the
+        Returns a callback that takes over the connection's transport. ``is_local`` means that the
         worker runs as the same OS user as the relaying node, and so needs no credentials.
 
         Raises:
-            DeploymentNotFound: see ``ConnectEndpoint.accept``.
+            DeploymentNotFound: The worker's program isn't in this node's copy of the registry.
         """
         return self.endpoint.accept(process, None if is_local else self._gate)
 
