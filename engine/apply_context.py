@@ -139,7 +139,7 @@ class ApplyContext:
     ) -> None:
         """Stores a housekeeping timer, such as a retention expiry or a pool's wake-up time.
 
-        Unlike ``set_timer``, this never files the timer under a particular handler.
+        Unlike ``set_timer``, this never puts the timer in a per-handler queue.
         """
         key = timer_key(min(fire_at_ms, TIME_MS_MAX), kind, target, number)
         timers_of(self.store, kind).put(key, lsn)
@@ -159,7 +159,10 @@ class ApplyContext:
         return group
 
     def object_of(self, spec: Spec) -> bytes:
-        """Returns the key prefix for the rows of the object or workflow targeted by ``spec``."""
+        """Returns the key prefix for the rows of the object or workflow targeted by ``spec``.
+
+        Like ``object``, this may add a row to the ``names`` table.
+        """
         assert spec.target.key is not None
         return self.object(filed_service(spec.target.service, spec.flow), spec.target.key)
 

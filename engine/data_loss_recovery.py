@@ -301,9 +301,10 @@ def _result_request(
 def _id_request(caller: InvocationId, spec: Spec, entry: Entry) -> RequestResult | None:
     """Builds a request for the id of the shared invocation that a call has joined.
 
-    Returns None if the entry isn't a debounced, batched or unique call. The response contains the
-    call's own id as a fallback. It arrives after all messages that survived the data loss, so it
-    takes effect only if the message with the real id was lost.
+    Returns None if the entry isn't a debounced, batched or unique call.
+
+    The receiver simply echoes the call's own id, as a fallback. That reply arrives after all
+    messages that survived the data loss, so it is used only if the real id was lost.
     """
     if entry.call is None or entry.call.coalescing is None:
         return None

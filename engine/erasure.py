@@ -156,11 +156,10 @@ def _is_child_in_version_6(store: PartitionStore, command: Erase, spec: Spec) ->
 
 
 def _erase_calls(context: ApplyContext, command: Erase, row: Invocation) -> bool:
-    """Detaches the calls covered by an erasure from an invocation that other calls may share.
+    """Removes the erased calls from an invocation, and returns whether to delete the invocation.
 
-    Returns True if all its calls are covered, in which case the whole invocation must be deleted. A
-    call whose label has a different value, such as another customer's ID, is kept even if its
-    caller is being erased.
+    If the erasure covers every call, this changes nothing and returns True. A call whose label has
+    a different value, such as another customer's ID, is kept even if its caller is being erased.
     """
     store, parent = context.store, command.parent
     if isinstance(row, Scheduled) and (inputs := store.coalesced_inputs.scan(command.id)):

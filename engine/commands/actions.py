@@ -287,7 +287,7 @@ class Rejected(msgspec.Struct, frozen=True):
 
 
 class Recorded(msgspec.Struct, frozen=True, gc=False):
-    """The outcome of a successful ``Effects`` command, which locates its new journal entries."""
+    """The outcome of a successful ``Effects`` command: the indices of its new journal entries."""
 
     # The journal index of each appended command or step result, in order.
     indices: tuple[int, ...]
@@ -318,7 +318,7 @@ class RunsAccepted(msgspec.Struct, frozen=True):
 
 
 class Ingested(msgspec.Struct, frozen=True):
-    """The outcome of ``Ingest``. A stale batch is ignored rather than applied."""
+    """The outcome of ``Ingest``. ``is_applied`` is false if the batch was ignored as stale."""
 
     is_applied: bool
 

@@ -322,7 +322,7 @@ class SkipMessages(msgspec.Struct, frozen=True, array_like=True, tag=18, gc=Fals
 
 
 class RequestResults(msgspec.Struct, frozen=True, array_like=True, tag=19, gc=False):
-    """Requests any results that the given invocations are still waiting for after data loss."""
+    """Repeats the given invocations' outstanding requests for results after data loss."""
 
     ids: tuple[InvocationId, ...]
     # In the final batch, the LSN since which all invocations have been processed. Otherwise 0.
@@ -478,8 +478,8 @@ class LeaveInvocation(msgspec.Struct, frozen=True, array_like=True, tag=54, gc=F
 class ReleaseParked(msgspec.Struct, frozen=True, array_like=True, tag=53, gc=False):
     """Retries or discards source records that were parked because they couldn't become calls.
 
-    Each item of ``records`` is the number of a record to delete, and the call to make for it, if
-    any.
+    ``records`` contains ``(record number, call)`` pairs. Each record is deleted, and its call is
+    made unless it is None.
     """
 
     subscription: str

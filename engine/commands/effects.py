@@ -120,7 +120,7 @@ class BindHost(msgspec.Struct, frozen=True, array_like=True, tag=11, gc=False):
 
 
 class SetLabels(msgspec.Struct, frozen=True, array_like=True, tag=12, gc=False):
-    """The handler has changed its labels. An empty value removes the label."""
+    """Updates the invocation's labels at the handler's request. An empty value removes a label."""
 
     changes: Labels
 

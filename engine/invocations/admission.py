@@ -43,7 +43,8 @@ from perdure.proto.frames import MessageType
 def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Rejected:
     """Creates an invocation for a call, or returns ``Existing`` if the id is already in use.
 
-    A call from a client is rejected if it would have to wait in a full queue.
+    A handler that makes a duplicate call is normally attached to the existing invocation. A call
+    from a client is rejected if it would have to wait in a full queue.
     """
     known = context.store.invocations.get(command.id)
     if known is not None:
@@ -90,9 +91,10 @@ def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Reje
 
 
 def _find_rejection(context: ApplyContext, command: Invoke) -> Rejected | None:
-    """Returns why a client's call must be rejected, or None if it can be accepted.
+    """Returns ``Rejected`` if a client's call would have to wait in a full queue, or else None.
 
-    Calls from handlers are never rejected, because the caller can't undo the work that led to them.
+    A rejection also emits ``CallRejected``. Calls from handlers are never rejected, because the
+    caller can't undo the work that led to them.
     """
     flow = command.flow
     if (
@@ -118,7 +120,7 @@ def start_or_queue(
     has_attachers: bool,
     before: Status | None = None,
 ) -> None:
-    """Starts the invocation, or queues it if its key is locked by another invocation.
+    """Starts an invocation, or queues it if it has to wait for its object's lock or for a slot.
 
     ``before`` is the previous status, or None for a new invocation.
     """

@@ -63,7 +63,7 @@ def _record_attempt(
 
 
 def _record_retry(store: PartitionStore, target: InvocationId, effect: RecordRetry) -> None:
-    """Records when the handler was retried after its latest recorded attempt."""
+    """Sets ``retried_at_ms`` on the handler's latest recorded attempt, unless it is already set."""
     history = store.attempt_histories.get(target, index_suffix(HANDLER))
     if history is not None and not history.latest.retried_at_ms:
         latest = replace(history.latest, retried_at_ms=effect.started_at_ms)

@@ -164,7 +164,7 @@ def _combine(combinator: int, outcomes: list[State], pending_tree: Future) -> Fu
 
 
 def _common_outcome(outcomes: list[State]) -> State:
-    """Returns the outcome that all children share, or INDETERMINATE if they differ."""
+    """Returns the outcome shared by all completed children, or INDETERMINATE if they differ."""
     return outcomes[0] if len(set(outcomes)) == 1 else State.INDETERMINATE
 
 

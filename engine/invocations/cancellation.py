@@ -77,7 +77,10 @@ def cancel(
 
 
 def kill(context: ApplyContext, target: InvocationId, failure: Failure = KILLED) -> OperatorResult:
-    """Ends an invocation immediately, along with every invocation that it called."""
+    """Ends an invocation without letting it clean up, and propagates the kill to its children.
+
+    A shared child keeps running if it has other callers.
+    """
     row = context.store.invocations.get(target)
     if row is None or isinstance(row, Completed):
         return rejection_for(row)
@@ -86,7 +89,7 @@ def kill(context: ApplyContext, target: InvocationId, failure: Failure = KILLED)
 
 
 def erase(context: ApplyContext, target: InvocationId, row: Invocation) -> None:
-    """Kills an invocation and deletes all its data, without notifying hooks, history or traces."""
+    """Kills an invocation and deletes all its data, leaving no hook events, history or traces."""
     kill(context, target, ERASED)
     record = context.store.invocations.get(target)
     assert record is None or isinstance(record, Completed)

@@ -30,7 +30,7 @@ def children(
 ) -> Iterator[InvocationId]:
     """Yields the id of each invocation called by ``target``, including through one-way calls.
 
-    Debounced and batched calls are omitted, because their invocations may have other callers.
+    Debounced, batched and unique calls are omitted, because they may share their invocations.
     """
     for index in range(1, progress.journal_length):
         entry = context.store.journal.get(target, index_suffix(index))
@@ -84,16 +84,16 @@ def unfinished_cancelled_calls(store: PartitionStore, target: InvocationId) -> t
 
 
 def first_own_lsn(spec: Spec) -> int:
-    """Returns the ``accepted_lsn`` of the oldest run whose calls the current run has inherited.
+    """Returns the ``accepted_lsn`` of the oldest run whose calls belong to the current run.
 
-    If the current run hasn't inherited any calls, its own ``accepted_lsn`` is returned.
+    This is the current run's own LSN, unless it has inherited calls from earlier runs.
     """
     adopted = spec.prefix.adopted if spec.prefix is not None else ()
     return adopted[0][0] if adopted else spec.accepted_lsn
 
 
 def kill_all(end: Termination) -> None:
-    """Propagates a kill to all children.
+    """Kills the children of a killed invocation, and withdraws its calls from shared invocations.
 
     Cancellations are propagated by the SDK instead, and erasures by ``erasure.py``.
     """
@@ -115,10 +115,11 @@ def detach(handover: ContinueHandover) -> None:
 
 
 def keep_or_cancel(rerun: RerunHandover) -> None:
-    """Decides what happens to an invocation's children when it is rerun.
+    """Transfers an invocation's children to its rerun, or cancels them.
 
     If the invocation is unfinished, the new run inherits the calls in the retained part of the
-    journal. Children from the discarded part are cancelled if the rerun would create them again.
+    journal, and children from the discarded part are cancelled if the rerun would duplicate them.
+    The children of a completed invocation are left alone.
     """
     old = rerun.row.spec
     if rerun.attaches_to_workflows:

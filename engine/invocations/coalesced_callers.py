@@ -100,12 +100,12 @@ def leave_invocation(context: ApplyContext, command: LeaveInvocation) -> None:
 def _select_leaving(
     store: PartitionStore, command: LeaveInvocation, calls: dict[bytes, CallerSink]
 ) -> dict[bytes, CallerSink]:
-    """Returns the calls to remove. Calls made before ``continue_as_new`` are never removed.
+    """Returns the subset of ``calls`` that ``command`` withdraws from a shared invocation.
 
-    A cancellation doesn't identify the call that it is meant for. A caller's calls are therefore
-    removed together, once it has sent as many cancellations as it has calls in the shared
-    invocation. A cancelled handler cancels only the calls that it awaits, so its one-way calls
-    remain.
+    A cancellation doesn't say which call it is for, so a caller's calls are withdrawn together,
+    once it has sent a cancellation for each. A cancelled handler cancels only the calls that it
+    awaits, so its one-way calls remain unless it has made no others. Calls made before
+    ``continue_as_new`` are never withdrawn.
     """
     own = {suffix: sink for suffix, sink in calls.items() if sink.caller == command.caller}
     since_lsn = command.since_lsn if store.apply_version >= LIFECYCLE else 0

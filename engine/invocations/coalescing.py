@@ -207,8 +207,8 @@ def add_caller(context: ApplyContext, shared: InvocationId, sink: CallerSink | N
     for a client. Each call from a handler has its own row, so that it can be withdrawn. Clients
     can't withdraw their calls, so they all share one row.
 
-    A subscription uses one sink for several records, and counts its unfinished invocations. If its
-    sink is already attached, the call adds no invocation, so it is completed immediately.
+    A subscription uses one sink for several records. If that sink is already attached, it is sent a
+    completion immediately, to keep the subscription's count of unfinished invocations accurate.
     """
     if sink is None:
         sink = CallerSink(shared, 0, 0, MessageType.CALL_INVOCATION_ID_COMPLETION)

@@ -72,7 +72,11 @@ def complete(context: ApplyContext, command: Complete) -> None:
 
 
 def signal(context: ApplyContext, command: Signal) -> None:
-    """Delivers a signal to an invocation, or to its reruns if it has already ended."""
+    """Delivers a signal to an invocation. The cancel signal is handled by ``cancel``.
+
+    If the invocation has ended, the signal is dropped unless it is an awakeable's result, which is
+    passed on to the invocation's reruns.
+    """
     if command.index == notifications.CANCEL_SIGNAL:
         cancel(context, command.id, CancelReason.REQUESTED)
         return
@@ -102,7 +106,11 @@ def _receive_signal(
 
 
 def attach(context: ApplyContext, command: Attach) -> None:
-    """Sends an invocation's result to a caller, either immediately or once the invocation ends."""
+    """Sends an invocation's result to a caller, either immediately or once the invocation ends.
+
+    If there is no result yet and ``command.wait`` is false, an empty completion is sent instead.
+    If the invocation is unknown, the caller receives ``NOT_FOUND``.
+    """
     row = context.store.invocations.get(command.id)
     sink = command.sink
     match row:
@@ -178,7 +186,7 @@ def _wake(
 def is_adopted(spec: Spec, sink: CallerSink) -> bool:
     """Returns whether the current run should accept a result addressed to an earlier run.
 
-    It should if it is a rerun that has retained the command to which ``sink`` refers.
+    A rerun accepts such a result if it has retained the command that ``sink`` refers to.
     """
     adopted = spec.prefix.adopted if spec.prefix is not None else ()
     return any(sink.accepted_lsn == lsn and sink.completion_id <= last for lsn, last in adopted)

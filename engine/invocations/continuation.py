@@ -22,7 +22,11 @@ from perdure.proto.runs import Continuation
 def continue_as_new(
     context: ApplyContext, target: InvocationId, row: Invoked, request: Continuation, value: bytes
 ) -> None:
-    """Starts the next run on the latest deployment, with ``value`` as the run's input."""
+    """Starts the next run on the latest deployment, with ``value`` as the run's input.
+
+    If the current run began with a cancel signal and never consumed it, the invocation ends as
+    cancelled instead.
+    """
     spec = row.spec
     journal = [entry for _, entry in context.store.journal.scan(target)]
     earlier_cancels = len(spec.run.earlier_cancels) if spec.run is not None else 0

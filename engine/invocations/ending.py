@@ -40,7 +40,7 @@ def end(
     result: Result,
     outcome: InvocationOutcome,
 ) -> None:
-    """Ends an invocation in any status. ``progress`` may be newer than ``row.progress``.
+    """Ends an unfinished invocation. ``progress`` may be newer than ``row.progress``.
 
     The invocation is normally kept for its retention period. If a user cancels or kills it before
     its first run has started, it is deleted immediately, as on Restate's server.
@@ -86,7 +86,7 @@ def purge(context: ApplyContext, target: InvocationId) -> OperatorResult:
 
 
 def purge_journal(context: ApplyContext, target: InvocationId) -> OperatorResult:
-    """Deletes the journal of a completed invocation, and keeps its result."""
+    """Deletes the journal and streams of a completed invocation, but keeps its result."""
     row = context.store.invocations.get(target)
     if not isinstance(row, Completed):
         return OperatorResult.NOT_FOUND if row is None else OperatorResult.NOT_COMPLETED

@@ -212,9 +212,9 @@ def _create(context: ApplyContext, opening: Opening, accepted_lsn: int, run: int
 
 
 def delete_unless_expired(removal: Removal) -> None:
-    """Deletes an invocation's streams when it is purged on request.
+    """Deletes an invocation's streams if the invocation or its journal is explicitly purged.
 
-    If the invocation has merely expired, its streams remain until their own expiry time.
+    If either has merely expired, the streams remain until their own expiry time.
     """
     record = removal.record
     if record is not None and record.progress.has_attachers and not removal.is_expired:

@@ -358,11 +358,12 @@ def _send_signal(invocation: CommandContext, command: Append) -> None:
 
 
 def _cancel(invocation: CommandContext, target: InvocationId, is_propagated: bool) -> bool:
-    """Handles a handler's request to cancel ``target``, and returns whether it has been dealt with.
+    """Cancels ``target`` on behalf of a handler.
 
-    If other calls may share the target, the handler only withdraws its own calls. Before apply
-    version 7, this returns False for an unshared target, which must be sent an ordinary cancel
-    signal.
+    If other calls may share the target, only the handler's own calls are withdrawn.
+
+    Returns False if nothing was done and an ordinary cancel signal must be sent instead. This
+    happens only for an unshared target before apply version 7.
     """
     context, suffix = invocation.context, joined_suffix(target)
     cancel_count = context.store.notifications.get(invocation.id, suffix)

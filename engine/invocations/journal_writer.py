@@ -1,7 +1,7 @@
 """Writes to the journal of an invocation, and updates the invocation's row and indexes.
 
-Notifications from other invocations, clients and timers reach an invocation only through
-``deliver_notification``.
+Once an invocation has started, all notifications from other invocations, clients and timers reach
+it through ``deliver_notification``.
 """
 
 import msgspec
@@ -152,7 +152,7 @@ class JournalWriter:
         self._events += 1
 
     def progress(self) -> Progress:
-        """Returns the current counters for the invocation's row."""
+        """Returns the updated ``Progress`` to store in the invocation's row."""
         return Progress(
             self.length,
             self.command_count,

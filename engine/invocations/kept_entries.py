@@ -83,9 +83,9 @@ def retain(
 def retain_completed(
     journal: list[Entry], length: int, keeps_awakeables: bool
 ) -> list[Entry] | None:
-    """Returns the first ``length`` entries, plus any later entries that complete them.
+    """Returns the first ``length`` journal entries, plus any later entries with their results.
 
-    Returns None if a completion never arrived.
+    Returns None if any of the retained commands never received its result.
     """
     prefix, suffix = journal[:length], journal[length:]
     pending_ids: set[int] = set()

@@ -156,7 +156,7 @@ class KeptMessages:
 
 
 def is_plain_piece(chunk: str) -> bool:
-    """Returns whether a chunk has a name that identifies neither a step nor a call.
+    """Returns whether ``chunk`` is a non-empty chunk name that isn't tied to a step or a call.
 
     Such a name is the same in every run.
     """

@@ -49,11 +49,11 @@ def apply_claim(context: ApplyContext, command: ClaimKey) -> Accepted | Existing
 
 
 def on_call_timer(context: ApplyContext, id: InvocationId) -> None:
-    """Checks whether a call's deduplication data is still needed, when ``FORGET_CALL`` fires.
+    """Handles a ``FORGET_CALL`` timer by checking whether deduplication data is still needed.
 
     If ``id`` identifies a claim, this asks the call's partition whether the call still exists, and
-    sets the timer again. Otherwise, it identifies a call that joined a shared invocation, which is
-    handled by ``expire_call``.
+    sets the timer again. Otherwise, ``id`` identifies a call that joined a shared invocation, and
+    is passed to ``expire_call``.
     """
     claim = context.store.calls.get(id, CLAIM)
     if isinstance(claim, KeyClaim):

@@ -42,7 +42,10 @@ def take_key(rerun: RerunHandover) -> None:
 
 
 def release_key(end: Termination) -> None:
-    """Releases an invocation's unique key when it ends, and starts its successor, if any."""
+    """Releases an ending invocation's unique key, and schedules its successor, if any, to start.
+
+    If the invocation is itself the successor, the current holder keeps the key.
+    """
     context, store, key = end.context, end.context.store, end.spec.unique
     holder = store.unique.get(key)
     invariant(holder is not None, "an unfinished invocation has its unique key", id=end.id)

@@ -74,7 +74,10 @@ def withdraw(context: ApplyContext, target: InvocationId, row: Invocation) -> No
 
 
 def _leave_inbox(context: ApplyContext, target: InvocationId, row: Inboxed) -> None:
-    """Removes an invocation that hasn't started from its inbox or pool queue."""
+    """Removes an invocation that hasn't started from its inbox or pool queue.
+
+    If the invocation already holds its object's lock, the lock is released.
+    """
     spec, store = row.spec, context.store
     # An invocation that is waiting for a shared pool already holds its lock.
     has_lock = (

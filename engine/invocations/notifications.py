@@ -99,7 +99,7 @@ def encode_failure(outcome: Failure) -> pb.Failure:
 
 
 def decode_failure(message: pb.Failure) -> Failure:
-    """Converts a protobuf failure. A code that doesn't fit in 16 bits becomes 500."""
+    """Converts a protobuf message to a ``Failure``. Error codes above 65535 become 500."""
     code = message.code if message.code <= 0xFFFF else 500
     return Failure(code, message.message, tuple((m.key, m.value) for m in message.metadata))
 

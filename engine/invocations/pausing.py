@@ -142,7 +142,10 @@ def _skip_step_delays(context: ApplyContext, target: InvocationId, row: Started)
 
 
 def _find_started(context: ApplyContext, target: InvocationId) -> Started | OperatorResult:
-    """Returns an invocation's row, or an error if it is unknown, not yet started or completed."""
+    """Returns the row of an invocation in progress, or an ``OperatorResult`` if there is none.
+
+    The result says whether the invocation is unknown, hasn't started or has completed.
+    """
     row = context.store.invocations.get(target)
     match row:
         case None | Completed():

@@ -76,7 +76,7 @@ def back_off(
 
 
 def end_retry_delay(context: ApplyContext, target: InvocationId, accepted_lsn: int) -> None:
-    """Requeues an invocation when its retry timer fires."""
+    """Resumes an invocation when its retry timer fires, or queues it if it can't get a slot."""
     row = context.store.invocations.get(target)
     if isinstance(row, Queued) and row.retry_at_ms and row.spec.accepted_lsn == accepted_lsn:
         _join_queue(context, target, row)
@@ -99,7 +99,8 @@ def resume_cancelled(context: ApplyContext, target: InvocationId, row: Queued) -
 def leave_queue(context: ApplyContext, target: InvocationId, row: Inboxed | Queued) -> bool:
     """Removes an invocation from its pool's queue, or cancels its retry timer.
 
-    Returns False if the invocation is only waiting for its object's lock.
+    Any slots that it has already acquired are released. If it is only waiting in its object's
+    inbox, this does nothing and returns False.
     """
     flow = row.spec.flow
     assert flow is not None
@@ -115,9 +116,10 @@ def leave_queue(context: ApplyContext, target: InvocationId, row: Inboxed | Queu
 
 
 def start_waiting(context: ApplyContext, tree: PoolTree) -> None:
-    """Starts any queued invocations that can now run. Must be called at the end of a record.
+    """Starts any queued invocations that can now run.
 
-    If this function sends messages to its own partition, apply them and then call it again.
+    Call this after applying all of a record's other changes. If it produces local messages, apply
+    them and then call it again.
     """
     while tree.freed_locks:
         _pass_lock(context, tree, tree.freed_locks.pop(0))
@@ -188,7 +190,10 @@ def refresh_pools(context: ApplyContext, command: RefreshPools) -> None:
 
 
 def _start_in(context: ApplyContext, tree: PoolTree, root: bytes) -> None:
-    """Starts as many queued invocations under a root pool as its limits allow."""
+    """Starts as many queued invocations under a root pool as its limits allow.
+
+    A record can start at most ``POOL_STARTS_PER_RECORD_MAX``. The rest are left for a later scan.
+    """
     while tree.starts < POOL_STARTS_PER_RECORD_MAX:
         taken = tree.take_next(root)
         if taken is None:
