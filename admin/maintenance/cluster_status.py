@@ -183,7 +183,7 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
         return node.node == self.seen_by or not node.state.is_gone
 
     def name_of(self, node: NodeId) -> str:
-        """Returns the node's name, or its number if it is unknown."""
+        """Returns the name of a current or former member, falling back to one such as "node 3"."""
         for known in self.nodes:
             if known.node == node:
                 return known.value.name
@@ -252,11 +252,11 @@ def clustered_status(
     own: Mapping[int, PartitionStatistics],
     waiting: Mapping[int, Wait] | None = None,
 ) -> ClusterStatus:
-    """Returns the status as seen by a member of a cluster.
+    """Builds the cluster status from what this node's control plane knows.
 
     Args:
         own: The statistics of this node's partitions, by partition number.
-        waiting: This node's blocked takeovers, by partition number.
+        waiting: For each partition that this node can't take over yet, what it is waiting for.
     """
     seen = view(plane.membership, plane.detector)
     invariant(seen is not None, "a started node has read the cluster's register")

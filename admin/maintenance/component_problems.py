@@ -61,7 +61,8 @@ def find_failing(node: NodeComponents) -> dict[str, Failing]:
 def part_problems(by_part: Mapping[str, Failing]) -> Iterator[Problem]:
     """Converts the result of ``find_failing`` to problems for the cluster status.
 
-    Items of one component that fail for the same reason, such as several hooks, share a problem.
+    Failures with the same component and reason are merged. For example, three hooks that fail with
+    the same error are reported as one problem.
     """
     for name, failing in by_part.items():
         part, by_reason = PARTS[name], defaultdict[str, list[str]](list)

@@ -23,7 +23,7 @@ _REJECTED_ADVICE = {
 
 
 def connection_problems(status: ClusterStatus) -> Iterator[Problem]:
-    """Yields problems with this node's connections to its peers."""
+    """Yields warnings about rejected connections to or from peers, ignoring transient causes."""
     name = status.name_of(status.seen_by)
     for rejection in status.refusals:
         if rejection.code in _REJECTED_ADVICE:
@@ -39,7 +39,7 @@ def connection_problems(status: ClusterStatus) -> Iterator[Problem]:
 
 
 def certificate_problems(status: ClusterStatus) -> Iterator[Problem]:
-    """Yields problems with this node's certificate files."""
+    """Yields a problem for each local certificate that is unusable, expired or about to expire."""
     name = status.name_of(status.seen_by)
     for fault in status.findings.certificate_faults:
         yield Problem(

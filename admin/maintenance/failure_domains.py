@@ -37,7 +37,7 @@ class Domain(msgspec.Struct, frozen=True):
 
 
 class Impact(Enum):
-    """A consequence of losing a domain."""
+    """A kind of outage or data loss that the failure of a zone or host would cause."""
 
     RECORDS_LOST = "records_lost"
     TABLES_LOST = "tables_lost"
@@ -92,7 +92,7 @@ def up_nodes(status: ClusterStatus) -> frozenset[NodeId]:
 
 
 def down_domains(status: ClusterStatus) -> list[Domain]:
-    """Returns the zones and hosts in which no node is up."""
+    """Returns the failure domains (see ``find_domains``) whose nodes are all down."""
     up = up_nodes(status)
     return [domain for domain in find_domains(status) if not domain.nodes & up]
 
@@ -123,10 +123,10 @@ def last_zone(status: ClusterStatus) -> Domain | None:
 
 
 def risks_of(status: ClusterStatus, domain: Domain, up: frozenset[NodeId]) -> Risks:
-    """Predicts what would stop or be lost if ``domain`` failed while the ``up`` nodes are running.
+    """Predicts the outages and data loss that would result from losing ``domain``.
 
-    Partitions and metadata that are already unavailable aren't reported as stopping. Data that is
-    configured to have only one copy isn't reported either.
+    ``up`` contains the nodes that are running beforehand. The result leaves out outages that have
+    already begun, and data that is configured to have only one copy.
     """
     loss = _Loss(status.cluster, {node.node: node.value for node in status.nodes}, domain.nodes, up)
     risks: Risks = {}

@@ -46,7 +46,10 @@ class MissingHost(msgspec.Struct, frozen=True):
 
 
 class HandlerFindings(msgspec.Struct, frozen=True):
-    """Worker availability and blocked invocations for the programs that connect to this node."""
+    """This node's worker count for each service, and the invocations that no worker can run.
+
+    This covers only programs whose workers connect to the node.
+    """
 
     # The number of workers available for new calls, by service.
     processes: dict[str, int] = {}

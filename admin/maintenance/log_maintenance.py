@@ -1,8 +1,8 @@
 """Verifies logs by comparing their replicas, and seals open segments on request.
 
-A verification reads a whole log, so verifications run in the background, one at a time. The status
-and metrics show the latest result for each partition. Operators can start a verification on demand,
-and each leader also verifies its logs periodically, pausing between reads to limit the load.
+A verification reads a whole log, so it runs in the background. Those that operators request run one
+at a time. Each leader also verifies its logs periodically, pausing between reads to limit the load.
+The status and metrics show the latest result for each partition.
 """
 
 import asyncio
@@ -49,13 +49,19 @@ class Verification(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_sound(self) -> bool:
-        """True if the comparison completed without finding any problems."""
+        """True if no problem was found and the log comparison didn't fail.
+
+        This is also true while the comparison is still running, so check ``ended_at_ms`` first.
+        """
         has_wrong_tables = self.tables is not None and bool(self.tables.wrong)
         is_completed = self.failure is None and not has_wrong_tables
         return is_completed and all(report.is_sound for report in self.reports)
 
     def count(self, kind: str) -> int:
-        """Counts affected records. ``kind`` is "missing", "under_replicated" or "diverging"."""
+        """Returns the number of records that have the given kind of problem.
+
+        ``kind`` is "missing", "under_replicated" or "diverging".
+        """
         return sum(
             finding.upper - finding.lower
             for report in self.reports
@@ -120,7 +126,10 @@ class LogMaintenance:
         self._results: dict[int, Verification] = {}
 
     def verify(self, partition: int, meta: PartitionMeta) -> Verification:
-        """Starts verifying a partition's log, unless a verification is already running."""
+        """Starts verifying a partition's log in the background, and returns the current status.
+
+        If an earlier request for this partition is still in progress, no new verification starts.
+        """
         if partition not in self._under_way:
             self._results[partition] = Verification(
                 partition=partition, began_at_ms=self._clock.now_ms()
@@ -181,10 +190,11 @@ class LogMaintenance:
         return result
 
     async def run(self, interval_ms: int, led: Callable[[], Mapping[int, PartitionMeta]]) -> None:
-        """Periodically verifies the logs of the partitions returned by ``led``.
+        """Verifies the log of each partition returned by ``led`` periodically, until cancelled.
 
-        Verification is postponed while a replica is unreachable, since its copies would appear to
-        be missing. A log with a transient finding is verified again soon. Runs until cancelled.
+        An unreachable replica's records would appear to be missing, so such a result is discarded,
+        unless it also shows diverging records. A log is verified again soon if its result was
+        discarded, or if the problem that was found is probably transient.
         """
         compared: dict[int, float] = {}
         while True:
@@ -233,7 +243,7 @@ class LogMaintenance:
         return True
 
     async def aclose(self) -> None:
-        """Cancels all running verifications."""
+        """Cancels the verifications started by ``verify``, and waits for them to stop."""
         await cancel_and_wait(*self._under_way.values())
 
     async def _verify(self, partition: int, meta: PartitionMeta) -> None:

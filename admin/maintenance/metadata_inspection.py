@@ -1,4 +1,4 @@
-"""Read-only access to the metadata store: member status, registers and backups."""
+"""Read-only access to the metadata store: member status, entries (registers) and backups."""
 
 import asyncio
 from typing import Protocol, cast, runtime_checkable
@@ -42,7 +42,7 @@ class ReplicatedStore(Protocol):
 
 
 class MetadataStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """The status of the metadata store."""
+    """The health of the metadata store's members, and whether its entries can be read."""
 
     # Empty on a single node.
     members: tuple[MemberStatus, ...] = ()
@@ -127,6 +127,8 @@ class MetadataInspector:
 
     async def backup(self) -> bytes:
         """Returns a consistent snapshot of the registers, encoded as a backup file.
+
+        Session secrets are left out.
 
         Raises:
             MetadataUnavailable: The metadata can't currently be read.

@@ -212,9 +212,10 @@ async def _read_run(
     deadline: float,
     is_brief: bool,
 ) -> SortedPage:
-    """Reads matching local invocations, newest first, until ``page`` is full or a limit is hit.
+    """Reads matching invocations from local partitions into ``page``, newest first.
 
-    ``start`` contains the partitions to read, and the sort key to continue from.
+    ``start`` is ``(partitions, sort key to continue from)``. Reading stops early if the page is
+    full, the deadline passes, or ``INSPECTION_ROWS_MAX`` rows have been examined.
     """
     partitions, before = start
     if criteria.created_before_ms is not None:
@@ -297,7 +298,10 @@ def _groups(store: PartitionStore, criteria: Filter) -> list[bytes]:
 
 
 def _services(store: PartitionStore) -> list[str]:
-    """Returns a partition's service names, or an empty list if there are too many."""
+    """Returns the names of the services in a partition.
+
+    Returns an empty list if there are more than ``_SERVICES_MAX``, or if a name can't be decoded.
+    """
     services: list[str] = []
     lower = b""
     while (group := store.next_object(lower, _LAST)) is not None:
@@ -335,9 +339,10 @@ def _parse_cursor(cursor: str) -> bytes:
 
 
 def _partitions(context: Context, request: Request) -> range:
-    """Returns the partitions that may contain matching invocations.
+    """Returns the partitions to search: the one that the request specifies, or else all of them.
 
-    A key filter doesn't narrow them down, because scoped calls are stored in the scope's partition.
+    Filtering by key doesn't rule out any partitions, because a scoped call is stored in its scope's
+    partition instead of its key's.
     """
     only = request.get(ONE_PARTITION)
     return range(context.gateway.partition_count) if only is None else range(only, only + 1)

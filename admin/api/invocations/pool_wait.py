@@ -139,7 +139,11 @@ def _closed(store: PartitionStore, pool: str, now_ms: int) -> PoolWait:
 def _queue_position(
     store: PartitionStore, queue: bytes, number: int, position: int
 ) -> tuple[int, int]:
-    """Returns an invocation's position in a queue, and the queue's length."""
+    """Returns an invocation's 1-based position in a pool's queue, and the queue's length.
+
+    A queue consists of numbered lines, and the invocation is stored at ``position`` in line
+    ``number``. Returns ``(0, 0)`` if the queue doesn't exist.
+    """
     queue_row = store.pools.get(queue)
     if queue_row is None:
         return 0, 0

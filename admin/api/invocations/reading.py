@@ -147,7 +147,7 @@ class InvocationReader:
         return [links[id] for id in (*chain.circle[index:], *chain.circle[:index])]
 
     def link(self, text: str) -> Link | None:
-        """Returns an invocation as a wait chain link, or None if it isn't found locally."""
+        """Returns the ``Link`` for the invocation ID ``text``, or None if not found locally."""
         if text not in self._links:
             id = parse_invocation_id(text)
             key = partition_key_of(id)
@@ -236,7 +236,8 @@ def _queue_of(store: PartitionStore, row: Inboxed) -> Queue | None:
     """Describes the queue in which an invocation is waiting for its object's lock.
 
     Returns None if the object isn't locked. Only the front of the queue is checked for removed
-    entries, so a position further back may be overestimated.
+    entries, so a position further back may be overestimated. A scoped invocation is always reported
+    as being alone in the queue.
     """
     group = object_of(row.spec)
     lock, flow = store.locks.get(group), row.spec.flow

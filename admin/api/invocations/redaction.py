@@ -59,7 +59,10 @@ def visible_reason(reason: Reason, viewer: Caller) -> Reason:
 
 
 def visible_link(link: Link, viewer: Caller) -> Link:
-    """Redacts a wait chain link. A hidden invocation gets a generic reason and no target."""
+    """Returns a copy of ``link`` without the details that ``viewer`` may not see.
+
+    If the invocation itself is hidden from ``viewer``, the copy has no target and a generic reason.
+    """
     reason = link.reason
     if link.target and may_see(viewer, link.target):
         return msgspec.structs.replace(link, reason=reason and visible_reason(reason, viewer))

@@ -75,10 +75,11 @@ async def retry(context: Context, target: InvocationId, deployment: str) -> Retr
 async def _find_repeated_calls(
     context: Context, target: InvocationId, row: Completed
 ) -> tuple[dict[HandlerCall, Repetition], bool]:
-    """Finds the calls to ``target`` that are repeated by retrying their callers.
+    """Finds the calls to ``target`` that a retry of their caller will repeat, or has repeated.
 
-    The second return value is true if there are no other calls, so that ``target`` itself needs no
-    retry.
+    Returns ``(repeated, is_all)``. ``is_all`` is true if every call is repeated, in which case
+    ``target`` needs no retry. If only some are, they are returned only if their inputs can be
+    removed from the batch.
     """
     store = context.gateway.store(partition_key_of(target))
     calls, is_all = calls_of(context, target, row)

@@ -72,7 +72,10 @@ class RetryPages:
 async def order_retries(
     context: Context, targets: Sequence[InvocationId]
 ) -> list[list[InvocationId]]:
-    """Divides invocations into groups that have to be retried one after the other."""
+    """Splits ``targets`` into groups, and returns them in the order in which to retry them.
+
+    See the module docstring for the ordering rules.
+    """
     documents, _ = await read_by_id(context, targets, None)
     rows = {id: as_invocation(document) for id, document in documents.items()}
     children = {id: row for id, row in rows.items() if _is_child(row)}

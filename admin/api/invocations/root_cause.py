@@ -138,7 +138,10 @@ class _Descendants:
             yield
 
     async def drop_free(self) -> AsyncIterator[None]:
-        """Removes the invocations that can finish, leaving only those blocked by a deadlock."""
+        """Prunes ``_blockers`` until it contains only invocations that are blocked by a deadlock.
+
+        Yields regularly so that other tasks can run.
+        """
         free = [id for id in self._parents if id not in self._blockers]
         for count, id in enumerate(free, 1):
             for waiter in self._blocked.get(id, ()):
@@ -156,7 +159,10 @@ class _Descendants:
         return path[::-1]
 
     def path_to_deadlock(self) -> list[str]:
-        """Returns a path that ends in a cycle, or an empty list if there is no deadlock."""
+        """Returns a path that ends in a cycle, or an empty list if there is no deadlock.
+
+        ``drop_free`` must have run first. A very long path is cut off before the cycle closes.
+        """
         first = next((id for id in self._parents if id in self._blockers), None)
         if first is None:
             return []

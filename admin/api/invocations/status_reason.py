@@ -148,7 +148,7 @@ class Reason(msgspec.Struct, kw_only=True):
     error: Given[str] = UNSET
 
     def name_cancellation(self, cancel_reason: CancelReasonName, waits_for_cleanup: bool) -> None:
-        """Prefixes ``short`` and ``sentence`` with the reason for the cancellation."""
+        """Records that the invocation is being cancelled, and updates the wording to say why."""
         self.cancel_reason, self.waits_for_cleanup = cancel_reason, waits_for_cleanup or UNSET
         if waits_for_cleanup:
             self.short = "waiting for its calls to clean up"
@@ -310,7 +310,7 @@ def _error_of(facts: ReasonInputs, code: ReasonCode) -> str | None:
 
 
 def _note_overdue(reason: Reason, facts: ReasonInputs) -> None:
-    """Updates ``reason`` in place to say so if the invocation's timer should already have fired."""
+    """Rewrites ``reason`` as "timer is overdue" if the timer is at least ``OVERDUE_MS`` late."""
     due = reason.next_at
     if due is UNSET or parse_time(due) > facts.now_ms - OVERDUE_MS:
         return
@@ -462,7 +462,7 @@ def _invoked(row: Invoked, facts: ReasonInputs) -> Reason:
 
 
 def _awaiting_retry(name: str, attempt: int, due_ms: int, session: SessionStatistics) -> Reason:
-    """Explains that a running invocation's step is waiting for its retry delay."""
+    """Explains that a step has failed and is waiting to be retried at ``due_ms``."""
     step, at = f"step {_clip(name, _SHORT_CHARACTERS)!r}", format_time(due_ms)
     return Reason(
         code="failing",

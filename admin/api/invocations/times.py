@@ -30,12 +30,12 @@ ROUTES = Routes("reading")
 
 
 class TimeSpent(msgspec.Struct, kw_only=True):
-    """A breakdown of the time that invocations took.
+    """A breakdown of how one or more invocations spent their time.
 
     - `turn_ms` is the time spent waiting for their key's lock.
-    - `work_ms` is the time spent running attempts.
+    - `work_ms` is the time spent running attempts, including failed ones.
     - `waiting_ms` is the time spent waiting for calls, timers, signals, promises and operators.
-    - `back_off_ms` is the time from a failed attempt to the next success.
+    - `back_off_ms` is the time spent waiting to retry after a failure or a crash.
     """
 
     turn_ms: Count = 0

@@ -98,7 +98,10 @@ def has_unnamed_waits(link: Link) -> bool:
 
 
 def must_wait(link: Link, id: str) -> bool:
-    """Returns whether an invocation is blocked until the call ``id`` finishes."""
+    """Returns whether ``link`` can't continue until the invocation ``id`` finishes.
+
+    If ``link.reason`` lists only some of the awaited items, ``id`` is assumed to be awaited too.
+    """
     reason = link.reason
     if reason is UNSET or not (reason.waits_for_count == 1 or reason.waits_for_all):
         return False
@@ -191,7 +194,11 @@ class _Search:
         self._reads = 0
 
     def visit(self, path: list[str]) -> Generator[str, Link | None, list[str]]:
-        """Returns the first cycle that is reachable from the end of a path, or an empty list."""
+        """Searches onward from the last invocation in ``path``, updating ``best`` along the way.
+
+        Yields IDs to look up, as described for ``Search``. Returns the IDs in the first deadlock
+        cycle that it finds, or an empty list.
+        """
         if self._rank(path) > self._rank(self.best):
             self.best = path
         last = self.links[path[-1]]
@@ -235,7 +242,7 @@ def _waits_for_object(link: Link) -> bool:
 
 
 def _unique_handlers(links: Sequence[Link]) -> set[str]:
-    """Returns the targets of the invocations whose unique keys are blocking others in ``links``."""
+    """Returns the target of each link that holds a unique key that another link is waiting for."""
     holders = {each.invocation for link in links for each in _waits_of(link) if each.is_unique}
     return {link.target or OTHER_SERVICE for link in links if link.id in holders}
 
@@ -275,10 +282,9 @@ def _may_await(link: Link, other: Link) -> bool:
 
 
 def _count_waits(reason: Reason) -> str:
-    """Returns the words that go before the name of one of the awaited invocations.
+    """Returns a phrase that introduces an awaited call, such as "waiting for all of 5, including".
 
-    This is "waiting for" if nothing else is awaited, and otherwise a phrase such as "waiting for
-    all of 5, including".
+    If nothing else is awaited, the phrase is just "waiting for".
     """
     waiting = reason.to_waiting()
     if waiting.count <= 1 and not waiting.is_sample:

@@ -17,7 +17,7 @@ SCOPE = parameters.text("scope", "The object's scope, if it was called in one.")
 
 
 class ObjectLocation(msgspec.Struct, frozen=True):
-    """The storage location of an object."""
+    """Where an object is stored: its partition key, and the key prefix (``group``) of its rows."""
 
     scope: str
     partition_key: int

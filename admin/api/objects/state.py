@@ -119,7 +119,8 @@ async def edit_state(context: Context, request: Request) -> None:
 async def get_state(context: Context, request: Request) -> State:
     """Get an object's entire state, with a version that you can pass to a later edit.
 
-    The state is empty if the object has never been used or its service has been removed.
+    An object without stored state gets an empty result, even if its service isn't registered. If
+    the state exceeds the size limit, the largest values are omitted and `is_partial` is true.
     """
     service, key = request.parameters["service"], request.parameters["key"]
     location = location_of(request)

@@ -136,7 +136,10 @@ def _success(handler: Handler) -> Document:
 
 
 def _schema(name: str, text: bytes | None) -> object:
-    """Converts a handler's JSON schema to a component of the document."""
+    """Parses a handler's JSON schema, and adjusts its references for use as component ``name``.
+
+    If ``text`` is None, returns ``True``, the schema that accepts any value.
+    """
     if text is None:
         return True
     return _rebased(msgspec.json.decode(text), f"#/components/schemas/{name}")

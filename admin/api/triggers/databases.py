@@ -102,7 +102,10 @@ async def put_database(context: Context, request: Request) -> Database:
     "DELETE", f"{_AT}/{{name}}", permission=Permission.RUN, query=(FORCE,), errors=(404, 409, 503)
 )
 async def delete_database(context: Context, request: Request) -> None:
-    """Remove a PostgreSQL database that has no subscriptions."""
+    """Remove a PostgreSQL database that has no subscriptions.
+
+    Pass `force=true` to remove one that still has subscriptions.
+    """
     name, is_forced = request.parameters["name"], request.get(FORCE)
     await context.rule_store.change(
         lambda ruleset: edits.remove_connection(ruleset, _PREFIX + name, is_forced)

@@ -147,9 +147,9 @@ def _make_test_call(
 ) -> Invoke:
     """Builds the command that delivers a test event to a hook's handler.
 
-    The command calls the handler directly, so that the test reports the handler's own result. A
-    handler that batches or debounces may not run for a long time, so its test event is delivered in
-    the same way as a real one.
+    Normally, the command calls the handler directly, so that the test reports the handler's own
+    result. The exception is a handler that batches or debounces: it could be a long time before it
+    starts, so its test event is delivered in the same way as a real one.
     """
     catalogue, source = context.registry.catalogue, Source(SourceKind.HOOK)
     service, key, handler = parse_handler_path(hook.to.removeprefix(HANDLER_PREFIX), catalogue)

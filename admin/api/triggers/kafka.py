@@ -140,7 +140,10 @@ async def list_kafka_clusters(context: Context, request: Request) -> ClusterList
     errors=(400, 404),
 )
 async def get_kafka_cluster(context: Context, request: Request) -> ClusterWithSubscriptions:
-    """Get a Kafka cluster and the subscriptions that use it."""
+    """Get a Kafka cluster and the subscriptions that use it.
+
+    The subscriptions are listed only if you pass `include_subscriptions=true`.
+    """
     ruleset, address = context.rule_store.ruleset, _address(request)
     row = edits.find_connection(ruleset, address)
     has_all = request.get(WITH_SUBSCRIPTIONS)
@@ -200,7 +203,10 @@ async def update_kafka_cluster(context: Context, request: Request) -> KafkaClust
     errors=(400, 404, 409, 503),
 )
 async def delete_kafka_cluster(context: Context, request: Request) -> None:
-    """Remove a Kafka cluster that has no subscriptions."""
+    """Remove a Kafka cluster that has no subscriptions.
+
+    Pass `force=true` to remove one that still has subscriptions.
+    """
     address, is_forced = _address(request), request.get(FORCE)
     await context.rule_store.change(
         lambda ruleset: edits.remove_connection(ruleset, address, is_forced)

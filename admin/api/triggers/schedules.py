@@ -119,7 +119,11 @@ class TriggerRequest(msgspec.Struct):
 
 
 class BackfillRequest(msgspec.Struct, rename={"start": "from"}):
-    """The time range to backfill. Runs are sequential, unless `overlap` is `allow`."""
+    """The time range to backfill.
+
+    The runs execute one at a time if `overlap` is `queue-all`, and concurrently if it is `allow`.
+    The default is `allow` if that is the schedule's own policy, and `queue-all` otherwise.
+    """
 
     start: str
     to: str
@@ -381,10 +385,10 @@ async def backfill_schedule(context: Context, request: Request) -> Runs:
 async def _start(
     context: Context, name: str, row: Schedule, planned: list[int], how: tuple[RunCause, int]
 ) -> Runs:
-    """Starts a run of the schedule for each time in ``planned``, and returns their statuses.
+    """Requests a run of the schedule for each time in ``planned``, and returns their statuses.
 
-    ``how`` is the cause of the runs and their overlap policy. A large backfill is split into
-    several commands, so that each fits in a log record.
+    ``how`` is ``(cause, overlap policy)``. Depending on the policy, a run may be queued or skipped.
+    A large backfill is split into several commands, so that each fits in a log record.
     """
     store = context.gateway.store(key_partition_key(name))
     calls = _changes(context).calls
@@ -421,7 +425,10 @@ def _find(context: Context, request: Request, permission: Permission) -> tuple[s
 
 
 def _check_callable(context: Context, request: Request, definition: Definition) -> None:
-    """Checks that the handler exists and accepts the input, and that the caller may call it."""
+    """Checks that a schedule's handler exists and accepts the schedule's input.
+
+    Also checks that the caller has the ``act`` and ``call`` permissions for that handler.
+    """
     _changes(context).check_callable(definition)
     _check(request, Permission.ACT, definition)
     _check(request, Permission.CALL, definition)

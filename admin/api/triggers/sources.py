@@ -113,6 +113,7 @@ async def _read(
 ) -> list[SourceProgress]:
     """Returns a progress entry for each source partition that the local ``partition`` reads.
 
+    A subscription that isn't being read at all also gets an entry that describes the problem.
     ``known`` contains the subscriptions that the caller may see, by ID. Others are skipped.
     """
     table, lower = store_of(context, partition).sources, b""

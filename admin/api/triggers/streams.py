@@ -114,7 +114,8 @@ async def read_stream(context: Context, request: Request) -> Response:
 async def follow_stream(context: Context, request: Request) -> Response:
     """Follow a stream as server-sent events.
 
-    The events are `data`, `control` (offset and end) and `rewind`. A browser's `EventSource`
+    A `data` event carries content, a `control` event reports the offset and whether the stream has
+    ended, and a `rewind` event reports that content was retracted. A browser's `EventSource`
     reconnects automatically.
     """
     read = parse_read(request.target, [*request.headers, (b"accept", b"text/event-stream")])
@@ -137,7 +138,10 @@ async def follow_stream(context: Context, request: Request) -> Response:
 async def _events(
     access: StreamAccess, request: Read, response: StreamResponse, cursor: str
 ) -> AsyncGenerator[bytes, None]:
-    """Yields appended data as server-sent events, with keep-alive comments when idle."""
+    """Yields appended data as server-sent events, with keep-alive comments when idle.
+
+    Stops when the stream is closed, a read fails, or ``STREAM_EVENTS_MS`` has elapsed.
+    """
     loop = asyncio.get_running_loop()
     ends_at = loop.time() + limits.STREAM_EVENTS_MS / 1000
     while not response.is_closed and loop.time() < ends_at:

@@ -95,13 +95,17 @@ class SubscriptionDetail(msgspec.Struct, kw_only=True):
 
 
 class SeekRequest(msgspec.Struct):
-    """A seek request. `to` is `beginning`, `end` or a time such as `2026-01-31T12:00:00Z`."""
+    """Where to resume reading. `to` is `beginning`, `end` or a time like `2026-01-31T12:00:00Z`."""
 
     to: str
 
 
 class Parked(msgspec.Struct, kw_only=True):
-    """A record that can't be turned into an invocation. `value` is omitted if it is too large."""
+    """A source record that was set aside because it couldn't be turned into an invocation.
+
+    `key` and `value` are truncated to 1,000 bytes. `value` is omitted if the record was too large
+    to store.
+    """
 
     number: Count
     id: str
@@ -124,7 +128,7 @@ class ReleaseRequest(msgspec.Struct):
 
 
 class RejectedRecord(msgspec.Struct):
-    """A record that stays parked, and why."""
+    """A parked record that couldn't be retried, and the reason. The record remains parked."""
 
     number: Count
     reason: str
@@ -184,9 +188,9 @@ async def describe_subscription(context: Context, request: Request) -> Subscript
 
 
 def rule_problem(context: Context, row: Subscription) -> str:
-    """Returns a message if a subscription is paused or its source's connection isn't registered.
+    """Explains why a subscription's configuration prevents reading, or returns an empty string.
 
-    Returns an empty string otherwise.
+    Either the subscription is paused, or its Kafka cluster or database isn't registered.
     """
     address = edits.address_of(row.source)
     if address not in context.rule_store.ruleset.connections:
