@@ -78,10 +78,10 @@ class Resolver(Protocol):
     """Looks up the target when one handler calls another, and assigns the new invocation's ID."""
 
     def resolve(self, callee: Callee) -> CallInfo:
-        """Returns a call's invocation ID, handler kind and retention periods.
+        """Looks up the callee, generates an invocation ID, and resolves the call's options.
 
         Raises:
-            AttemptError: there is no such handler, or it can't be called in this way.
+            AttemptError: There is no such handler, or the call is not valid for it.
         """
         ...
 
@@ -266,7 +266,7 @@ class CatalogueResolver:
 
 
 def find_long_key(key: str | None, idempotency_key: str | None) -> str | None:
-    """Returns an error message if either key exceeds the size limit, or None."""
+    """Returns an error message if either key is too long, and None otherwise."""
     for name, text in (("object key", key), ("idempotency key", idempotency_key)):
         # UTF-8 uses at most four bytes per character, so short keys needn't be encoded.
         if text is not None and 4 * len(text) > KEY_BYTES_MAX:

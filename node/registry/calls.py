@@ -218,7 +218,8 @@ def make_invoke(
 def _has_own_id(call: HandlerCall) -> bool:
     """Returns whether a call needs its own invocation, and so can't be debounced or batched.
 
-    It does if its result goes to a sink, or if its caller chose an idempotency key.
+    This is the case if the result goes to a recipient other than a client (``call.sink``), or if
+    the call has an idempotency key that wasn't generated automatically.
     """
     key = call.idempotency_key
     return call.sink is not None or (key is not None and not is_automatic(key))

@@ -73,7 +73,7 @@ class Defaults(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Effective(msgspec.Struct, frozen=True, kw_only=True):
-    """The settings in effect for a handler, merged from its own, its service's and the server's."""
+    """A handler's effective settings, after service and server defaults have been applied."""
 
     inactivity_timeout_ms: int
     abort_timeout_ms: int
@@ -150,12 +150,15 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def has_workers(self) -> bool:
-        """True if the handler runs on workers, so that a call can select a host."""
+        """True if the handler runs on workers or is embedded. Only then may a call name a host.
+
+        This doesn't indicate whether any workers are currently connected.
+        """
         return self.origin.is_connected or self.is_embedded
 
     @property
     def is_builtin(self) -> bool:
-        """True if the node itself runs the handler."""
+        """True if the handler belongs to one of perdure's built-in services."""
         return self.deployment_id == BUILTIN_ID
 
     @property
@@ -207,7 +210,11 @@ class Catalogue:
         self._missing.clear()
 
     def latest(self, service: str, handler: str) -> Route | None:
-        """Returns the route to a handler in the latest revision of its service."""
+        """Returns the route for new calls to a handler, or None if there is no such handler.
+
+        This normally leads to the service's latest revision, but may lead to another version if
+        that one has no workers. See ``find_version``.
+        """
         route = self._latest.get((service, handler))
         if route is not None:
             return route

@@ -55,7 +55,7 @@ class Endpoint(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def address(self) -> str:
-        """The URI or the function's ARN."""
+        """The endpoint's URI, or its ARN if it is a Lambda function."""
         return self.uri if self.function is None else self.function.arn
 
 
@@ -68,7 +68,7 @@ class DiscoveryResponse(msgspec.Struct, frozen=True, kw_only=True):
     http_version: str
 
     def header(self, name: bytes) -> str | None:
-        """Returns the first value of a header."""
+        """Returns a header's first value, or None if it is absent. ``name`` is case-sensitive."""
         for known, value in self.headers:
             if known == name:
                 return value.decode("latin-1")
@@ -129,7 +129,7 @@ def target_of(endpoint: Endpoint, path: str) -> tuple[Origin, str]:
 
 
 def request_headers(endpoint: Endpoint, cluster_name: str) -> Headers:
-    """Returns the headers of a discovery request."""
+    """Returns ``common_headers`` plus an ``accept`` header listing the supported manifest types."""
     accept = (b"accept", ", ".join(MANIFEST_TYPES).encode())
     return [accept, *common_headers(endpoint, cluster_name)]
 
@@ -169,7 +169,7 @@ def check_response(endpoint: Endpoint, outcome: DiscoveryOutcome) -> ManifestFou
 
 
 def is_too_large(size: int) -> bool:
-    """Returns whether a body exceeds the limit for manifests."""
+    """Returns whether a response body of ``size`` bytes exceeds the manifest size limit."""
     return size > MANIFEST_BYTES_MAX
 
 

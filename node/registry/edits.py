@@ -58,7 +58,7 @@ class Candidate(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def address(self) -> str:
-        """The URI or the function's ARN."""
+        """The endpoint's URI, or its ARN if it is a Lambda function."""
         return self.uri if self.function is None else self.function.arn
 
 
@@ -92,7 +92,7 @@ class Update(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def address(self) -> str:
-        """The URI or the function's ARN."""
+        """The deployment's new URI, or its new ARN if it is a Lambda function."""
         return self.uri if self.function is None else self.function.arn
 
 
@@ -172,7 +172,10 @@ def find_by_address(registry: Registry, address: str) -> Deployment | None:
 
 
 def register(registry: Registry, candidate: Candidate) -> Registered:
-    """Adds a deployment, replacing one at the same address only if ``overwrites`` is set.
+    """Adds a deployment, and makes it the latest for each of its services.
+
+    If a deployment already exists at the same address, nothing changes unless
+    ``candidate.overwrites`` is set. In that case, the candidate replaces it and inherits its ID.
 
     Raises:
         ServiceTypeChanged: a service's type would change, and ``allows_breaking`` isn't set.
@@ -209,6 +212,8 @@ def update_deployment(
     registry: Registry, deployment_id: str, update: Update
 ) -> tuple[Registry, Deployment]:
     """Updates a deployment's address or headers, preserving its ID, creation time and metadata.
+
+    If ``update.overwrites`` is set, its services are also replaced with the discovered ones.
 
     Raises:
         DeploymentNotFound: there is no deployment with this ID.
@@ -265,7 +270,7 @@ def patch_service(registry: Registry, name: str, patch: SettingsPatch) -> tuple[
 
     Raises:
         ServiceNotFound: there is no such service.
-        BadRequest: the setting is for workflows only.
+        BadRequest: the patch sets a workflow retention period, but the service isn't a workflow.
     """
     service = registry.service(name)
     if service is None:
@@ -290,9 +295,10 @@ def patch_service(registry: Registry, name: str, patch: SettingsPatch) -> tuple[
 def make_latest(
     registry: Registry, name: str, deployment_id: str, *, stands_in_for: str = ""
 ) -> Registry:
-    """Makes the given deployment's revision of a service the one that receives new calls.
+    """Directs new calls to the service ``name`` to the given deployment.
 
-    ``stands_in_for`` is stored in that revision. See ``Service`` for its meaning.
+    If the switch is temporary because the previous deployment has lost its workers, pass that
+    deployment's ID as ``stands_in_for``. It becomes the latest again when its workers return.
 
     Raises:
         ServiceNotFound: there is no such service.
@@ -367,7 +373,7 @@ def _overwrite_services(
 
 
 def _without_retention(handler: Handler) -> Handler:
-    """Clears the handler's completion retention, so that the service-level override applies."""
+    """Returns a copy of the handler that inherits its service's workflow completion retention."""
     options = msgspec.structs.replace(handler.options, workflow_completion_retention_ms=None)
     return msgspec.structs.replace(handler, options=options)
 

@@ -81,10 +81,10 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def state_preload(self) -> StatePreload | None:
-        """The state to preload, or None to inherit the setting.
+        """The state to send when an attempt starts, or None to inherit the setting.
 
-        If lazy state is explicitly disabled, all state is sent. Otherwise, only ``preloaded_keys``
-        are sent.
+        If ``lazy_state`` is False, all state is sent. Otherwise, only ``preloaded_keys`` are sent.
+        The setting is inherited if neither field is set.
         """
         if self.lazy_state is False:
             return StatePreload()
@@ -184,7 +184,7 @@ class Deployment(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def address(self) -> str:
-        """The URI or the function's ARN."""
+        """The deployment's URI, or its ARN if it is a Lambda function."""
         return self.uri if self.function is None else self.function.arn
 
 
@@ -208,7 +208,7 @@ class Registry(msgspec.Struct, frozen=True):
     former_inputs: dict[str, tuple[FormerInput, ...]] = {}
 
     def service(self, name: str) -> Service | None:
-        """Returns the latest revision of a service."""
+        """Returns the latest revision of a service, or None if it isn't registered."""
         deployment = self.latest.get(name)
         return self.deployments[deployment].services[name] if deployment is not None else None
 

@@ -40,11 +40,11 @@ def make_candidate(
 
 
 async def store_deployment(store: RegistryStore, candidate: Candidate) -> Registered:
-    """Registers a deployment, and waits until all live nodes have seen it.
+    """Registers a deployment, and waits for the other live nodes to reload the registry.
 
     Raises:
-        ServiceTypeChanged: a known service would change its type, which isn't allowed.
-        MetadataConflict, MetadataUnavailable: the registry can't be written now.
+        ServiceTypeChanged: a service's type would change, and ``allows_breaking`` isn't set.
+        MetadataConflict, MetadataUnavailable: the registry is temporarily unwritable.
     """
     outcome: Registered | None = None
 

@@ -60,13 +60,14 @@ class RegistryStore(WatchedRegister[_StoredRegistry]):
         return self.catalogue.registry
 
     async def change(self, edit: Callable[[Registry], Registry]) -> Registry:
-        """Edits the registry, and waits until all live nodes have seen the change.
+        """Applies ``edit`` to the registry, and stores and returns the result.
 
-        ``edit`` is called again after each compare-and-set conflict.
+        ``edit`` is called again after each compare-and-set conflict. Before returning, this waits
+        until every other live node has reloaded the registry, failed to, or timed out.
 
         Raises:
             MetadataConflict: every attempt conflicted with a concurrent change.
-            MetadataUnavailable: the registry can't be written.
+            MetadataUnavailable: the write failed, or its outcome is unknown.
             PerdureError: ``edit`` failed. The registry is unchanged.
         """
         outcome: CasOutcome | None = None

@@ -19,7 +19,10 @@ class _Declared(
 def with_metadata(
     policy: InvocationRetryPolicy, metadata: Mapping[str, str]
 ) -> InvocationRetryPolicy:
-    """Returns a copy of ``policy`` with the time limit and jitter declared in ``metadata``."""
+    """Returns a copy of ``policy`` with the time limit and jitter declared in ``metadata``.
+
+    If either value is invalid, ``policy`` is returned unchanged.
+    """
     try:
         declared = msgspec.convert(metadata, _Declared, strict=False)
     except msgspec.ValidationError:

@@ -79,7 +79,7 @@ class Template:
         return len(self._parts) == 1
 
     def fill(self, values: TemplateValues) -> str:
-        """Renders the template, substituting ``none`` for missing values."""
+        """Renders the template, substituting the string ``"none"`` for missing values."""
         if self.is_constant:
             return self.text
         return "".join([MISSING if text is None else text for text in self._resolve(values)])

@@ -1,8 +1,8 @@
-"""Resolves a call's unique key from its header or from its handler's metadata.
+"""Resolves a call's unique key from a request header or from the handler's metadata.
 
-If an unfinished invocation has the same key, the call either joins or replaces it, so both sources
-have the form ``join:KEY`` or ``replace:KEY``. The key is a template in the metadata, and a
-percent-encoded literal in the header.
+If an unfinished invocation has the same key, the call either joins or replaces it. The header or
+metadata value says which, in the form ``join:KEY`` or ``replace:KEY``. ``KEY`` is a template in the
+metadata, and a percent-encoded literal in the header.
 """
 
 from collections.abc import Iterable, Mapping

@@ -72,7 +72,8 @@ def preferred_version(registry: Registry, service: str) -> Deployment:
 def find_former(registry: Registry, service: str, presence: Presence) -> list[str]:
     """Returns the deployment IDs of a service's fallback versions, newest first.
 
-    These are all versions with connected workers, other than the one that receives new calls.
+    These are the versions with workers connected to this node, except the one that receives new
+    calls.
     """
     newest = find_version(registry, service, presence)
     if newest is None or not is_program(registry.deployments[newest]):
@@ -124,7 +125,7 @@ def find_successor(
 
 
 def is_handler_missing(registry: Registry, service: str, handler: str, presence: Presence) -> bool:
-    """Returns whether a program is connected, but only in versions that lack the handler.
+    """Returns whether the service's program has workers, but none runs code with this handler.
 
     This happens after the handler or its service has been renamed or removed.
     """
@@ -151,7 +152,7 @@ def _serves(deployment: Deployment, service: str, handler: str) -> bool:
 
 
 def _newest(versions: list[Deployment], deployment: Deployment, presence: Presence) -> str | None:
-    """Returns the ID of the best of ``versions`` that has workers, or None if none has any.
+    """Picks a version that has workers and returns its ID, or None if there is no such version.
 
     Prefers versions with workers on this node, then ``deployment`` itself, and then the newest.
     """

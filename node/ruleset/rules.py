@@ -37,7 +37,9 @@ class RuleChange(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def parse_pattern(text: str) -> str:
-    """Validates a pattern, stripping surrounding whitespace and one trailing slash.
+    """Validates a pool pattern, such as ``@openai/*``, and returns its normalized form.
+
+    Surrounding whitespace and one trailing slash are removed.
 
     Raises:
         Unprocessable: the pattern is malformed.

@@ -52,10 +52,11 @@ class RuleStore(WatchedRegister[Ruleset]):
         await self._edit(lambda known: Ruleset(signing_key=key) if known is None else None)
 
     async def change(self, edit: Callable[[Ruleset], Ruleset]) -> Ruleset:
-        """Edits the rules, and waits until all live nodes have seen the change.
+        """Applies ``edit`` to the rules, and stores and returns the result with a new version.
 
-        By then, their leaders have appended the change to the logs, so it applies to all later
-        records. This method increments the version, and writes nothing if the edit has no effect.
+        Nothing is written if the rules are unchanged. Otherwise, this waits for the other live
+        nodes to reload them, subject to a timeout. Once a node has done so, its leaders have
+        appended the change to their logs, so it applies to all later records.
 
         Raises:
             MetadataConflict, MetadataUnavailable: the register can't be written.
@@ -72,11 +73,11 @@ class RuleStore(WatchedRegister[Ruleset]):
         return await self._edit(change)
 
     def report_newer(self, version: int, rows: dict[str, RuleRow]) -> None:
-        """Reports that a partition has a newer version of the rules than this store.
+        """Starts a background task to catch up with a partition that has newer rules.
 
-        Usually this node just hasn't reloaded the register yet. However, the register itself can be
-        outdated after the metadata or the cluster is restored from a backup. In that case, it is
-        overwritten with the partition's copy.
+        Reloading the register is usually enough. However, the register itself can be outdated after
+        the metadata or the cluster is restored from a backup. In that case, it is overwritten with
+        the partition's ``rows``.
         """
         self._start_task("book.restore", self._restore(version, rows))
 

@@ -93,7 +93,7 @@ class Runtime(ABC):
 
     @property
     def is_read_only(self) -> bool:
-        """True if calls are rejected, due to the ``read-only`` setting or a split in progress."""
+        """True if calls are rejected, due to the ``read-only`` setting or a partition split."""
         return self._options.is_read_only
 
     @property
@@ -105,7 +105,7 @@ class Runtime(ABC):
 
     @property
     def is_disk_full(self) -> bool:
-        """True if new work is rejected because the disk is down to its reserve or unwritable."""
+        """True if new work is rejected because the disk is nearly full or can't be written to."""
         return self.disk_space.is_short or self.is_unwritable
 
     @property
@@ -136,7 +136,11 @@ class Runtime(ABC):
     def _route_message(
         self, source: PartitionId, target: int, sequence: int, message: Outgoing
     ) -> int:
-        """Delivers a message from the ``source`` partition to the ``target`` partition's leader."""
+        """Sends a message from the ``source`` partition to the ``target`` partition's leader.
+
+        Returns 0 or, if earlier messages are known to be missing, the sequence number that
+        ``target`` expects next.
+        """
 
     @abstractmethod
     def _route_applied(self, target: PartitionId, source: int, sequence: int) -> None:
@@ -144,7 +148,10 @@ class Runtime(ABC):
 
     @abstractmethod
     def _route_dropped(self, source: PartitionId, target: int, sequence: int) -> None:
-        """Tells the ``target`` partition's leader to skip messages dropped by ``source``."""
+        """Tells the ``target`` partition's leader to skip messages that ``source`` can't resend.
+
+        ``sequence`` is the number of the last such message.
+        """
 
     @abstractmethod
     def _on_durable(self, partition: PartitionId, lsn: int) -> None:
@@ -188,7 +195,7 @@ class PartitionStatistics(msgspec.Struct, frozen=True):
 
 
 class RuntimeStatistics(msgspec.Struct, frozen=True):
-    """Statistics of the log and the partitions."""
+    """Statistics about a node's log, partitions, schedules, sources and disk usage."""
 
     wal: WalStatistics
     writer: WalWriterStatistics
@@ -218,7 +225,10 @@ def partition_statistics(local: LocalPartition) -> PartitionStatistics:
 
 
 async def flush_at_end(processor: Processor) -> None:
-    """Flushes a partition's tables at shutdown. A failure is safe: the log has every record."""
+    """Flushes a partition's tables at shutdown, and waits until the flush finishes or fails.
+
+    Failures are ignored, because the unflushed records are still in the log.
+    """
     flushed = asyncio.Event()
     if processor.halted is None:
         processor.flush(flushed.set)

@@ -119,7 +119,10 @@ class CallPlacement:
         return advice
 
     def _find_next(self, buckets: dict[PartitionId, list[int]]) -> PartitionId | None:
-        """Returns the next partition in ``buckets`` that this node leads, in round-robin order."""
+        """Advances the round-robin cursor to the next locally led partition in ``buckets``.
+
+        Returns that partition, or None if this node leads none of them.
+        """
         for number in range(self._cursor, self._cursor + self._count):
             partition = PartitionId(number % self._count)
             if partition in buckets and self._leads(partition):

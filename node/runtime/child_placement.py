@@ -1,9 +1,8 @@
-"""Placement of keyless calls between handlers, which can run in any partition.
+"""Chooses a partition when a handler calls an unkeyed service, which can run in any of them.
 
-A call within the caller's partition needs no messages: the caller's record starts it, and its own
-final record delivers the result. In any other partition, both would pass through a second log.
-Calls therefore stay in the caller's partition until it becomes crowded, and then spread across all
-partitions, nodes and engine processes.
+Using the caller's partition is cheapest, because neither the call nor its result has to be sent as
+a message and written to a second log. Calls therefore stay in the caller's partition until it
+becomes crowded, and then spread across all partitions, nodes and engine processes.
 """
 
 from collections.abc import Callable
@@ -15,9 +14,9 @@ _CROWD_SHARE = 4  # A partition is crowded once this fraction (1/n) of its slots
 
 
 class ChildPlacement:
-    """Chooses where to run the calls to unkeyed services made by handlers in ``partition``.
+    """Chooses a partition for each keyless call made by a handler running in ``partition``.
 
-    ``load`` returns two counts for that partition: the invocations that are running or queued now,
+    ``load`` returns two counts for ``partition``: the invocations that are running or queued now,
     and the total started so far.
     """
 

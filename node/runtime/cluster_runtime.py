@@ -301,7 +301,7 @@ class ClusterRuntime(Runtime):
         return self
 
     def snapshot_coordinator(self) -> ClusterSnapshots | None:
-        """Returns the snapshot coordinator, or None if no destination is set."""
+        """Creates a snapshot coordinator, or returns None if no snapshot destination is set."""
         if self._snapshot_barrier is None:
             return None
         return ClusterSnapshots(
@@ -495,7 +495,7 @@ class ClusterRuntime(Runtime):
             self._transport.send(node, MessagesDropped(source, target, sequence))
 
     def _on_durable(self, partition: PartitionId, lsn: int) -> None:
-        """Rechecks free space. Unlike on a single node, trimming is left to ``LogTrimmer``."""
+        """Rechecks free disk space after a flush. In a cluster, ``LogTrimmer`` trims the log."""
         self.disk_space.measure()
 
     def recycle(self) -> None:
@@ -527,7 +527,7 @@ class ClusterRuntime(Runtime):
         self._close_storage()
 
     def _stop_parts(self) -> None:
-        """Stops writing, serving reads to other nodes, and leading."""
+        """Stops the snapshot barrier, all partitions, replication and the log writer."""
         if self._snapshot_barrier is not None:
             self._snapshot_barrier.close()
         for replica in self._replicas.values():
@@ -570,11 +570,11 @@ class _PartitionDisks:
         return not opened.rule.is_write_quorum(left)
 
     def has_only_tables(self, partition: int, lsn: int, holders: tuple[Member, ...]) -> bool:
-        """Returns whether the record at ``lsn`` is lost from the log, but applied on some replica.
+        """Returns whether the record at ``lsn`` survives only in some replica's flushed tables.
 
-        If so, the only way to catch up is to copy that replica's tables. This can happen when disks
-        fail one after another, taking with them every copy of a record that was applied long ago.
-        ``holders`` are the currently unreadable disks that may store the record.
+        If so, the only way to catch up is to copy those tables. This can happen when disks fail one
+        after another, until no copy of the log has the record. ``holders`` are the currently
+        unreadable disks that may store it.
         """
         plane = self._plane
         nodes = plane.membership.nodes

@@ -47,7 +47,10 @@ class CompactionSchedule:
             self._within_bound_ms = now_ms
 
     def on_compacted(self, file_bytes: int, now_ms: float) -> None:
-        """Records the end of a compaction. ``file_bytes`` is the new size, or 0 if it failed."""
+        """Records the end of a compaction.
+
+        ``file_bytes`` is the new size of the table file, or 0 if the compaction failed.
+        """
         self._compacted_ms, self._compacted_bytes = now_ms, file_bytes
 
     def is_due(self, now_ms: float, *, is_space_short: bool) -> bool:

@@ -42,7 +42,7 @@ class CompactionProgress(msgspec.Struct, frozen=True):
 
 
 class CompactorStatistics(msgspec.Struct, frozen=True):
-    """Compaction totals since startup, and the current state."""
+    """Compaction totals since startup, and the running, requested and failing compactions."""
 
     completed: int = 0
     reclaimed_bytes: int = 0

@@ -1,8 +1,8 @@
 """Prevents a damaged table file from putting a cluster node into a crash loop.
 
 A fatal signal leaves a stack trace in the data directory. If the node finds a trace at startup, it
-checks all table files and sets damaged ones aside. The check reads every row, so it is skipped
-otherwise.
+checks all table files and quarantines the damaged ones. A normal startup skips this check, which
+has to read every row.
 """
 
 import faulthandler
@@ -41,7 +41,8 @@ async def check_after_crash(folder: Path, partition_count: int) -> None:
 def record_crashes(folder: Path) -> Callable[[], None]:
     """Truncates the crash file and directs ``faulthandler`` output to it.
 
-    Returns a function that disables ``faulthandler`` and closes the file.
+    Returns a function that disables ``faulthandler`` and closes the file. If the file can't be
+    opened, for example because the disk is full, crashes aren't recorded.
     """
     try:
         descriptor = os.open(folder / CRASH_FILE, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)

@@ -114,7 +114,7 @@ class DiskSpace:
             log.info("disk.reserve.restored", free_bytes=self._free_bytes)
 
     def check_reserve(self) -> None:
-        """Raises ``DiskFull`` if free space is down to the disk reserve."""
+        """Raises ``DiskFull`` if the last measurement found too little free space for new work."""
         if self.is_short:
             raise DiskFull(
                 f"the disk is nearly full ({self._free_bytes // MIB} MiB free, "

@@ -39,7 +39,8 @@ class ForcedSnapshots:
     async def replace(self) -> None:
         """Asks the controller to replace the retained snapshots, and waits until it has finished.
 
-        If a replacement is already in progress, this waits for it instead of starting another.
+        If a replacement is already in progress, this waits for it instead of starting another. If
+        the controller is unknown or runs a different release, this node takes the snapshots itself.
 
         Raises:
             PerdureError: The controller is unreachable, or a snapshot failed.

@@ -26,5 +26,5 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def member(self) -> Member:
-        """The identity of this node's disk among the disks that store a replicated log."""
+        """The node ID and disk ID that identify this node's copy of the replicated log."""
         return Member(NodeId(self.node_id), self.storage_uuid)

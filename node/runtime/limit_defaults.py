@@ -33,7 +33,10 @@ class LimitDefaults:
         self._is_repairing = False
 
     def start(self) -> None:
-        """Starts syncing. Call this after loading the rules and before loading the registry."""
+        """Starts keeping the cluster rules in sync with the limits declared in the registry.
+
+        Call this after loading the rules and before loading the registry.
+        """
         self._rules.add_defaults = self._add_to
         self._registry.after_change = self._write
         self._registry.on_change(self._read_declarations)

@@ -140,8 +140,9 @@ class LogTrimmer:
     def _policy(self) -> TrimPolicy:
         """Returns the configured trim policy, with ``copies_min`` set for the current cluster.
 
-        Without snapshots, trimming must not reduce redundancy, so the number of replicas that must
-        have flushed a record is the log's replication factor, capped at the intended replica count.
+        Without snapshots, ``copies_min`` replicas must flush a record before it can be trimmed. To
+        preserve redundancy, it is set to the log's replication factor, capped at the intended
+        number of replicas.
         """
         cluster = self._plane.membership.cluster
         assert cluster is not None  # known before any partition is led

@@ -169,10 +169,7 @@ class PartitionFactory:
 
 
 def _respond_to_callers(leader: Leader, invocation: InvocationId) -> None:
-    """Sends an explanatory error to every caller waiting for a stuck invocation.
-
-    Such an invocation stays paused until its code is fixed.
-    """
+    """Sends an error to the callers of an invocation that is paused until its code is fixed."""
     from perdure.node.partition.stuck_invocations import explain
 
     for waiter in tuple(leader.waiters.pop(invocation, {}).values()):

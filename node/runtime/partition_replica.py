@@ -52,7 +52,7 @@ log = logger("partition")
 
 
 class ReplicaObserver(Protocol):
-    """Is notified when a replica's state changes. Implemented by ``PartitionLeaderships``."""
+    """Callbacks for changes in a replica's state. Implemented by ``PartitionLeaderships``."""
 
     def on_bootstrapped(self, partition: int) -> None: ...
 
@@ -266,7 +266,7 @@ class PartitionReplica:
         self._notify(self._ports.observer().on_gap)
 
     async def discard_tables(self) -> None:
-        """Deletes the partition's local tables once this node is no longer a replica."""
+        """Deletes the partition's local tables. This node must no longer be one of its replicas."""
         self.digest = (0, 0)
         await self._download.discard()
 
@@ -416,9 +416,10 @@ class PartitionReplica:
     # --- Damaged tables -------------------------------------------------------------------------
 
     def repair(self, damage: StoreUnreadable, empty_file: Callable[[], bool]) -> None:
-        """Discards damaged tables and rebuilds the partition as a new replica would.
+        """Starts a task that discards damaged tables, so that the replica is rebuilt from scratch.
 
-        See ``TableDownload.start_over`` for ``empty_file``.
+        Does nothing if a repair is already in progress. ``empty_file`` is called to replace the
+        damaged file with an empty one, and is retried until it returns True.
         """
         if self._repair is None:
             self._repair = self._loop.create_task(

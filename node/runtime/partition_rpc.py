@@ -210,7 +210,7 @@ class PartitionRpc:
         self._forget((peer.writer, message.ticket))
 
     def _on_session(self, peer: Peer, is_up: bool) -> None:
-        """When a node reconnects after a restart, cancels its old process's waits for results."""
+        """Cancels the result requests that a reconnecting peer made before it restarted."""
         if is_up:
             for ticket in [*self._watches]:
                 if ticket[0].node == peer.node and ticket[0] != peer.writer:

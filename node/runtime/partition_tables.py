@@ -23,7 +23,8 @@ def check_tables(
 ) -> Meta:
     """Validates the tables in ``env`` and returns their metadata. Closes ``env`` on failure.
 
-    ``apply_version`` is the latest version that this node supports.
+    Incomplete tables left by an interrupted copy are deleted first. ``apply_version`` is the latest
+    version that this node supports.
 
     Raises:
         DataDirectoryTooNew, DataDirectoryTooOld: An incompatible release wrote the tables.

@@ -269,8 +269,8 @@ class RoutedGateway:
     def on_leader_changed(self, partition: PartitionId) -> None:
         """Immediately resends pending requests to the partition's new leader.
 
-        This includes requests in flight to the previous leader, because a hung node's sessions take
-        seconds to time out.
+        This includes idempotent requests that are still in flight to the previous leader, because a
+        hung node's sessions take seconds to time out.
         """
         if (change := self._leader_changes.pop(partition, None)) is not None:
             change.set_result(None)
@@ -309,8 +309,9 @@ class RoutedGateway:
     ) -> bool:
         """Tries to send a command to a remote leader without the overhead of creating a task.
 
-        Returns False, having sent nothing, unless the command is idempotent and the leader is
-        connected and keeping up. The caller must then use ``_propose``, which also handles retries.
+        This requires an idempotent command, and a connected leader whose send queue isn't backed
+        up. Otherwise, nothing is sent and False is returned. The caller must then use ``_propose``,
+        which also handles retries.
         """
         partition = partition_of(partition_key, self._count)
         node = self._leaders.leader_of(partition)
@@ -409,7 +410,10 @@ class RoutedGateway:
     def _wait_for_push(
         self, id: InvocationId, partition: PartitionId, waiter: Waiter, node: NodeId, ticket: int
     ) -> Cancel:
-        """Waits for the leader to push a result, falling back to a request after a timeout."""
+        """Registers ``waiter`` for a result that the leader will push. Returns a cancel function.
+
+        If the push doesn't arrive in time, the result is requested from the leader instead.
+        """
         cancel_request: Cancel | None = None
 
         def stop() -> bool:
@@ -588,7 +592,7 @@ class RoutedGateway:
     async def _call_until_replaced(
         self, partition: PartitionId, node: NodeId, call_node: Callable[[NodeId], Awaitable[T]]
     ) -> T:
-        """Calls a remote leader, abandoning the call as soon as leadership moves."""
+        """Awaits ``call_node``, raising ``ResponseLost`` if the leader changes in the meantime."""
         # There is no deadline until ``on_leader_changed`` sets one to interrupt the call.
         scope = asyncio.timeout(None)
         try:

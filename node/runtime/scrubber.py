@@ -51,10 +51,10 @@ _OTHERS_WAIT_S = 10.0
 
 
 async def schedule_scrub(gateway: Gateway, delay_ms: int | None) -> None:
-    """Asks every partition to scrub erased data from its files within ``delay_ms``.
+    """Appends a ``ScheduleScrub`` record to every partition's log.
 
-    If ``delay_ms`` is None, no scrub is requested. The appended record then only serves to make
-    idle partitions eligible for another snapshot.
+    The record requests a scrub of erased data within ``delay_ms``. If ``delay_ms`` is None, it
+    requests nothing, and only makes idle partitions eligible for another snapshot.
 
     Raises:
         PerdureError: An append failed, so only some partitions may have received the request.
@@ -197,7 +197,7 @@ class Scrubber:
         return {each: lsn for each, lsn in lsns if lsn > done.get(each, 0)}
 
     async def _run(self, scrub_target: ScrubTarget) -> None:
-        """Runs scrubs on the given target until no more are due."""
+        """Scrubs the tables, log or snapshots until nothing more is due, retrying on failure."""
         scrub = {"tables": self._tables, "log": self._log, "snapshots": self._old_snapshots}[
             scrub_target
         ]
