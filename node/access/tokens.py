@@ -50,10 +50,11 @@ class KeySet:
         return len(self._keys)
 
     def find(self, key_id: object, algorithm: str) -> "PyJWK":
-        """Returns the key that matches the algorithm and, unless it is None, the key ID.
+        """Returns the key with the given ID and algorithm. If ``key_id`` is None, any ID matches.
 
         Raises:
             UnknownKey: no key matches, or several do.
+            CredentialsRefused: the matching key is malformed or too short.
         """
         fitting = [
             number
@@ -119,10 +120,10 @@ def read_unchecked(token: str) -> UnverifiedToken:
 
 
 def check_token(token: str, unchecked: UnverifiedToken, keys: KeySet) -> Claims:
-    """Verifies a token's signature and returns its claims.
+    """Verifies a token's signature, and returns its claims for ``check_claims`` to validate.
 
     Raises:
-        CredentialsRefused: the signature is invalid.
+        CredentialsRefused: the signature is invalid, or the signing key is unusable.
         UnknownKey: the signing key is not in ``keys``.
     """
     from jwt.api_jws import PyJWS

@@ -118,7 +118,7 @@ class OpenRegisters(Registers, Protocol):
         ...
 
     async def aclose(self) -> None:
-        """Stops watching and closes the connections."""
+        """Stops watching for metadata changes, and closes the connections to the store."""
         ...
 
 
@@ -269,9 +269,11 @@ class ClusterBootstrap:
     async def _obtain_storage(self, guest: Fabric, number: int) -> None:
         """Waits until this node has Raft storage as member ``number`` of the initial quorum.
 
-        Member 1 tells the other members to create their storage, and they wait for that request. If
-        the cluster turns out to exist already, missing storage must have been lost. This then
-        returns without creating any, and the node doesn't vote in that quorum.
+        Member 1 tells the other members to create their storage, and they wait for that request.
+
+        If the cluster already exists but this node has no storage, the storage must have been lost.
+        In that case, this method returns without creating it, and the node can't vote in that
+        quorum.
         """
         self._disk.make_folder(MEMBER_FOLDER)
         disk = OsDisk(self._member_folder)
@@ -315,8 +317,8 @@ class ClusterBootstrap:
     ) -> None:
         """Asks every other voter to create its Raft storage, then creates this node's own.
 
-        Only the first node in ``cluster.members`` does this. The generated IDs are saved
-        beforehand, and come back as ``plan`` after a restart, so that a retry sends the same ones.
+        Only the first node in ``cluster.members`` does this. If ``plan`` is None, new storage IDs
+        are generated and saved first, so that a retry after a restart sends the same IDs.
         """
         if plan is None:
             fingerprint = f"{self._entropy.bits(128):032x}"
@@ -397,7 +399,11 @@ class ClusterBootstrap:
             check.cancel()
 
     async def _detect_lost_storage(self) -> None:
-        """Polls the other members, and raises ``_StorageLost`` once the cluster is found."""
+        """Polls the other members, and raises ``_StorageLost`` if the cluster already exists.
+
+        Before raising, this adopts the cluster's current quorum if possible (see ``_skip_to``).
+        It returns immediately if there are no other members.
+        """
         if not (members := self._other_members()):
             return  # there is no other member to ask
         registers = RaftMetadata(members, self._clock, self._entropy)

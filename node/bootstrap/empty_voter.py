@@ -23,10 +23,10 @@ _LOG_INTERVAL_MS = 60_000
 async def wait_until_replaced(
     store: Registers, profile: NodeProfile, is_running: IsRunning
 ) -> None:
-    """Delays a node with an empty data directory while the cluster still needs its old disk.
+    """Blocks a voter with an empty data directory from joining until its old disk is given up.
 
-    If the node's name belongs to a voter, this logs an error every minute until an operator runs
-    ``perdure nodes replace``. Other nodes don't have to wait.
+    While waiting, this logs an error every minute, asking an operator to mount the disk or run
+    ``perdure nodes replace``. Nodes that aren't voters don't wait.
     """
     loop = asyncio.get_running_loop()
     log_at = loop.time()

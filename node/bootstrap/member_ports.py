@@ -1,9 +1,8 @@
 """Checks that prospective voters can reach each other before the metadata quorum is changed.
 
-Voters exchange Raft messages on a separate port, the *member port*, on which other nodes don't
-listen. A firewall that blocks it would otherwise go unnoticed until the old quorum has been
-stopped, which is irreversible. Each prospective voter therefore listens on the port temporarily,
-and then dials the other voters.
+Voters exchange Raft messages on a separate port, the *member port*. Since only voters listen on it,
+a firewall that blocks it could go unnoticed until the old quorum has been irreversibly stopped. To
+catch this early, each prospective voter listens on the port temporarily and dials the other voters.
 """
 
 import asyncio
@@ -187,4 +186,4 @@ class _Hangup:
         """Does nothing, because the dialling node reports the failure."""
 
     def redeem(self, ticket: str) -> None:
-        """Treats every pipe ticket as invalid, because this listener never issues any."""
+        """Rejects every ticket for opening a tunnel, because this listener never issues any."""

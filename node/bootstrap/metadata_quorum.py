@@ -166,7 +166,7 @@ class MetadataMember:
 
     @property
     def state(self) -> MemberState:
-        """This node's role in the current quorum."""
+        """Whether this node is a voter or a standby in the current quorum."""
         current = self.quorums.current
         names = current.members if current is not None else self._seeds
         return MemberState.VOTER if self._me in names else MemberState.STANDBY
@@ -304,7 +304,7 @@ class MetadataMember:
     # --- Changes of the quorum ------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Watches for changes of voters and carries out this node's part, until cancelled."""
+        """Moves this node to the new quorum whenever the voters change. Runs until cancelled."""
         unwatch = self._registers.watch(QUORUM_KEY, lambda _: self._wakeup.set())
         last_failure: str | None = None
         self._wakeup.set()
@@ -370,9 +370,10 @@ class MetadataMember:
             raise MetadataUnavailable("the metadata quorum isn't responding yet") from None
 
     async def _is_ready(self, following: Quorum) -> bool:
-        """Returns whether a majority of the next quorum's members have created their storage.
+        """Prepares for the next quorum, and returns whether this node can switch to it.
 
-        If this node is one of the members, it creates its own storage first.
+        If this node is a member, it first creates its own Raft storage, which may stop the current
+        quorum. The next quorum is ready once a majority of its members have storage.
         """
         await self._ensure_storage(following)
         return await self._count_storages(following) >= following.majority
@@ -498,7 +499,11 @@ class MetadataMember:
         return any(self._seeds.get(name, at) != at for name, at in self._other_voters())
 
     async def _request_quorum(self, name: str, address: str) -> CurrentQuorum | None:
-        """Asks a node which quorum it uses, falling back to its address in ``cluster.members``."""
+        """Asks a node which quorum it uses. Returns None if the node doesn't respond.
+
+        If ``address`` fails, this tries the node's address in ``cluster.members``, and remembers
+        that address if it works.
+        """
         response = await self._request(address, GetCurrentQuorum(), _PROBE_TIMEOUT_S)
         known = self.quorums.current or self.quorums.following
         configured = self._seeds.get(name, address)
@@ -509,10 +514,13 @@ class MetadataMember:
         return response
 
     async def _catch_up(self) -> None:
-        """Asks the other voters directly for any new addresses and any later quorum.
+        """Polls the other voters to learn of changed addresses or a newer quorum.
 
-        The registers can't always provide these. No majority forms at outdated addresses, and a
-        quorum that this node doesn't know about may need its vote.
+        A changed address restarts the member process, and a newer quorum starts a move to it.
+
+        The voters are asked directly because the metadata store may be unavailable in both cases:
+        members can't form a majority using outdated addresses, and the newer quorum may need this
+        node's vote.
         """
         before = dict(self._new_addresses)
         responses = await asyncio.gather(*starmap(self._request_quorum, self._other_voters()))

@@ -1,13 +1,14 @@
 """Restores a cluster's registers from a backup, into etcd or onto one node's disk.
 
-All nodes must be stopped. Restored registers are given higher versions than in the backup, because
-nodes and replicas remember the versions that they have seen. A node rejects a backup that predates
-its own state. For the node that receives the backup, this module checks that in advance.
+All nodes must be stopped. Nodes and replicas remember the register versions that they have seen,
+and a node refuses to use a backup that predates its own state. A restore to disk therefore checks
+that the backup is recent enough for this node, and raises the versions of the partition registers.
+A restore to etcd imports the registers unchanged.
 
 On disk, the backup becomes the initial state of a new quorum whose only member is this node. Other
 nodes find it through the ``quorum`` register, as after any change of voters (see
-``metadata_quorum``). Because the old quorum was never stopped, its members ask the running nodes
-for the current quorum before they vote again.
+``metadata_quorum``). The old quorum has no record of being replaced, so its members ask the running
+nodes for the current quorum before they vote again.
 """
 
 import asyncio
@@ -241,7 +242,7 @@ def _check_tables(folder: Path, backup: Backup) -> None:
 
 
 async def check_nodes_stopped(config: Config, nodes: Iterable[NodeMeta]) -> None:
-    """Raises ``MembershipRefused`` if another node is running.
+    """Raises ``MembershipRefused`` if any other node accepts a connection on its cluster port.
 
     A running node would keep using the old metadata.
     """
@@ -268,7 +269,7 @@ async def _is_reachable(address: str) -> bool:
 
 
 def _check_members(folder: Path, known: Quorums, *, is_replacing: bool) -> None:
-    """Checks that the metadata on this node's disk is unused, and that it may be replaced."""
+    """Checks that a restore may replace the Raft storage of the current and next quorum."""
     numbers = [known.number, *([known.following.number] if known.following is not None else [])]
     for number in numbers:
         check_member(folder / folder_of(number), is_replacing=is_replacing)
@@ -326,8 +327,13 @@ def plan_restored_quorum(
 ) -> tuple[Quorum, bytes]:
     """Plans the single-voter quorum that will serve a restored backup, without writing anything.
 
-    Returns the quorum and the encoded registers that it starts with. It supersedes every quorum in
-    ``seen``. ``voter`` is the voter's name, address and disk ID.
+    Args:
+        voter: The voter's name, address and disk ID.
+        seen: The known quorums, all of which the new one supersedes.
+        fenced: The names of the nodes removed by this restore.
+
+    Returns:
+        The new quorum and its encoded initial registers.
     """
     name, address, disk = voter
     proposed = Quorum(

@@ -151,7 +151,9 @@ class QuorumRecovery:
         return QuorumPlan(recovered.removed or tuple(names), recovered.at_risk, known, quorum, base)
 
     async def switch(self, plan: QuorumPlan, by: str, report: Callable[[str], None]) -> None:
-        """Restarts all survivors with the new quorum.
+        """Restarts all surviving nodes with the new quorum, ending with its voter.
+
+        ``by`` names the operator for the audit log, and ``report`` receives progress messages.
 
         Raises:
             MembershipRefused: a survivor stopped responding, or another recovery is under way.

@@ -1,7 +1,7 @@
 """Diagnoses and logs why a starting node is waiting for other nodes.
 
-The metadata client only knows that no member is responding. This module distinguishes members that
-are down from connections that are rejected.
+The metadata client only knows that no member is responding. This module finds out whether the
+members are down, or are running but rejecting this node's connections.
 """
 
 import asyncio
@@ -61,9 +61,10 @@ class WaitReasons:
         self._clock = clock
 
     async def of_storage_wait(self, transport: Transport, usual: str) -> str:
-        """Explains why this node is still waiting for metadata storage to be created.
+        """Returns the reason why this node is still waiting for its Raft storage to be created.
 
-        Returns the default explanation ``usual`` unless connections to other members are rejected.
+        If connections to other members are being rejected, the reason describes that problem.
+        Otherwise, it defaults to ``usual``.
         """
         return await self._find_rejection(transport) or usual
 

@@ -50,7 +50,7 @@ class BuiltinStream:
         self._task: asyncio.Task[None] | None = None
 
     def write(self, data: bytes) -> None:
-        """Processes frames from the invoker."""
+        """Receives the invoker's frames, and starts the handler once the journal is complete."""
         for frame in self._reader.feed(data):
             self._on_frame(frame)
 

@@ -43,6 +43,7 @@ class NodeCalls:
         """Calls a built-in handler and returns its result.
 
         Raises:
+            NotFound: the handler doesn't exist.
             TerminalError: the handler failed.
             PerdureError: the outcome is unknown. The call may have been accepted.
         """

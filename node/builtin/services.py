@@ -51,9 +51,9 @@ class BuiltinServices:
         handlers: dict[str, BuiltinHandler],
         type: ServiceType = ServiceType.SERVICE,
     ) -> None:
-        """Registers a built-in service, given its handlers by name.
+        """Registers a built-in service. ``handlers`` is keyed by handler name.
 
-        The service is described by a ``Service`` record, just like one from a user's deployment.
+        The service gets the same kind of ``Service`` record as one from a user's deployment.
         """
         declared = {
             handler: Handler(

@@ -142,10 +142,10 @@ def declaring_handlers(registry: Registry) -> set[str]:
 
 
 def check_declared(services: Iterable[Service]) -> None:
-    """Validates the settings of services that are being registered.
+    """Validates the debouncing and batching settings of services that are being registered.
 
     Raises:
-        BadRequest: a handler's debouncing or batching settings are invalid.
+        BadRequest: a handler's settings are invalid.
     """
     for service in services:
         for handler in service.handlers.values():
@@ -160,9 +160,10 @@ def check_declared(services: Iterable[Service]) -> None:
 
 
 def rules_in_effect(registry: Registry, ruleset: Ruleset) -> dict[str, CoalescingRule]:
-    """Returns the effective debouncing and batching rules, by ``Service/handler``.
+    """Returns the effective debouncing and batching rules, keyed by ``Service/handler``.
 
-    An operator's settings in the cluster rules override those declared in code.
+    An operator's settings in the cluster rules override those declared in code. Invalid settings
+    are logged and skipped.
     """
     rules: dict[str, CoalescingRule] = {}
     for name, deployment in registry.latest.items():

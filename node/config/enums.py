@@ -67,7 +67,7 @@ class UiColour(Enum):
 
 
 class StreamKeep(Enum):
-    """Which content a stream retains once it reaches its size limit."""
+    """Whether a full stream rejects appends (``ALL``) or drops its oldest content (``LATEST``)."""
 
     ALL = "all"
     LATEST = "latest"

@@ -41,7 +41,7 @@ def find_ignored(
 ) -> Iterator[Ignored]:
     """Yields the explicitly configured settings that have no effect in the given run mode.
 
-    A setting isn't reported if it merely repeats a default of ``none`` or ``false``.
+    Settings that are explicitly set to ``none`` or ``false`` are skipped if that is their default.
     """
     rows = list(loaded.rows())
     texts = {each.key: each.kind.show(value) for each, value, _ in rows if value not in _EMPTY}

@@ -40,8 +40,9 @@ MODE_PHRASES = {
 class Applies(msgspec.Struct, frozen=True):
     """The modes and conditions in which a setting has an effect.
 
-    A condition is either another setting's key, which holds if that setting has a value, or
-    ``key=prefix``, which holds if the value starts with the prefix.
+    Conditions are strings that refer to other settings. ``"key"`` is true if that setting has a
+    value other than ``none`` or ``false``. ``"key=prefix"`` also requires the value to start with
+    ``prefix``.
     """
 
     modes: Mode

@@ -236,5 +236,8 @@ def consequence(path: KeyPath) -> str:
 
 
 def is_setting_variable(stem: str) -> bool:
-    """Returns whether ``RESTATE_<stem>`` is meant for the server, not a client or platform."""
+    """Returns whether the environment variable ``RESTATE_<stem>`` is meant as a server setting.
+
+    The same prefix appears on variables that configure clients or are injected by Kubernetes.
+    """
     return not re.fullmatch(_CLIENT_VARIABLES, stem, re.ASCII) and not is_platform_variable(stem)

@@ -261,7 +261,10 @@ def _links(raw: object) -> tuple[tuple[str, str], ...]:
 
 
 def _list(raw: object, syntax: str) -> list[str]:
-    """Parses a TOML array or a comma-separated string, dropping empty items."""
+    """Parses a TOML array or a comma-separated string, dropping empty items.
+
+    The value ``none`` means an empty list.
+    """
     parts = raw.split(",") if isinstance(raw, str) else raw
     if parts == ["none"]:
         return []

@@ -109,7 +109,9 @@ _COLLECTOR_SCHEMES = {
 
 
 def parse_collector_url(text: str) -> str:
-    """Normalizes the URL of an OpenTelemetry collector to end in a slash.
+    """Validates the URL of an OpenTelemetry collector, and returns it with a trailing slash.
+
+    Unlike ``parse_url``, this also accepts the ``grpc(s)`` and ``otlp+http(s)`` schemes.
 
     Raises:
         ValueError: the URL is malformed.

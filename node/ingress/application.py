@@ -184,7 +184,7 @@ class IngressApplication:
                 self._reject(exchange, error)
 
     def on_exchange(self, exchange: Exchange) -> None:
-        """Handles a complete request."""
+        """Routes a fully received request, or rejects it if the node is draining or overloaded."""
         # Requests from in-process clients bypass ``on_head``.
         if exchange.caller is None:
             self.on_head(exchange)
@@ -509,7 +509,8 @@ class IngressApplication:
 
         Duplicates are normally detected because calls with the same idempotency key go to the same
         partition. A call that also has a unique key is routed by the unique key instead, so it
-        needs a separate reservation (see ``key_claims.py``).
+        needs a separate reservation (see ``key_claims.py``). Returns False if the cluster doesn't
+        support reservations yet.
         """
         key = command.idempotency_key  # only a call with a unique key keeps it
         if key is None or is_automatic(key) or call.key is not None or call.scope is not None:

@@ -105,9 +105,10 @@ class PendingBulkSend(Pending):
         throttle: Throttle,
         trace: Callable[[Pending, int], None] | None,
     ) -> None:
-        """Calls ``send`` with a synthetic request for each input.
+        """Submits each input by passing a synthetic request to ``send``.
 
-        ``send`` must either pass the request to ``track`` or raise a ``PerdureError``.
+        ``send`` must either pass the request to ``track`` or raise a ``PerdureError``. Once a
+        tracked request gets a 503 response, any unsent inputs are skipped and get the same error.
         """
         # The extra count holds back the response until the loop below has finished.
         self._bodies, self._remaining = [b""] * len(inputs), len(inputs) + 1
@@ -170,7 +171,7 @@ class PendingBulkSend(Pending):
         raise AssertionError("a send doesn't wait for a result")
 
     def on_closed(self, pending: Pending, response: Response | None, is_invocation: bool) -> None:
-        """Receives the response to one input."""
+        """Records the response to one input, and responds to the client after the last one."""
         assert response is not None and isinstance(pending.exchange, _SingleSend)
         self.has_options |= pending.has_options
         self.has_automatic_key |= pending.has_automatic_key

@@ -70,10 +70,10 @@ class ConnectEndpoint:
     """Registers programs and accepts their workers' connections.
 
     Args:
-        socket: Returns the Unix socket on which the node's own user needs no API key, or an empty
-            string if there is none.
+        socket: Returns the path of the node's Unix socket, or an empty string if there is none.
+            Workers running as the node's OS user can connect to it without an API key.
         audit: Returns the audit log, if there is one.
-        others: The relay to other nodes, or None on a single node.
+        others: Relays worker connections to other nodes. None on a single node.
     """
 
     def __init__(
@@ -166,7 +166,7 @@ class ConnectEndpoint:
         exchange.respond(200, [_JSON, _NO_STORE], body)
 
     def _authorize(self, exchange: Exchange, gate: Authenticator) -> Deployment:
-        """Returns the deployment in the URL, after checking that the caller may be its worker."""
+        """Returns the deployment named in the URL, or raises if the caller may not serve it."""
         path = urlsplit(exchange.target).path
         deployment = self._find(unquote(path.removeprefix(CONNECT).strip("/")))
         check_connect(exchange.caller, deployment.services)

@@ -62,7 +62,7 @@ class EventReader:
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self, response: StreamResponse) -> None:
-        """Sends the initial response as events, and starts tailing the stream."""
+        """Sends the result of the first read to the client, and starts tailing the stream."""
         self._exchange.on_disconnect = self._stop
         self._exchange.on_writable = self._on_writable
         goes_on = self._take(response)
@@ -86,7 +86,11 @@ class EventReader:
             self._cancel = None
 
     def _take(self, response: StreamResponse | PerdureError) -> bool:
-        """Sends data to the client, and returns whether to keep reading."""
+        """Sends the result of a read to the client, and returns whether to keep reading.
+
+        A closed stream or an error ends the HTTP response, unless the read can be retried on a new
+        leader. If the client falls behind, reading pauses until the connection is writable again.
+        """
         exchange = self._exchange
         if exchange.is_finished:
             return False

@@ -81,7 +81,10 @@ class InvocationChanges:
         self._gateway.look_up(change.id, on_found)
 
     def _check_caller(self, caller: Caller, permission: Permission) -> None:
-        """Raises RightMissing unless the caller has the permission for at least one target."""
+        """Raises ``RightMissing`` unless the caller has the permission for at least one target.
+
+        Anonymous callers are also barred from cancelling if the port is open to other machines.
+        """
         is_exposed = not (self._gate.is_local or self._gate.is_closed)
         if caller is ANONYMOUS and is_exposed and permission is Permission.ACT:
             raise RightMissing(

@@ -68,7 +68,10 @@ _NO_QUERY: dict[str, str] = {}
 
 
 class HttpRequest(Protocol):
-    """An HTTP request, with a raw path and query and lowercase header names."""
+    """The parts of an HTTP request that are needed to build an ``Invoke`` command.
+
+    ``target`` is the raw path and query string. Header names are in lower case.
+    """
 
     @property
     def method(self) -> str: ...
@@ -153,10 +156,10 @@ def _check_coalesced(call: Call, rule: CoalescingRule, key: str | None, is_delay
 
 
 def _drop_automatic_key(key: str | None) -> str | None:
-    """Returns ``key`` unchanged, or None if it is an automatically generated idempotency key.
+    """Returns None if ``key`` is an automatically generated idempotency key, or else ``key``.
 
-    A client may send such a key to an ordinary workflow if it still believes that the workflow is
-    reusable.
+    Only reusable workflows accept idempotency keys, but a client may keep generating them for a
+    workflow that is no longer reusable. Dropping the key keeps such calls from being rejected.
     """
     return None if key is not None and is_automatic(key) else key
 
@@ -170,7 +173,7 @@ def _source(kind: int, entropy: Entropy) -> Source:
 
 
 def _forwarded(target: str, fields: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
-    """Returns the request headers to pass to the handler, plus one with the request's path."""
+    """Returns the request headers to pass to the handler, adding ``x-restate-ingress-path``."""
     path = normalize(target)
     if not path.isascii():
         path = decode_text(path.encode("latin-1"))

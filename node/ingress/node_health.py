@@ -1,8 +1,8 @@
 """The lifecycle state behind a node's liveness and readiness probes.
 
 Health is reported on the ingress port, on the node's own port, and to the machine's other engine
-processes. All three read the same ``NodeHealth``, so they always agree. It is created before any
-port is opened, so that probes can be answered throughout startup.
+processes. All three share one ``NodeHealth``, which is created before any port is opened so that
+probes can be answered throughout startup.
 
 Worker, sibling and cluster health are defined as protocols, because higher layers implement them.
 """
@@ -99,7 +99,7 @@ class NodeHealth:
         return not self.readiness_blockers()
 
     def readiness_blockers(self) -> list[str]:
-        """Returns the reasons why this process isn't ready, or an empty list if it is.
+        """Returns the reasons why this process isn't ready. If there are none, marks it as ready.
 
         Once ready, the process stays ready until it stops or is removed from the cluster. If
         readiness were rechecked, a metadata outage would take every node out of its load balancer.
@@ -138,7 +138,10 @@ class NodeHealth:
         return self._cluster is not None and self._cluster.is_leaving()
 
     def missing_workers_reason(self) -> str:
-        """Returns why the node's own workers aren't connected, or an empty string."""
+        """Explains why none of the workers supervised by this node is connected.
+
+        Returns an empty string if one is connected, or if the node doesn't supervise any.
+        """
         return self._workers.missing_reason() if self._workers is not None else ""
 
     def are_siblings_serving(self) -> bool:

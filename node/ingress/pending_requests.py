@@ -1,8 +1,8 @@
 """In-flight requests, which are waiting for a command to be applied or an invocation to finish.
 
-A pending request gets at most one response: an outcome, a result, an error, or a rejection from
-``IngressApplication.drain``. If the client disconnects, no response is sent and the invocation
-continues.
+A pending request gets at most one response: the command's outcome, the invocation's result, or an
+error, such as the one that ``IngressApplication.drain`` sends at shutdown. If the client
+disconnects, no response is sent and the invocation continues.
 """
 
 from collections.abc import Callable
@@ -34,7 +34,11 @@ class RequestOwner(Protocol):
         ...
 
     def on_closed(self, pending: "Pending", response: Response | None, is_invocation: bool) -> None:
-        """Completes a request. ``response`` is None if the client has disconnected."""
+        """Delivers a finished request's response, and stops tracking the request.
+
+        ``response`` is None if the client has disconnected. ``is_invocation`` is True if the
+        response carries an invocation's terminal error.
+        """
         ...
 
 
@@ -76,7 +80,10 @@ class Pending:
         exchange.on_disconnect = self.on_disconnect
 
     def respond(self, response: Response, is_invocation: bool = False) -> None:
-        """Sends the response, unless one has already been sent."""
+        """Sends the response, unless one has already been sent or the client has disconnected.
+
+        Set ``is_invocation`` if the response carries an invocation's terminal error.
+        """
         self._close(response, is_invocation)
 
     def reject(self, error: PerdureError) -> None:
@@ -149,7 +156,7 @@ class PendingCall(Pending):
         self._rules = rules
 
     def on_applied(self, outcome: Outcome) -> None:
-        """Responds if the call was rejected or already has a result, and otherwise waits for one.
+        """Responds with the call's rejection or stored result, or starts waiting for the result.
 
         A result can already exist if an earlier request with the same key started the invocation.
         """
@@ -222,7 +229,7 @@ class PendingSignal(Pending):
     __slots__ = ()
 
     def on_applied(self, outcome: Outcome) -> None:
-        """Responds with success, even if no invocation is waiting for the awakeable."""
+        """Responds with success regardless of ``outcome``, even if the command had no effect."""
         self.respond(responses.accepted())
 
 
