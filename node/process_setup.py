@@ -185,7 +185,8 @@ def on_unhandled_exception(
 ) -> None:
     """Handles uncaught exceptions in event loop callbacks.
 
-    A failure in a single connection is logged. Any other failure shuts down the process.
+    An exception in a single connection is only logged, unless it is an ``InvariantViolation``. Any
+    other exception shuts down the process.
     """
     failure = context.get("exception")
     if failure is None:

@@ -163,7 +163,7 @@ class Placement:
             self._permit.isolated.is_reusable = end in (AttemptEnd.COMPLETED, AttemptEnd.SUSPENDED)
 
     def on_retry(self) -> None:
-        """Gives up the ``RunPermit``, so that a crash suspect queues again for its next attempt."""
+        """Releases the ``RunPermit``, so that a suspect must queue again before it is retried."""
         self._permit = None
 
     def on_session_end(self) -> None:
@@ -181,7 +181,10 @@ class Placement:
     def _start_on_host(
         self, row: Invoked, preferred: Route, step_report: bytes, is_admitted: bool, has_grant: bool
     ) -> None:
-        """Starts a sticky invocation's attempt on its host, or on any host if it is unbound."""
+        """Starts a sticky invocation's attempt on its host, or on any host if it has none yet.
+
+        If no compatible worker is available there, the session waits for one.
+        """
         session, workers = self._session, self._owners.workers
         host = row.progress.host or self._unrecorded_host
         deployments = workers.deployments_on(host)
@@ -201,8 +204,9 @@ class Placement:
     def _count_death(self, deaths: CrashHistory, row: Invoked) -> bool:
         """Adds a crash to ``deaths`` if the worker that ran the last attempt has died.
 
-        Returns True if the next attempt must not start now, either because the invocation has been
-        identified as the cause, or because the worker's exit status isn't known yet.
+        If the crash identifies this invocation as the cause, the attempt is failed or the
+        invocation is paused. If an isolated worker's exit status isn't known yet, the session waits
+        for it. Returns True in these cases, and False if the next attempt may start.
         """
         session, lost, isolated = self._session, deaths.lost, self._isolated
         if lost is None or not self._owners.workers.has_crashed(lost):
@@ -298,10 +302,10 @@ class Placement:
         self._permit, self._isolated = permit, permit.isolated
 
     def _is_using_permit(self) -> bool:
-        """Returns whether the invocation still holds its ``RunPermit``.
+        """Releases the ``RunPermit`` if it isn't needed, and returns whether it is still held.
 
-        If the handler is only waiting, this releases the permit first. The handler may be waiting
-        for another suspect, which can't run without a permit.
+        The permit isn't needed once the session has ended, or while the handler is idle. An idle
+        handler may be waiting for another suspect, which can't run without a permit.
         """
         attempt = self._session.attempt
         if self._has_ended or (attempt is not None and attempt.is_only_waiting):

@@ -171,7 +171,7 @@ class PoisonDetector:
         return queued
 
     def on_culprit(self, deaths: CrashHistory) -> None:
-        """Clears and restarts the other suspects of a worker crash, now that its cause is known.
+        """Clears the other suspects of a worker crash once its cause is known, and lets them run.
 
         ``deaths`` is the crash history of the invocation that was found to be the cause.
         """
@@ -223,8 +223,8 @@ class PoisonDetector:
 async def _run_next(queue: _Queue, permit: RunPermit) -> None:
     """Gives ``permit`` to the next suspect, and waits until the suspect has finished with it.
 
-    The suspect whose attempt started closest to its first crash goes first, because it is the
-    likeliest culprit.
+    The likeliest culprit goes first: the suspect that had been running for the shortest time when
+    its worker first crashed.
     """
     waiting = queue.waiting = [each for each in queue.waiting if not each.queued.is_cancelled]
     if not waiting:

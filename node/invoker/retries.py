@@ -129,10 +129,10 @@ def back_off(
     now_ms: int,
     known_entries: int,
 ) -> BackOff | None:
-    """Returns a ``BackOff`` effect if the invocation should free its pool slots until its retry.
+    """Decides whether a failed invocation should release its pool slots until it is retried.
 
-    It should if the retry delay is long, or if the retry must queue for a rate limit. Otherwise,
-    this returns None and the invocation keeps its slots while it waits.
+    Returns a ``BackOff`` effect, which releases them, if the retry delay is long or the retry must
+    queue for a rate limit. Returns None if the invocation should keep its slots.
     """
     needs_start = (
         failed.failure.error_code in _HANDLER_FAILURES

@@ -84,10 +84,11 @@ def route_to_worker(catalogue: Catalogue, row: Invoked, worker: Worker) -> tuple
 def routes_among(
     catalogue: Catalogue, row: Invoked, preferred: Route, deployments: Iterable[str]
 ) -> list[tuple[Route, int]]:
-    """Returns a route for each of ``deployments`` that runs the same program as ``preferred``.
+    """Returns the routes to those ``deployments`` that run the same program as ``preferred``.
 
-    A sticky invocation has to use whichever version its host runs. The preferred route comes first,
-    followed by the others from newest to oldest.
+    A sticky invocation needs these alternatives because it must use a deployment that its host
+    runs. Each item is a (route, protocol version) pair. ``preferred`` comes first if it is among
+    them, followed by the others from newest to oldest.
     """
     target, pin, known = row.spec.target, row.progress.pin, catalogue.registry.deployments
     program = known[preferred.deployment_id].metadata.get(PROGRAM)

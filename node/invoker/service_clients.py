@@ -66,7 +66,7 @@ class FunctionClients:
         return self._caller.unsent_bytes() if self._caller is not None else 0
 
     def close(self) -> None:
-        """Cancels the calls that are waiting for a thread."""
+        """Cancels any Lambda calls that are still queued for the thread pool."""
         if self._caller is not None:
             self._caller.close()
 
@@ -93,7 +93,10 @@ class ServiceCaller:
         )
 
     def unsent_bytes(self, route: Route) -> int:
-        """Returns the number of bytes that a route's service has yet to read."""
+        """Returns the number of bytes that are waiting to be sent to the route's origin.
+
+        For a Lambda route, this is the total for all functions.
+        """
         if route.function is not None:
             return self._functions.unsent_bytes()
         if route.is_builtin:

@@ -29,7 +29,9 @@ class ServiceTls:
             self.make_context()
 
     def make_context(self) -> ssl.SSLContext:
-        """Returns a context that trusts the system's CAs as well as the configured one.
+        """Creates a TLS context that trusts the system's CAs as well as the configured one.
+
+        The context also presents the node's client certificate, if one is configured.
 
         Raises:
             InvalidConfiguration: A file is unusable.

@@ -53,7 +53,7 @@ class AwaitingLeadership(_Queued, frozen=True):
 
 
 class AwaitingSteps(_Queued, frozen=True):
-    """Waiting so that the attempt doesn't overlap a step that a worker may still be running."""
+    """Waiting until the attempt can start without overlapping a step that may still be running."""
 
 
 class AwaitingIsolation(_Queued, frozen=True):

@@ -1,4 +1,4 @@
-"""Reclaims slots under contention by suspending idle attempts."""
+"""Suspends idle attempts when other invocations are waiting for their slots."""
 
 import asyncio
 from collections.abc import Callable, Mapping

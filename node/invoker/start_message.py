@@ -131,7 +131,8 @@ def _add_state(
 ) -> None:
     """Copies an object's state into ``start``, so that the handler doesn't have to fetch it.
 
-    Entries are added in key order until one would exceed the handler's eager state size limit.
+    If the handler lists its eager state keys, only those are copied. Otherwise, entries are copied
+    in key order. Copying stops at the first entry that would exceed the eager state size limit.
     """
     keys, limit = effective.eager_state_keys, effective.eager_state_bytes_max
     entries: list[StateEntry] = []

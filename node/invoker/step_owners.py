@@ -137,7 +137,8 @@ class StepOwners:
     def begin_attempt(self, invocation: InvocationId, row: Invoked) -> RunningSteps | None:
         """Returns the running steps that the next attempt inherits, if any.
 
-        If their worker is no longer connected, it loses ownership, and the result has no worker.
+        If their worker is no longer connected, this also revokes its ownership, and the result's
+        ``worker`` is None.
         """
         steps = self.steps_of(invocation, row)
         if steps is None or steps.worker is None:
@@ -156,8 +157,9 @@ class StepOwners:
     ) -> ReportSteps | None:
         """Remembers which steps a worker says it is running for an invocation.
 
-        Returns an effect that persists the report if it is long-lived or replaces a stored one, and
-        None otherwise.
+        Returns an effect that persists the report if ``report.is_lasting`` is set or an earlier
+        report is already stored. Returns None otherwise, or if the partition's apply version is too
+        old to store reports.
         """
         steps = None
         if report != NO_STEPS:
@@ -169,7 +171,11 @@ class StepOwners:
         return ReportSteps(steps) if is_due else None
 
     def on_connection_lost(self, invocation: InvocationId, worker: Worker) -> None:
-        """Gives a disconnected worker time to reconnect, in case it has unreported steps."""
+        """Makes a disconnected worker the owner of the invocation's steps, unless they have one.
+
+        The worker may have started a step without reporting it, so the next attempt gives it time
+        to reconnect.
+        """
         row = self._store.invocations.get(invocation)
         steps = self.steps_of(invocation, row)
         if steps is None or steps.worker is None:
@@ -209,7 +215,10 @@ class StepOwners:
             self._owners[invocation] = owner._replace(steps=steps)
 
     def forget(self, invocation: InvocationId) -> None:
-        """Drops an invocation's cached steps when its session ends. Later sessions use its row."""
+        """Drops an invocation's cached steps when its session ends.
+
+        Later sessions read the steps from the invocation's row.
+        """
         self._owners.pop(invocation, None)
 
     def stop_steps(self, worker: Worker, invocation: InvocationId, lock: bytes) -> None:
@@ -308,7 +317,10 @@ class StepOwners:
 
 
 def _exclusion_key(invocation: InvocationId, row: Invocation) -> bytes:
-    """Returns a key shared by all invocations whose steps must not overlap."""
+    """Returns a key shared by all invocations whose steps must not overlap with this one's.
+
+    This is the invocation's lock if it needs one, and otherwise the ID of its original run.
+    """
     return lock_of(row.spec) or origin_of(invocation, row.spec)
 
 

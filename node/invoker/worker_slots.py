@@ -79,12 +79,14 @@ class WorkerCredit:
                 del self._counts[handler]
 
     def available(self, handler: str) -> int:
-        """Returns how many more attempts of a handler the worker can take.
+        """Estimates how many more attempts of ``handler`` the worker can accept.
 
-        Handlers may share a limit in the worker, so the attempts of all handlers with an equal or
-        smaller offer are subtracted from this handler's offer. A handler with a larger offer can't
-        be subject to the same limit. Its attempts count only against the largest offer, because
-        otherwise its backlog would starve this handler.
+        The estimate is the smaller of:
+
+        - This handler's offer, minus the attempts of every handler whose offer is no larger. Those
+          handlers may share a limit with it in the worker. A handler with a larger offer can't, and
+          counting its attempts here would let its backlog starve this handler.
+        - The largest offer among this handler and those with attempts, minus all attempts.
         """
         if self.free is None:
             return 0
@@ -177,20 +179,23 @@ class DeploymentSlots:
         return best_of(usable, handler)
 
     def choose_on(self, host: str, handler: str, has_grant: bool) -> str | None:
-        """Like ``choose``, but always picks a specific worker, on ``host`` if one is given."""
+        """Returns the ID of the best worker on ``host``, or None if the attempt must wait.
+
+        An empty ``host`` matches all hosts. See ``choose`` for ``has_grant``.
+        """
         if (handler, host) in self._waiting and not has_grant:
             return None
         return best_of(self._usable_workers(host), handler)
 
     def any_on(self, host: str) -> str | None:
-        """Returns any usable worker on ``host``, even a full one, or None."""
+        """Returns the ID of a usable worker on ``host``, full or not, or None if there is none."""
         return next(iter(self._usable(host)), None)
 
     def is_usable(self, worker: str, host: str) -> bool:
         return worker in self._usable(host)
 
     def hold(self, queued: QueuedStart, step: HeldStep) -> None:
-        """Records that the entry ``queued`` belongs to a step that is also waiting in a worker.
+        """Associates a queue entry with a step that is also waiting for a slot inside a worker.
 
         The step may still get a slot there. Until then, ``_review`` periodically checks whether to
         recall it.
@@ -296,8 +301,8 @@ class DeploymentSlots:
     def _release(self, lines: list[_Line]) -> None:
         """Empties queues that have no usable worker, so that their attempts are routed again.
 
-        The attempts still pass through the concurrency limiter. A worker may be unusable only
-        because its connections are full, and starting them all together would flood it.
+        The attempts still pass through the concurrency limiter. A worker may be unusable merely
+        because its connections are saturated, and starting every attempt at once would flood it.
         """
         for handler, queued in self._remove(lines):
             limiter = self._limiter

@@ -48,7 +48,10 @@ class PageSubscription:
         self._pending: dict[Topic, None] = {}
 
     def add(self, topic: Topic) -> None:
-        """Queues a notification, unless it is already pending."""
+        """Queues a notification for ``topic``, unless one is already pending.
+
+        If the queue is full, its contents are replaced with a single ``RESET``.
+        """
         if topic in self._pending or RESET in self._pending:
             return
         if len(self._pending) >= NOTIFICATIONS_PENDING_MAX:

@@ -96,10 +96,10 @@ class DelayScan:
             self.start()
 
     def _delay_of(self, status_key: bytes) -> list[bytes]:
-        """Returns the key of a queued invocation's retry timer, as a list of at most one item.
+        """Passes a queued invocation to ``on_row``, and returns the timer keys to fire for it.
 
-        The list is empty unless the invocation is backing off from an error that a new deployment
-        could fix.
+        The list contains the key of its retry timer if it is backing off from an error that a new
+        deployment could fix, and is empty otherwise.
         """
         id = split_status_key(status_key)[2]
         row = self._store.invocations.get(id)

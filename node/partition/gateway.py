@@ -120,7 +120,7 @@ class Gateway(Protocol):
 
     @property
     def advise(self) -> AdviseClient | None:
-        """The source of routing hints for clients, or None if this node leads all partitions."""
+        """The function that builds routing hints for clients, or None outside a cluster."""
         ...
 
     def propose(
@@ -134,8 +134,9 @@ class Gateway(Protocol):
     ) -> None:
         """Proposes a command to the partition that owns ``partition_key``.
 
-        Exactly one of the callbacks is called, once. Set ``is_awaited`` for an ``Invoke`` whose
-        caller will wait for the result as soon as the command is applied.
+        Unless this raises, exactly one callback is called: ``on_applied`` with the outcome, or
+        ``on_lost`` if the outcome can't be determined. Set ``is_awaited`` for an ``Invoke`` whose
+        caller will go on to wait for the result.
 
         Raises:
             PartitionUnavailable, Overloaded, RecordTooLarge, OutcomeUnknown: The command was not
@@ -144,7 +145,10 @@ class Gateway(Protocol):
         ...
 
     def wait(self, invocation: InvocationId, waiter: Waiter) -> Cancel:
-        """Calls ``waiter`` when the invocation finishes. It must not have finished already.
+        """Registers ``waiter`` for an invocation's result, and returns a cancel function.
+
+        The invocation must not have finished yet. ``waiter`` receives an error instead if this node
+        can no longer obtain the result.
 
         Raises:
             PartitionUnavailable: This node can't watch the invocation.
@@ -225,7 +229,10 @@ class LocalGateway:
         return [processor.partition for processor in processors if processor.halted is not None]
 
     def check_version(self, version: int, feature: str) -> None:
-        """Raises only if the upgrade is on hold, because a single node has no older peers."""
+        """Checks that the feature isn't part of an upgrade that is on hold.
+
+        No other check is needed, because a single node has no peers on older releases.
+        """
         self.check_hold(version, feature)
 
     def propose(
@@ -304,11 +311,11 @@ async def propose_and_wait(gateway: Gateway, command: Command, partition_key: in
 def find_holder(
     store: PartitionStore, digest: bytes, workflow: InvocationId | None
 ) -> InvocationId | None:
-    """Returns the newest unfinished invocation with a unique key, or None if the key is free.
+    """Returns the ID of the invocation that holds a unique key, or None if the key is free.
 
-    If an invocation is waiting to replace the key's current holder, that invocation is returned, so
-    that a client finds the call that it has just sent. For a workflow's handler, ``workflow`` is
-    the id that is derived from the workflow's key.
+    ``digest`` identifies the key. If another invocation is waiting to replace the holder, its ID is
+    returned instead, so that a client finds the call that it has just sent. For a workflow's
+    handler, ``workflow`` is the ID that is derived from the workflow's key.
     """
     if workflow is not None:
         digest = group_in_latest_use(store, workflow, digest)

@@ -113,7 +113,10 @@ class _Ring:
             step.durations[duration_class(ended.duration_ms)] += 1
 
     def since(self, start_ms: int) -> Iterator[tuple[int, HistoryInterval]]:
-        """Yields (start time, interval) for each interval that starts at ``start_ms`` or later."""
+        """Yields (start time, interval) for each interval that starts at ``start_ms`` or later.
+
+        The intervals aren't necessarily in chronological order.
+        """
         for step in self._steps:
             if step is not None and step.number * self._length_ms >= start_ms:
                 yield step.number * self._length_ms, step
@@ -151,7 +154,7 @@ class HandlerHistory:
     def add_sample(
         self, ended: EndedInvocation, spent: TimeBreakdown, steps: Sequence[Step], pause_ms: int
     ) -> None:
-        """Records an invocation's time breakdown, and suspends sampling for ``pause_ms``."""
+        """Records a sampled invocation and its steps, and pauses sampling for ``pause_ms``."""
         self._sampled_until_ms = ended.at_ms + pause_ms
         self.samples.append(Sample(ended.at_ms, ended.duration_ms, spent))
         for step in steps[:HISTORY_STEPS_MAX]:

@@ -80,8 +80,8 @@ class InvocationTimeline(msgspec.Struct, frozen=True, kw_only=True):
 def phases_of(course: InvocationTimeline) -> list[Phase]:
     """Divides an invocation's lifetime into phases, in chronological order.
 
-    Time that a running attempt spent waiting, as for a call or a sleep, is still counted as part of
-    the attempt. Pass the result to ``with_waits`` to separate it.
+    An attempt's phase includes any time that it spent waiting for a call or a sleep, for example.
+    Pass the result to ``with_waits`` to split those waits into their own phases.
     """
     row, spec = course.row, course.row.spec
     due_at_ms = max(spec.created_at_ms, spec.execute_at_ms)
@@ -273,7 +273,7 @@ def idle_waits(course: InvocationTimeline, is_waiting: bool) -> list[Step]:
 
 
 def _name_of(message: Any) -> str:
-    """Returns a display name for a command, which is stable across invocations."""
+    """Returns a command's display name, leaving out details that vary between invocations."""
     match message:
         case pb.CallCommandMessage():
             return f"{message.service_name}/{message.handler_name}"
@@ -332,8 +332,8 @@ def _waits_of(steps: Iterable[Step]) -> list[tuple[int, int]]:
 def _joined(phases: Iterable[Phase]) -> list[Phase]:
     """Merges adjacent phases of the same kind and drops empty ones.
 
-    Failures and interruptions are retained even if empty. Timestamps from different sources may
-    overlap by a few milliseconds, in which case the earlier phase wins.
+    Failures are never merged, and failures and interruptions are kept even if empty. Timestamps
+    from different sources may overlap by a few milliseconds, in which case the earlier phase wins.
     """
     joined: list[Phase] = []
     for kind, began_at_ms, ended_at_ms in phases:

@@ -104,9 +104,9 @@ class LeaderStatistics(msgspec.Struct, frozen=True):
         waiting: Invocations whose result a caller is waiting for.
         timers: Timers held in memory, including those that delete expired results.
         outbox_in_flight: Messages that were sent but not yet acknowledged.
-        outbox_sent: Messages sent since the node started.
-        overdue_timers: An estimate of the due timers that are waiting for their turn.
-        timer_delay_ms: How late the oldest of them is.
+        outbox_sent: Messages sent during this node's latest term, including resends.
+        overdue_timers: An estimate of the timers that are due but haven't fired yet.
+        timer_delay_ms: How overdue the oldest unfired timer is.
     """
 
     is_leading: bool
@@ -124,8 +124,8 @@ class Leader:
     """A partition's leader role on this node, which proposes commands and performs actions.
 
     ``start_term`` begins a new term. The node leads from the moment it applies its own announcement
-    record (I-14) until ``step_down``. Each term gets a new invoker from ``make_invoker``, so no
-    attempt of an earlier term continues.
+    record until ``step_down`` (invariant I-14 in cluster/DESIGN.md). Each term gets a new invoker
+    from ``make_invoker``, so attempts never carry over from an earlier term.
     """
 
     def __init__(
@@ -285,9 +285,10 @@ class Leader:
     def receive(self, source: int, sequence: int, message: Outgoing) -> int:
         """Appends a message from another partition's outbox to this partition's log.
 
-        Returns 0 on success, and for a duplicate, which is only acknowledged again. If earlier
-        messages are missing, appends nothing and returns the first missing sequence number. The
-        source then resends all unacknowledged messages.
+        Returns 0 if the message was appended or is a duplicate. A duplicate is dropped, and is
+        acknowledged again if the original has been applied. If earlier messages are missing, this
+        appends nothing and returns the first missing sequence number. The source then resends all
+        unacknowledged messages.
 
         Raises:
             PerdureError: See ``propose``. The source resends in this case too.
@@ -386,7 +387,7 @@ class Leader:
             respond(False)
 
     async def confirm(self) -> None:
-        """Waits until ``check`` has confirmed this node's leadership.
+        """Confirms that this node is still the leader. This is the async form of ``check``.
 
         Raises:
             PartitionUnavailable: Another node may be leading the partition.
@@ -456,10 +457,10 @@ class Leader:
                     self.duties.act(action)
 
     def raise_apply_version(self, version: int) -> None:
-        """Proposes raising the partition's apply version to ``version``, if it is lower.
+        """Proposes raising the partition's apply version, if it is currently below ``version``.
 
-        This enables the commands of a newer release, so all nodes must support the version. If the
-        log is rejecting records, this does nothing, so call it again later.
+        This enables the commands of a newer release, so all nodes must support the version. Does
+        nothing if this node isn't leading or the log is rejecting records, so callers must retry.
         """
         if self._is_leading and self._is_accepting:
             self._versions.raise_to(version, self._propose_own)

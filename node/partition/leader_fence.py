@@ -56,7 +56,10 @@ class Fence:
         return self._clock.monotonic() - self._confirmed_at < FENCE_FRESH_MS / 1000
 
     def wait(self, start: Callable[[], None]) -> QueuedStart:
-        """Requests confirmation of leadership, and calls ``start`` if it succeeds."""
+        """Calls ``start`` once leadership has been confirmed or the log has stopped.
+
+        ``start`` must therefore check ``is_fresh`` again.
+        """
         queued = QueuedStart(start)
         self._waiting.append(queued)
         if self._confirming is None:
@@ -64,7 +67,7 @@ class Fence:
         return queued
 
     def stop(self) -> None:
-        """Drops all queued starts at the end of the term."""
+        """Discards the callbacks passed to ``wait``, and cancels any confirmation in progress."""
         self._waiting.clear()
         if self._confirming is not None:
             self._confirming.cancel()

@@ -24,7 +24,8 @@ class LeaderTask(Part, Protocol):
     def act(self, action: Action) -> None:
         """Carries out a side effect of an applied record.
 
-        Each action is offered to all tasks, so a task must ignore those that it doesn't handle.
+        Every task receives all the actions that ``Leader`` doesn't handle itself, and must ignore
+        those that it doesn't recognize.
         """
         ...
 

@@ -131,7 +131,7 @@ class OutboxSender:
         self._send_next(partition)
 
     def resend_later(self, partition: int, expected: int = 0) -> None:
-        """Resends all unacknowledged messages after a short delay.
+        """Resends the messages that ``partition`` hasn't acknowledged, after a short delay.
 
         ``expected`` is the sequence number that the receiver expects next, or 0 if unknown.
         """

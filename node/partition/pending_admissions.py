@@ -1,8 +1,8 @@
 """Defers the response to a call until a shared pool has admitted or rejected it.
 
-A shared pool rejects calls when its queue is full, but the invocation already exists by then. Its
-client, and every client whose call joins it, therefore waits for the pool's decision. To those
-clients, a rejected call never existed.
+A shared pool rejects calls when its queue is full, but the invocation already exists by then. All
+clients that share the invocation therefore wait for the pool's decision, so that none of them is
+told that a call was accepted when it may still be rejected.
 """
 
 from collections.abc import Callable
@@ -70,5 +70,5 @@ def _joined(outcome: Outcome) -> InvocationId | None:
 
 
 def _is_repeat(outcome: Outcome) -> bool:
-    """Returns whether the caller's own request created the invocation."""
+    """Returns the value for ``Existing.is_repeat``: whether this request created the invocation."""
     return not isinstance(outcome, Existing) or outcome.is_repeat

@@ -44,9 +44,10 @@ class PoolStatistics(msgspec.Struct, frozen=True):
 
 
 def read_pools(partitions: Sequence[LocalPartition], now_ms: int) -> tuple[PoolStatistics, ...]:
-    """Returns statistics for each pool that a rule names without a wildcard.
+    """Returns statistics for the pools that a rule names without a wildcard.
 
-    Pools in partitions that this node doesn't lead are omitted.
+    Only the first ``POOLS_MEASURED_MAX`` pools by name are considered. Those in partitions that
+    this node doesn't lead are omitted.
     """
     if not partitions:
         return ()

@@ -211,7 +211,7 @@ class Processor:
 
     @property
     def backlog(self) -> int:
-        """Number of committed records that are not applied yet."""
+        """The number of committed records that haven't been applied yet."""
         return len(self._committed)
 
     def statistics(self) -> ProcessorStatistics:
@@ -261,7 +261,7 @@ class Processor:
         self._drain()
 
     def stop_node(self, error: DataDirectoryTooNew) -> None:
-        """Stops applying and shuts down the node, because the log requires a newer release."""
+        """Stops applying records and shuts down the node, because the log needs a newer release."""
         self._is_paused = True
         self._on_failure(error)
 
@@ -425,7 +425,10 @@ class Processor:
             self._on_flushes_idle = on_idle
 
     def close(self) -> None:
-        """Stops timers and flushes. Unflushed changes can be replayed from the log."""
+        """Cancels the flush timer and prevents any further flushes.
+
+        Unflushed changes can be replayed from the log.
+        """
         self._is_closed = True
         if self._flush_timer is not None:
             self._flush_timer.cancel()

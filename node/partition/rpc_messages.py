@@ -106,7 +106,10 @@ class UnwatchInvocation(Message, frozen=True, tag=0x0407):
 
 
 class Deliver(Message, frozen=True, tag=0x0408):
-    """Carries one outbox message from ``source`` to ``target``, in sequence order."""
+    """Carries one outbox message from partition ``source`` to partition ``target``.
+
+    Messages are sent in order of ``sequence``.
+    """
 
     source: int
     target: int

@@ -60,7 +60,10 @@ class RuleAdoption:
         self._timer.cancel()
 
     def update(self) -> None:
-        """Proposes any rule changes made since the last proposal."""
+        """Proposes any rule changes made since the last proposal, retrying later on failure.
+
+        If the partition's rules are newer than this node's, calls ``report_newer`` instead.
+        """
         self._timer.cancel()
         source, adopted = self._source(), self._store.ruleset
         if not self._is_started or source is None:

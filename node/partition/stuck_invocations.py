@@ -31,7 +31,7 @@ def check_waiting(store: PartitionStore, invocation: InvocationId) -> None:
 
 
 def explain(invocation: InvocationId) -> InvocationPaused:
-    """Returns the error that tells a caller that the invocation is paused until its code is fixed.
+    """Builds the error for callers of an invocation that is paused until its code is fixed.
 
     The underlying failure is left out, because the caller may be untrusted.
     """

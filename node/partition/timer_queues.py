@@ -43,7 +43,10 @@ class Attempts(Protocol):
     """The information that ``TimerQueues`` needs from the invoker to pace a burst of timers."""
 
     def is_starting(self, id: InvocationId) -> bool:
-        """Returns whether an invocation is waiting to run, but isn't behind a long backlog."""
+        """Returns whether an invocation is waiting for its attempt to start.
+
+        Returns False if it is queued in a backlog that is too long to be held in memory.
+        """
 
     def sleeps_of(self, id: InvocationId) -> Mapping[int, int]:
         """Returns the wake-up time of each sleep in an invocation's running attempt.
@@ -68,8 +71,8 @@ class Overdue(msgspec.Struct, frozen=True):
 class _Queue:
     """The in-memory state of one timer queue.
 
-    The queue is next read at ``visit_at_ms``. None means that the queue has a backlog of due timers
-    and is being served round-robin.
+    ``visit_at_ms`` is when the queue will next be read, or None while the queue is taking turns
+    with other queues that have a backlog of due timers.
     """
 
     def __init__(self, head: bytes) -> None:
@@ -111,12 +114,15 @@ class TimerQueues:
         return is_first or self._sleeps[0] is key
 
     def put_back(self, keys: list[bytes]) -> None:
-        """Requeues timers taken by ``take_due``, after the log has refused to record them."""
+        """Requeues timers from ``take_due`` if the log rejected the record that would fire them."""
         for key in keys:
             self._lower_head(key)
 
     def next_at_ms(self) -> int | None:
-        """Returns when ``take_due`` should be called next, or None if there are no timers."""
+        """Returns when ``take_due`` should be called next, or None if there are no timers.
+
+        The first call loads the head of each queue from the table.
+        """
         if not self._is_loaded:
             self._is_loaded = True
             self.put_back(list(self._store.timers.heads()))
@@ -131,7 +137,7 @@ class TimerQueues:
         return queue.visit_at_ms
 
     def take_due(self, now_ms: int, limit: int) -> list[bytes]:
-        """Removes and returns the keys of up to ``limit`` due timers, earliest first.
+        """Removes up to ``limit`` due timers, chosen fairly, and returns their keys sorted by time.
 
         Before calling this again, either wait until the record that fires them has been applied, or
         return them with ``put_back``.
@@ -161,7 +167,10 @@ class TimerQueues:
             yield Overdue(queue.handler, count, _time_of(queue.head), has_deadlines)
 
     def _lower_head(self, key: bytes) -> bool:
-        """Makes a timer the head of its queue if it is the earliest. Returns True if so."""
+        """Moves a queue's head back to ``key`` if that is earlier, and returns whether it did.
+
+        If the queue doesn't exist, this creates it and returns True.
+        """
         queue = self._queues.get(key[TIMER_KEY_BYTES:])
         if queue is None:
             queue = self._queues[key[TIMER_KEY_BYTES:]] = _Queue(key)
@@ -216,7 +225,12 @@ class TimerQueues:
         return due
 
     def _take_turn(self, queue: _Queue, now_ms: int, limit: int) -> list[bytes]:
-        """Takes the next batch from a backlogged queue, unless its handler lacks capacity."""
+        """Takes the next batch of timers from a backlogged queue.
+
+        If most invocations sampled from the previous batch are still waiting to start, this
+        reschedules the queue and returns an empty list. After ``ROOM_WAIT_MS_MAX``, it takes the
+        batch anyway.
+        """
         is_crowded = 2 * sum(map(self._attempts.is_starting, queue.watched)) > len(queue.watched)
         waited_ms = now_ms - queue.watched_since_ms
         if is_crowded and 0 <= waited_ms < ROOM_WAIT_MS_MAX:

@@ -71,7 +71,10 @@ class TimerWindow:
         return self._heap[0] is key
 
     def next_at_ms(self) -> int | None:
-        """Returns the time of the next timer, or None if there is none."""
+        """Returns when the next timer is due, or None if there are no timers.
+
+        If the heap is empty, it is first refilled from the table.
+        """
         if not self._heap:
             self._refill()
         return int.from_bytes(self._heap[0][:8]) if self._heap else None
@@ -87,7 +90,7 @@ class TimerWindow:
         return due
 
     def put_back(self, keys: list[bytes]) -> None:
-        """Requeues timers taken by ``take_due``, after the log has refused to record them."""
+        """Requeues timers from ``take_due`` if the log rejected the record that would fire them."""
         for key in keys:
             heapq.heappush(self._heap, key)
 
