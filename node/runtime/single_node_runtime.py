@@ -1,8 +1,8 @@
 """The runtime for a single node, which leads every partition.
 
-``open`` goes from a data directory to running leaders, and ``close`` reverses the steps. The disk,
-tables, clock, randomness, threads and services are all injected, so the simulator can run the same
-code.
+``open`` recovers the data directory and starts the leaders, and ``close`` shuts everything down
+again. The disk, tables, clock, randomness, threads and services are all injected, so the simulator
+can run the same code.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ log = logger("node")
 
 
 class SingleNodeRuntime(Runtime):
-    """Runs all partitions on one node, from ``open`` to ``close``."""
+    """Runs and leads all partitions on one node. Call ``open`` to start and ``close`` to stop."""
 
     def __init__(self, identity: Identity, ports: RuntimePorts, options: RuntimeOptions) -> None:
         super().__init__(identity, ports, options)

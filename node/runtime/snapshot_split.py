@@ -208,7 +208,10 @@ class _Job:
                 _flush(store)
 
     def split(self, parent: int) -> list[SetMember]:
-        """Divides an old partition into new ones, uploads them, and deletes the local files."""
+        """Splits the partition ``parent``, and uploads and returns a snapshot of each part.
+
+        The local files of both the parent and the new partitions are deleted.
+        """
         count = self._target.partition_count
         with closing(LmdbStore(self._parent(parent))) as tables:
             split = Split(

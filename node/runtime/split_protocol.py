@@ -103,7 +103,10 @@ class SplitParticipant:
         return self._started_in is not None
 
     async def before_joining(self, show: Progress) -> None:
-        """Completes any pending split work, and returns once the node may open its data."""
+        """Performs this node's pending split steps, and returns once the node may open its data.
+
+        This may wait for other nodes. ``show`` receives status messages in the meantime.
+        """
         while True:
             try:
                 if await self._step_before_joining(show):
@@ -180,7 +183,11 @@ class SplitParticipant:
     async def _work(
         self, state: SplitState, step: Callable[[Progress], Coroutine[Any, Any, None]]
     ) -> None:
-        """Runs a step while publishing its progress. A failure cancels the split."""
+        """Runs ``step``, reporting its progress in the ``split`` register once a second.
+
+        The step is abandoned if the split leaves its current phase. A ``PerdureError`` cancels the
+        split, except for metadata store errors, which propagate so that the caller can retry.
+        """
         latest = [""]
         task = asyncio.create_task(step(partial(latest.__setitem__, 0)))
         try:

@@ -131,5 +131,5 @@ def cancel(state: SplitState, reason: str) -> SplitState | None:
 
 
 def awaited_nodes(state: SplitState, members: Collection[str]) -> list[str]:
-    """Returns the members that have yet to restart in the current phase."""
+    """Returns the nodes in ``members`` that haven't reported ready in the current phase."""
     return sorted(set(members) - set(state.ready))

@@ -77,7 +77,7 @@ class TableComparer:
             local.processor.on_comparison = partial(self._start_digest, number)
 
     async def run(self) -> None:
-        """Periodically checks each local replica for divergence, until cancelled."""
+        """Starts comparisons when they are due and repairs divergent replicas, until cancelled."""
         while True:
             await asyncio.sleep(TABLES_CHECK_MS / 1000)
             for partition, replica in sorted(self._replicas.items()):
@@ -104,7 +104,11 @@ class TableComparer:
     def _repair(
         self, partition: int, replica: PartitionReplica, comparison: TablesComparison
     ) -> None:
-        """Replaces the local tables, once the other nodes have had time to see the difference."""
+        """Starts replacing divergent local tables with a copy from a correct replica.
+
+        A leader hands over its leadership instead, and is repaired by a later call. Nothing happens
+        until the other nodes have had time to see the difference.
+        """
         age_s = self._clock.monotonic() - self._compared_at.get(partition, 0.0)
         if age_s < TABLES_REPAIR_DELAY_MS / 1000:
             return

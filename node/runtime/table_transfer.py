@@ -47,7 +47,7 @@ Check = Callable[[Meta], None]
 
 
 def _accept_any(meta: Meta) -> None:
-    """Default check: accepts all tables."""
+    """Accepts any tables without validating them. This is the default ``Check``."""
 
 
 class TableServer:
@@ -121,9 +121,10 @@ class TableDownload:
             self._first_lsn = max(self._first_lsn or 0, first_lsn)
 
     def require_copy(self, sources: tuple[NodeId, ...], lsn: int) -> None:
-        """Marks a download as required. The new tables must have applied at least ``lsn``.
+        """Marks a download as required, even if the replica could catch up from the log.
 
-        The nodes in ``sources`` are preferred. If none of them responds, other sources are used.
+        The new tables must include all records up to ``lsn``. The nodes in ``sources`` are tried
+        before any other source.
         """
         self._first_lsn = max(self._first_lsn or 0, lsn + 1)
         self._preferred = sources
@@ -134,7 +135,7 @@ class TableDownload:
         return self._first_lsn is not None
 
     async def run(self) -> None:
-        """Downloads the tables, and retries until it succeeds.
+        """Downloads the tables if ``is_required`` is true, retrying until a download succeeds.
 
         Raises:
             DataDirectoryTooNew: This release can't use the tables.

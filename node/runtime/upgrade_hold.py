@@ -61,7 +61,7 @@ class UpgradeHold(WatchedRegister[_Hold]):
     def check(self, version: int, feature: str) -> None:
         """Raises ``NotImplementedHere`` if a hold keeps the apply version below ``version``.
 
-        ``feature`` names what needs that version in the error message, such as "schedules".
+        ``feature`` is the plural noun to use in the error message, such as "schedules".
         """
         if 0 < self.held_version < version:
             raise NotImplementedHere(

@@ -71,7 +71,7 @@ class RunCalls:
 
 
 def check_workflow(definition: Definition, kind: int) -> None:
-    """Checks that a recurring schedule uses a different workflow key for each run.
+    """Checks that a recurring schedule that starts a workflow uses a new key for each run.
 
     Raises:
         BadRequest: the key is constant, so every run after the first would be rejected.

@@ -26,7 +26,10 @@ METADATA = "perdure.schedule"
 
 
 def declared_schedules(registry: Registry) -> dict[str, Definition]:
-    """Returns the schedules declared by each service's latest revision, by name."""
+    """Returns the schedules declared by each service's latest revision, keyed by schedule name.
+
+    Invalid declarations are logged and skipped.
+    """
     schedules: dict[str, Definition] = {}
     for service, deployment in registry.latest.items():
         for handler in registry.deployments[deployment].services[service].handlers.values():

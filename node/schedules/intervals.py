@@ -119,7 +119,10 @@ def to_ms(moment: datetime) -> int:
 
 
 def _read_length(text: str, whole: str) -> tuple[int, int, int]:
-    """Parses a duration into ``(months, days, seconds)``."""
+    """Parses the duration in ``text`` into ``(months, days, seconds)``.
+
+    ``whole`` is the complete interval expression, which is quoted in error messages.
+    """
     match = _DURATION.fullmatch(text.strip().upper())
     if match is not None and match["time"] != "T":
         part = {
@@ -144,5 +147,5 @@ def _read_length(text: str, whole: str) -> tuple[int, int, int]:
 
 
 def _length(months: int, days: int, seconds: int) -> int:
-    """Returns an approximate length in seconds, using an average month."""
+    """Converts a duration to approximate seconds, assuming months of average length."""
     return months * _MONTH_SECONDS + days * _DAY_SECONDS + seconds

@@ -125,7 +125,7 @@ class Timetable:
 
     @property
     def ends_before_start(self) -> bool:
-        """Returns whether ``until`` comes before ``from``, so nothing ever runs."""
+        """True if ``until`` is earlier than ``from``, in which case the schedule never runs."""
         return self._last_ms < self._first_ms
 
     def _omission(self, ms: int) -> tuple[int, int] | None:
@@ -194,7 +194,11 @@ class _Cron:
 
 
 def _first_in_zone(local: datetime, zone: tzinfo) -> datetime:
-    """Returns the first occurrence of a local time, or the end of the gap if clocks skip it."""
+    """Converts a naive local time to an aware datetime in ``zone``.
+
+    If a daylight saving change repeats that time, the first occurrence is used. If the change skips
+    it, the time is moved forward to the first minute that exists.
+    """
     while True:
         moment = local.replace(tzinfo=zone)
         if moment.astimezone(UTC).astimezone(zone) == moment:

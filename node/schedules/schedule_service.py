@@ -102,11 +102,11 @@ class ScheduleService:
         }
 
     async def run(self, handler: str, call: Call) -> bytes:
-        """Dispatches a call to the named handler.
+        """Dispatches a call to the named handler, and returns the result as JSON.
 
         Raises:
-            TerminalError: the call is rejected.
-            PerdureError: the call failed with a retryable error.
+            TerminalError: the call was rejected.
+            PerdureError: the call failed with a retryable error or a server error.
         """
         try:
             _check_call(self._changes.gateway, call)
@@ -134,7 +134,10 @@ class ScheduleService:
         await changes.propose(call.key, PauseSchedule(call.key, is_paused, reason))
 
     async def _trigger(self, changes: ScheduleChanges, call: Call) -> TriggeredRun:
-        """Starts a run immediately. The run ID derives from the call ID, so retries are safe."""
+        """Requests a run now, which the overlap policy may start, queue or skip.
+
+        The run's ID is derived from the call, so a retry doesn't start a second run.
+        """
         name, options = call.key, _decode(call, TriggerInput) if call.input else TriggerInput()
         row, store = changes.find(name), changes.gateway.store(key_partition_key(name))
         overlap = OVERLAPS[options.overlap] if options.overlap else row.definition.overlap

@@ -228,9 +228,10 @@ class Scheduler:
         return PlannedRun(planned_ms, call)
 
     def _send(self, plans: list[SchedulePlan], starts: list[int]) -> bool:
-        """Proposes plans, returning False if the log is temporarily rejecting proposals.
+        """Proposes ``plans`` as one log record. Returns False if the proposal is rejected.
 
-        ``starts`` contains the due times to report in the lateness metric.
+        ``starts`` holds the runs' due times. Once the record is applied, the delay since each of
+        them is added to the lateness metric.
         """
         try:
             self._propose(PlanSchedules(tuple(plans)), partial(self._note_lateness, starts))

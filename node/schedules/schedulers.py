@@ -24,7 +24,7 @@ class Schedulers:
         self._latest: dict[int, Scheduler] = {}  # by partition, including stopped schedulers
 
     def make(self, store: PartitionStore, leader: Leader) -> LeaderTask:
-        """Returns the scheduler for a partition's next leadership term."""
+        """Creates the scheduler for a partition's next leadership term, replacing the last one."""
         scheduler = self._latest[store.opened_meta.partition] = Scheduler(
             store,
             self._partition_count,

@@ -53,7 +53,7 @@ class ClusterSnapshotPorts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ClusterSnapshots:
-    """A ``SnapshotCoordinator`` that has all partition leaders snapshot the same moment."""
+    """A ``SnapshotCoordinator`` that captures all of a cluster's partitions at the same moment."""
 
     def __init__(self, ports: ClusterSnapshotPorts) -> None:
         self._ports = ports

@@ -1,12 +1,12 @@
 """Consistent cuts, which capture the tables of several partitions at the same moment.
 
-Partitions exchange numbered messages. If they were restored from different moments, a sender could
-reuse numbers that the receiver has already seen, or a receiver could lose messages that it had
-acknowledged.
+Partitions exchange numbered messages. If two partitions were restored from different moments, a
+sender could reuse numbers that the receiver has already seen, or a receiver could lose messages
+that it had acknowledged.
 
-A single node holds flushes until none is running, and then freezes all partitions in one event loop
-iteration. In a cluster, all leaders pause instead (``cluster_barrier.py``), and the message
-counters are used to verify the cut.
+A single node blocks new flushes, waits for the running ones to finish, and then freezes all
+partitions in one event loop iteration. In a cluster, all leaders pause instead
+(``cluster_barrier.py``), and the message counters are used to verify the cut.
 """
 
 import asyncio
@@ -150,8 +150,8 @@ async def all_called(starts: Sequence[Callable[[Callable[[], None]], None]]) -> 
 def start_all(starts: Sequence[Callable[[Callable[[], None]], None]]) -> asyncio.Event:
     """Starts callback-based operations, and returns an event that is set once all have finished.
 
-    Each function in ``starts`` receives a completion callback. They are all called synchronously,
-    so no other task can run in between.
+    Each function in ``starts`` receives a completion callback. The functions are called without
+    yielding to the event loop, so no other task can run between them.
     """
     waiting = len(starts)
     done = asyncio.Event()

@@ -37,7 +37,10 @@ _FOLDER = re.compile(FOLDERS_PREFIX + r"[0-9a-f]{32}-\d+/")
 
 
 def prune_expired(own: OwnGeneration, now_ms: int) -> None:
-    """Deletes the generations that were replaced at least ``GENERATION_RETENTION_MS`` ago."""
+    """Deletes the generations that were replaced at least ``GENERATION_RETENTION_MS`` ago.
+
+    Manually pinned sets are kept. Nothing is deleted until ``own`` contains a snapshot set.
+    """
     if own.find().number == 1 or not _has_set(own):
         return
     own.check_newest()
@@ -127,10 +130,11 @@ def _is_clean(
 ) -> bool:
     """Returns True if an older generation is known to contain none of the erased data.
 
-    Restored tables still record their last erasure, which may have finished long before the
-    restore. This can be established only for the generation that ``current`` was restored from, and
-    only up to the restored set, because the two generations' LSNs diverge after it. A partition
-    that was split is compared with its parent, whose LSNs it continues.
+    Restored tables still record their last erasure, even if it finished long before the restore, so
+    the older generation may already be free of that data. Only the generation that ``current`` was
+    restored from can be checked, and only for erasures up to the restored set, because the two
+    generations' LSNs diverge after it. A partition created by a split continues its parent's LSNs,
+    so it is checked against the parent's objects.
     """
     if generation.fingerprint != current.source:
         return False

@@ -34,7 +34,10 @@ FOLDERS_PREFIX = "g/"
 
 
 class Generation(Document, frozen=True, kw_only=True):
-    """One cluster's namespace in a destination. Generation 1 has only a number and fingerprint."""
+    """Describes the namespace in which one cluster stores its snapshots at a destination.
+
+    Generation 1 has no stored document, so only its ``number`` and ``fingerprint`` are set.
+    """
 
     number: int
     # The key prefix of this generation's objects.

@@ -75,7 +75,8 @@ class PinKeeper:
     async def update(self, recent: Sequence[SnapshotSet]) -> None:
         """Reloads the pins, and brings the automatic ones up to date.
 
-        This pins the last set taken before an upgrade, and removes expired or superseded pins.
+        This pins the last set taken before an upgrade, removes expired or superseded pins, and
+        rewrites the document of any pinned set if it is missing or damaged.
         """
         await self._read()
         for document in self._wanted(recent):
@@ -95,7 +96,10 @@ class PinKeeper:
                 await self._remove(pin, "erasure")
 
     async def holding_erased(self, lsns: Mapping[int, int]) -> list[str]:
-        """Returns the names of manually pinned sets that contain erased data, in any generation."""
+        """Returns the names of manually pinned sets that may contain erased data.
+
+        Older generations are searched as well as the current one.
+        """
 
         def read(store: ObjectStore) -> list[Pin]:
             own = pins.read_pins(store, self._fingerprint)

@@ -172,7 +172,10 @@ def repair_set(store: ObjectStore, pin: Pin) -> None:
 
 
 def remove_pin(store: ObjectStore, pin: Pin) -> None:
-    """Deletes a pin. The set remains until retention deletes it."""
+    """Deletes a pin, which leaves its snapshot set subject to normal retention.
+
+    The set's document is repaired first if necessary, because the pin may be the only intact copy.
+    """
     repair_set(store, pin)
     store.delete(pin_key(pin.name, pin.kind))
 

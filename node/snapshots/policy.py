@@ -156,10 +156,10 @@ class Publication(msgspec.Struct, kw_only=True):
         return self._next_round(0)
 
     def on_unclear(self) -> PublicationStep:
-        """Returns the next step after a write to ``latest.json`` whose outcome is unknown.
+        """Returns the next step after a failed read, or a write whose outcome is unknown.
 
-        This happens if the response is lost or the store reports contention. The step is a ``Read``
-        with a backoff delay, or ``GaveUp`` once the retry limit is reached.
+        A write's outcome is unknown if the response is lost or the store reports contention. The
+        step is a ``Read`` with a backoff delay, or ``GaveUp`` once the retry limit is reached.
         """
         return self._next_round(self._backoff.next_delay_ms())
 
@@ -229,13 +229,14 @@ def find_orphans(
     now_ms: int,
     pinned: frozenset[str] = frozenset(),
 ) -> list[tuple[int, str]]:
-    """Returns the LSN and id of each unreferenced snapshot that can never be published.
+    """Returns the LSN and ID of each unreferenced snapshot that can never be published.
 
     A snapshot that is no newer than the latest published one would be rejected as superseded, so it
-    is safe to delete. The minimum age only avoids disturbing an upload in progress. Newer snapshots
-    are retained until a later one is published.
+    is safe to delete. Newer snapshots are retained until a later one is published. Snapshots
+    modified within the last ``SNAPSHOT_ORPHAN_MS`` are also skipped, but only to avoid disturbing
+    an upload in progress.
 
-    ``latest`` must have been read after the objects were listed. ``pinned`` holds the ids of the
+    ``latest`` must have been read after the objects were listed. ``pinned`` holds the IDs of the
     snapshots that belong to sets.
     """
     if latest is None:

@@ -212,7 +212,10 @@ class SnapshotRepository:
                     )
 
     async def delete(self, partition: int, snapshot: Retained) -> None:
-        """Deletes a snapshot that isn't published and never will be."""
+        """Deletes a snapshot, but not its packs.
+
+        The caller must ensure that the snapshot isn't published and never will be.
+        """
         job = partial(delete_snapshot, self._ports.store, partition, snapshot.lsn, snapshot.id)
         await self._retry(job)
 
@@ -275,10 +278,12 @@ class SnapshotRepository:
                 log.warning("snapshots.generation.retained", reason=str(error))
 
     async def prune_packs(self, partition: int) -> None:
-        """Deletes the packs that no snapshot needs. Does nothing if a manifest is unreadable.
+        """Deletes the packs that no snapshot needs.
+
+        If a manifest is damaged, this logs a warning and deletes nothing.
 
         Raises:
-            ObjectStoreUnavailable: Some unused packs may remain.
+            ObjectStoreUnavailable: The store is unavailable, so some unused packs may remain.
         """
         store = self._ports.store
         try:

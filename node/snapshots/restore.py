@@ -113,10 +113,10 @@ def find_set(destination: ObjectStore, name: str | None) -> SnapshotSet:
 
 
 def check_members(document: SnapshotSet) -> None:
-    """Checks that a set covers every partition.
+    """Checks that a snapshot set's partitions are numbered consecutively from 0.
 
     Raises:
-        SnapshotDamaged: A partition is missing.
+        SnapshotDamaged: The set is empty, or its partitions have gaps or are out of order.
     """
     partitions = [member.partition for member in document.members]
     if not partitions or partitions != list(range(len(partitions))):

@@ -83,8 +83,9 @@ def split_rows(rows: Iterable[Row], chunk_bytes: int) -> Iterator[list[Row]]:
 def reusable_packs(packs: Sequence[Pack], pack_bytes: int) -> list[Pack]:
     """Returns the packs that the next snapshot may reuse.
 
-    Chunks in the remaining packs are uploaded again. This frees mostly obsolete packs, and merges
-    small packs once enough of them have a similar size.
+    A pack is left out if less than half of it is still in use, or if it is one of many small packs
+    of a similar size. Its chunks are then uploaded again, which merges them into new packs and
+    allows the old pack to be deleted eventually.
     """
     reusable: list[Pack] = []
     tiers = defaultdict[int, list[Pack]](list)

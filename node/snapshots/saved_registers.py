@@ -56,10 +56,10 @@ def registers_to_save(registers: Mapping[str, Versioned]) -> tuple[bytes, dict[s
 
 
 def registers_to_restore(document: SnapshotSet) -> dict[str, bytes]:
-    """Returns the registers that a new cluster inherits from a set.
+    """Returns the metadata registers that a restored cluster inherits from a snapshot set.
 
-    Sets from earlier releases don't record which ports required authentication, so both ports
-    require it after the restore.
+    Sets from earlier releases don't include access settings. After such a set is restored, both the
+    ingress port and the admin port require authentication.
     """
     saved = document.registers
     if saved is None:

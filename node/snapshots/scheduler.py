@@ -166,7 +166,9 @@ class SnapshotScheduler:
             await asyncio.sleep(pause_ms / 1000)
 
     async def create(self) -> SnapshotSet:
-        """Takes a snapshot set immediately. The work is shielded from the caller's cancellation.
+        """Takes a snapshot set on demand, after any that this scheduler is already taking.
+
+        The snapshot continues even if the caller is cancelled.
 
         Raises:
             PerdureError: The set couldn't be taken.
@@ -182,9 +184,10 @@ class SnapshotScheduler:
         return self._repository.retain
 
     async def delete_before(self, lsns: Mapping[int, int]) -> bool:
-        """Deletes superseded snapshots with erased data. Returns True once no such data is left.
+        """Deletes superseded snapshots that contain erased data, overriding automatic pins.
 
-        ``lsns`` maps each partition to the LSN before which data was erased.
+        ``lsns`` maps each partition to the LSN before which data was erased. Returns True once none
+        of that data is left at the destination.
 
         Raises:
             ErasedDataPinned: The erased data remains only in manually pinned sets.
@@ -259,7 +262,7 @@ class SnapshotScheduler:
 
     @property
     def problem(self) -> str | None:
-        """Why snapshots are failing or don't allow log trimming, or None if all is well."""
+        """The reason why snapshots are failing or can't be relied on to trim the log, if any."""
         return self._fault or (self._last_failure if self._tested_at is None else None)
 
     async def aclose(self) -> None:
@@ -316,7 +319,8 @@ class SnapshotScheduler:
     def _is_set_incomplete(self) -> bool:
         """Returns True if a published snapshot is newer than the latest set.
 
-        Such a snapshot can't be restored on its own, and nothing else would trigger a new set.
+        Such a snapshot can't be restored on its own, and nothing else would trigger a new set. The
+        result is always False if automatic snapshots are disabled.
         """
         if self._policy.interval_ms is None and self._policy.records is None:
             return False

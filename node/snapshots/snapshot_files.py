@@ -184,7 +184,10 @@ def put_manifest(store: ObjectStore, manifest: Manifest) -> Retained:
 
 
 def retained_of(manifest: Manifest, content: bytes) -> Retained:
-    """Builds a snapshot's ``latest.json`` entry from its manifest."""
+    """Builds a snapshot's ``latest.json`` entry from its manifest.
+
+    ``content`` is the encoded manifest, whose checksum is recorded in the entry.
+    """
     return Retained(
         id=manifest.id,
         lsn=manifest.lsn,
@@ -418,7 +421,10 @@ def list_sets(store: ObjectStore, fingerprint: str) -> Iterator[SnapshotSet]:
 
 
 def list_snapshot_objects(store: ObjectStore, partition: int) -> list[ListedObject]:
-    """Lists a partition's snapshot objects, including leftovers from failed uploads."""
+    """Lists a partition's manifests and file chunks, including those left by failed uploads.
+
+    Packs aren't included.
+    """
     return list(store.list(snapshots_prefix(partition)))
 
 

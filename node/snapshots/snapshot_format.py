@@ -167,7 +167,7 @@ class SnapshotSet(Document, frozen=True, kw_only=True):
 
     @property
     def name(self) -> str:
-        """The name that operators use for the set."""
+        """The name by which operators refer to the set, in the form ``<created_ms>-<id>``."""
         return f"{self.created_ms:015d}-{self.id}"
 
 
@@ -195,11 +195,11 @@ def encode(document: Document) -> bytes:
 
 
 def decode(content: bytes, kind: type[D], key: str) -> D:
-    """Decodes a document. ``key`` is for error messages.
+    """Decodes a JSON document of type ``kind``. ``key`` is used only in error messages.
 
     Raises:
-        SnapshotForeign: A later release wrote the document.
-        SnapshotDamaged: The document can't be read.
+        SnapshotForeign: The document's format is too new for this release.
+        SnapshotDamaged: The document is malformed.
     """
     try:
         version = msgspec.json.decode(content, type=Document).format
@@ -290,7 +290,10 @@ def parse_set_key(key: str) -> str | None:
 
 
 def parse_snapshot_key(key: str) -> tuple[int, str] | None:
-    """Returns the LSN and id of the snapshot that an object belongs to, or None."""
+    """Extracts a snapshot's LSN and ID from the object key of its manifest or one of its chunks.
+
+    Returns None for any other key, including that of a pack.
+    """
     parts = key.split("/")
     if len(parts) != 5 or parts[0] != "p" or parts[2] != "s":
         return None
