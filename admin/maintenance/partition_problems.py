@@ -35,7 +35,10 @@ _WAITS = {
 
 
 def partition_problems(status: ClusterStatus) -> Iterator[Problem]:
-    """Yields problems for leaderless partitions, and for under-replicated logs and tables."""
+    """Yields problems with the partitions' leaders, logs and tables.
+
+    Problems that only this node can see are reported by ``replica_problems`` instead.
+    """
     stuck = [part for part in status.partitions if is_log_unrecoverable(status, part)]
     if stuck:
         missing = tuple(disk for part in stuck for disk in missing_disks(status, part))
@@ -320,8 +323,8 @@ def _is_under_replicated(status: ClusterStatus, part: PartitionStatus) -> bool:
 def _has_no_spare(status: ClusterStatus, part: PartitionStatus) -> bool:
     """Returns whether one more node failure would block log writes, even though spare nodes exist.
 
-    That is the case if the log's open segment has no more usable nodes than its replication factor,
-    while the cluster as a whole does.
+    That is the case if the cluster has more usable nodes than the replication factor, but the log's
+    open segment doesn't. Always returns False for an unreplicated log.
     """
     opened = open_segment(part.meta)
     storing = {node.node for node in status.nodes if node.value.may_store and status.is_up(node)}

@@ -64,7 +64,9 @@ def find_held(held_version: int, nodes: Sequence[NodeMeta]) -> tuple[HeldBack, .
 
 
 def check_finalizable(nodes: Sequence[tuple[NodeMeta, bool]]) -> None:
-    """Checks that all members run this release, given ``(node, is_up)`` pairs.
+    """Checks that every member of the cluster is running and has been upgraded.
+
+    ``nodes`` is a sequence of ``(node, is_up)`` pairs.
 
     Raises:
         MembershipRefused: A member runs an older release, or is down and may be rolling back.

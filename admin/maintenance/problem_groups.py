@@ -45,8 +45,8 @@ def merge_reports(reports: Mapping[str, Iterable[Problem]]) -> list[tuple[str, P
 def group_problems(detected: Iterable[Problem]) -> list[Problem]:
     """Groups problems under their root causes, and returns the causes, most severe first.
 
-    A consequence belongs to the most severe cause that explains it. A cause is as severe as its
-    worst consequence.
+    Each consequence is listed under the most severe cause that explains it. If a consequence is
+    more severe than its cause, the cause's severity is raised to match.
     """
     causes: list[tuple[Problem, list[Problem]]] = []
     # Root causes come first, so that a consequence finds its cause wherever that was detected.

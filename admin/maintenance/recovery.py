@@ -85,11 +85,13 @@ async def remove_lost(plane: "ControlPlane", lost: Nodes, now_ms: int) -> None:
 async def reopen_logs(
     plane: "ControlPlane", closer: UnsafeCloser, plan: RecoveryPlan, by: str
 ) -> str:
-    """Authorizes the logs in ``plan.at_risk`` to continue without the lost nodes' records.
+    """Authorizes an unsafe close of the log of each partition in ``plan.at_risk``.
 
-    This is an unsafe close, which is recorded under the operator's name, ``by``. Logs that aren't
-    ready are skipped, so call this repeatedly. Returns a message that says what the recovery is
-    waiting for, or an empty string once all partitions have a leader.
+    The logs can then continue without the lost nodes' records. ``by`` is the operator's name, which
+    is recorded with the authorization. Logs that can't be closed yet are skipped, so call this
+    repeatedly.
+
+    Returns what the recovery is waiting for, or an empty string once all partitions have a leader.
     """
     membership = plane.membership
     await membership.refresh()

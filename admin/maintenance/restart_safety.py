@@ -111,7 +111,10 @@ def _stored_only_on(status: ClusterStatus, machine: Domain) -> list[int]:
 
 
 def _machines(status: ClusterStatus) -> list[Domain]:
-    """Groups the running nodes by host, because a host's engine processes restart together."""
+    """Groups the running nodes by host, because a host's engine processes restart together.
+
+    If they all run on the same host, each node forms its own group instead.
+    """
     hosts: dict[str, set[NodeId]] = {}
     for node in status.nodes:
         if status.is_up(node):

@@ -26,8 +26,9 @@ def estimate_wait_ms(
 ) -> int | None:
     """Estimates how long erased data remains in ``scrub_target`` after its scrub becomes due.
 
-    The delay comes from waiting for old snapshots to be replaced and for the log to be trimmed.
-    Returns None if, with the current configuration, that doesn't happen automatically.
+    The delay comes from waiting for old snapshots to be replaced and for the log to be trimmed. A
+    forced scrub skips these waits. Returns None if the current configuration never removes the data
+    automatically.
     """
     if scrub_target == "tables" or (scrub_target == "log" and not node.config.is_clustered):
         return 0

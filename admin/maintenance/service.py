@@ -69,7 +69,10 @@ class MaintenanceService:
         )
 
     def start(self) -> None:
-        """Starts the background tasks that poll the metadata members and compare logs."""
+        """Starts polling the metadata members and, if configured, verifying the logs.
+
+        Does nothing on a single node.
+        """
         supervisor = self._node.supervisor
         if self._transport is None:
             return

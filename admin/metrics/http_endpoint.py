@@ -104,7 +104,10 @@ class MetricsEndpoint:
             self._scrape(exchange, self._statistics())
 
     def cancel_scrapes(self) -> None:
-        """Cancels scrapes that are waiting for other engine processes, during shutdown."""
+        """Stops scraping the other engine processes, in preparation for shutdown.
+
+        Scrapes that are waiting for them are cancelled, and later ones cover only this process.
+        """
         self._scraped_sockets = ()
         for task in self._scrapes:
             task.cancel()

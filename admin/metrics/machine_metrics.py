@@ -22,9 +22,10 @@ async def scrape_processes(sockets: Sequence[Path]) -> list[bytes]:
 
 
 def merge(texts: Iterable[bytes]) -> bytes:
-    """Merges scrapes in the Prometheus text format. Their samples must have different labels.
+    """Merges several scrapes into one document in the Prometheus text format.
 
-    The format requires each metric to be described once, with all of its samples together.
+    As the format requires, each metric is described once, followed by all of its samples. Samples
+    aren't deduplicated, so each scrape must use different label values.
     """
     families: dict[bytes, list[bytes]] = {}
     for text in texts:

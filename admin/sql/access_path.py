@@ -64,7 +64,7 @@ def access_ranges(names: StatusNames, need: ScanRequirements, count: int) -> lis
 def can_order(scan: Restriction) -> bool:
     """Returns whether an index can supply a scan's rows already sorted by ``created_at``.
 
-    It can unless the scan looks up invocations by ID, which bypasses the indexes.
+    This is true for every scan except a lookup by invocation ID, which bypasses the indexes.
     """
     return "id" not in scan.equal
 
@@ -110,7 +110,7 @@ def _is_search_by_key(names: StatusNames, need: ScanRequirements) -> bool:
 def _find_by_key(
     names: StatusNames, view: ReadView, need: ScanRequirements, ranges: list[Range]
 ) -> list[Range]:
-    """Returns a key range for each object that matches the statement's key filter.
+    """Returns the ``targets`` index ranges for the requested object keys, in every service.
 
     Falls back to the ``statuses`` index if there are too many services to search.
     """

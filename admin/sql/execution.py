@@ -132,7 +132,7 @@ def plan(
 
 
 def _optimize(context: Any, text: str, tables: dict[str, Table]) -> tuple[Any, list[Scan]]:
-    """Returns the optimized plan of a statement, and its scans of ``tables``."""
+    """Plans a read-only statement, and returns its DataFrame and its scans of ``tables``."""
     read_only = (
         datafusion.SQLOptions()
         .with_allow_ddl(False)
@@ -189,7 +189,7 @@ class Execution:
             raise QueryRefused(message) from error
 
     def cancel(self) -> None:
-        """Stops the statement when its client disconnects or the node shuts down."""
+        """Cancels the statement if it hasn't finished. This method is thread-safe."""
         self._is_cancelled = True
         self._view.cancel()
         if self._cancel_task is not None:

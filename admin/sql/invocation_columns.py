@@ -122,7 +122,10 @@ class InvocationRow:
         return self._failure
 
     def retry_at_ms(self) -> int:
-        """Returns the time of a queued invocation's next retry, or 0 if no retry is scheduled."""
+        """Returns the time of a queued invocation's next retry, or 0 if no retry is scheduled.
+
+        If this row was built from an index, the stored invocation is loaded and cached first.
+        """
         if not hasattr(self, "row"):
             raw = self.view.get(self.partition, TableId.INVOCATIONS, invocation_key(self.id))
             if raw is None:

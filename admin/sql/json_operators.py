@@ -64,13 +64,16 @@ def rewrite(statement: str) -> str:
 
 
 def get(text: str | None, key: str | None) -> str | None:
-    """Implements ``->``: returns a member or element as JSON, or None if it is missing."""
+    """Implements ``->``: looks up an object key or array index in the JSON document ``text``.
+
+    Returns the value as JSON, or None if it is missing.
+    """
     element = _find(text, key)
     return None if element is _NOTHING else msgspec.json.encode(element).decode()
 
 
 def as_text(text: str | None, key: str | None) -> str | None:
-    """Implements ``->>``: returns a member or element as text, or None if it is missing or null."""
+    """Implements ``->>``, which is like ``->`` but unquotes strings and returns None for null."""
     element = _find(text, key)
     if element is _NOTHING or element is None:
         return None
@@ -78,7 +81,10 @@ def as_text(text: str | None, key: str | None) -> str | None:
 
 
 def contains(text: str | None, key: str | None) -> bool | None:
-    """Implements ``?``: returns whether the document contains the member or element."""
+    """Implements ``?``: returns whether a JSON document has the given object key or array index.
+
+    Returns None if ``text`` is None.
+    """
     return None if text is None else _find(text, key) is not _NOTHING
 
 
@@ -102,7 +108,10 @@ def _find(text: str | None, key: str | None) -> Any:
 
 
 def _left_operand(tokens: list[_Token], position: int) -> int:
-    """Returns the index of the first token of the operand that ends before ``position``."""
+    """Returns the token index where the left operand of the operator at ``position`` starts.
+
+    Returns ``position`` if there is no valid operand.
+    """
     end = _skip_spaces(tokens, position - 1, -1)
     if end < 0:
         return position
@@ -126,7 +135,10 @@ def _left_operand(tokens: list[_Token], position: int) -> int:
 
 
 def _right_operand(tokens: list[_Token], position: int) -> int:
-    """Returns the index just past the operand that follows ``position``."""
+    """Returns the token index just past the right operand of the operator at ``position``.
+
+    Returns ``position`` if there is no valid operand.
+    """
     start = _skip_spaces(tokens, position + 1, 1)
     if start >= len(tokens):
         return position

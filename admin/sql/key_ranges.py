@@ -119,10 +119,10 @@ def invocation_ranges(
 
 
 def partitions_of(scan: Restriction, count: int, key_column: str | None = None) -> set[int] | None:
-    """Returns the partitions that may hold rows matching ``scan``, or None if any of them may.
+    """Returns the partitions that may hold rows matching ``scan``, or None for all partitions.
 
-    A row's partition is the hash of its scope, or of its object key if it has no scope. A filter on
-    ``key_column`` therefore helps only in combination with ``scope IS NULL``.
+    A row is assigned to a partition by hashing its scope, or its object key if it has no scope. A
+    filter on ``key_column`` therefore helps only in combination with ``scope IS NULL``.
     """
     if "partition_key" in scan.equal:
         numbers = _numbers(scan.equal["partition_key"], _PARTITION_KEY_END)
@@ -247,7 +247,7 @@ def _texts_of_column(equalities: Values, column: str) -> list[str] | None:
 
 
 def texts_in(values: Iterable[object]) -> list[str]:
-    """Returns the strings in ``values``, since no other type can match a text column."""
+    """Returns the sorted strings in ``values``. Other types can't match a text column."""
     return sorted(value for value in values if isinstance(value, str))
 
 

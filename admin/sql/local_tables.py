@@ -45,7 +45,10 @@ class LocalTables:
         return self._is_single_node or self._partitions[partition].leader.is_leading
 
     async def open(self, tables: Sequence[int], session_partitions: Sequence[int]) -> LocalSnapshot:
-        """Captures the local data for a query, including all writes acknowledged so far.
+        """Flushes the tables, then captures the snapshots, sessions and rules that a query reads.
+
+        The snapshots include all acknowledged writes, unless a partition is halted or its flush
+        times out. The caller must close them.
 
         Args:
             tables: The partitions whose tables the query reads.
@@ -75,7 +78,7 @@ class LocalTables:
         return LocalSnapshot(snapshots, sessions, self._rules())
 
     def _rules(self) -> Mapping[str, Rule]:
-        """Returns the current cluster rules, which partitions may not have adopted yet."""
+        """Returns the cluster's latest limit rules, which partitions may not have adopted yet."""
         source = self._partitions[0].leader.rule_source if self._partitions else None
         return source.ruleset.rules if source is not None else {}
 

@@ -292,7 +292,10 @@ def _columns(filters: list[Any]) -> frozenset[str] | None:
 
 
 def _variant(expression: Any) -> Any:
-    """Downcasts a node to its concrete type, or returns None if the bindings don't support it."""
+    """Downcasts a DataFusion plan node or expression to its concrete type.
+
+    Returns None if the Python bindings don't support that type.
+    """
     try:
         return expression.to_variant()
     except Exception:  # bulkhead: there is no way to check for support in advance

@@ -197,7 +197,10 @@ class QueryService:
     async def _run_with_retries(
         self, thread: Executor, statement: Statement
     ) -> AsyncGenerator[ResultChunk]:
-        """Runs a statement, retrying if a leader changes before the first chunk is ready."""
+        """Runs a statement, retrying with backoff while a partition is unavailable.
+
+        It gives up after a time limit, and never retries once a chunk has been yielded.
+        """
         started = self._clock.monotonic()
         backoff = Backoff(ROUTE_RETRY_MS_INITIAL, ROUTE_RETRY_MS_MAX)
         while True:

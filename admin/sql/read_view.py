@@ -186,7 +186,7 @@ class ReadView:
             count = min(2 * count, QUERY_SCAN_ROWS)
 
     def _run(self, range_: Range, is_descending: bool, count: int) -> Iterator[RawRow]:
-        """Yields the rows of one range, read in growing batches."""
+        """Yields the rows of an index range, read in batches that start at ``count`` and grow."""
         partition, lower, upper = range_
         snapshot = self._snapshots[partition]
         scan = snapshot.scan_back if is_descending else snapshot.scan
@@ -206,7 +206,9 @@ class ReadView:
             count *= 2
 
     def pause(self) -> None:
-        """Sleeps after every ``QUERY_PAUSE_MS`` of work, so that the event loop can run.
+        """Checks for cancellation, and periodically sleeps so that the event loop can run.
+
+        It sleeps only if ``QUERY_PAUSE_MS`` has passed since the last sleep.
 
         Raises:
             QueryTooLarge: the statement was cancelled.

@@ -82,7 +82,7 @@ class RemoteReadView:
         return RunningRemoteScan(self, message)
 
     def request_chunk(self, request: Request[ScanChunk]) -> "concurrent.futures.Future[ScanChunk]":
-        """Sends a request for a chunk. This method is thread-safe."""
+        """Sends ``request`` and returns a future for the chunk. This method is thread-safe."""
         return asyncio.run_coroutine_threadsafe(self._send_in_time(request), self._loop)
 
     def close_scan(self, request: OpenScan) -> None:
@@ -148,7 +148,7 @@ class RemoteReadView:
 
 
 class RunningRemoteScan:
-    """A scan that has started on another node."""
+    """Fetches the results of a scan from another node. Creating an instance starts the scan."""
 
     def __init__(self, view: RemoteReadView, request: OpenScan) -> None:
         self._view = view

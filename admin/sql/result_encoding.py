@@ -30,7 +30,7 @@ class Encoder(Protocol):
         ...
 
     def add(self, batch: Any) -> None:
-        """Encodes a batch of rows."""
+        """Encodes an Arrow record batch and appends it to the buffer."""
         ...
 
     def take(self) -> bytes:

@@ -47,7 +47,7 @@ class ScanChunk(Message, frozen=True, tag=0x0603):
 
 
 class OpenScan(Request[ScanChunk], frozen=True, tag=0x0604):
-    """Starts a table scan and returns its first chunk."""
+    """Asks a node to start a table scan. The response is the scan's first chunk."""
 
     ticket: int
     scan: int
@@ -72,7 +72,7 @@ class NextChunk(Request[ScanChunk], frozen=True, tag=0x0605):
 
 
 class CloseScan(Message, frozen=True, tag=0x0606):
-    """Stops a scan early."""
+    """Tells a node to stop a scan whose remaining chunks aren't needed."""
 
     ticket: int
     scan: int

@@ -1,6 +1,7 @@
 """Table sources, which define how each SQL table's rows are read and its columns computed.
 
-A source yields rows in batches of bounded size. A column without a definition is always NULL.
+A source yields rows in batches. Most limit the batch size, but a few, such as ``sys_rules``, yield
+all rows at once. A column without a definition is always NULL.
 """
 
 from collections.abc import Callable, Iterator, Mapping

@@ -73,8 +73,8 @@ class BrowserGuard(msgspec.Struct, frozen=True, kw_only=True):
     def _is_known(self, host: str) -> bool:
         """Returns whether a ``Host`` header is safe from DNS rebinding.
 
-        IP addresses, private names and configured hosts are accepted, because another site can't
-        use them as its own name.
+        IP addresses, private names and configured hosts are accepted, because an attacker's website
+        can't be served under those names.
         """
         name = _without_port(host)
         is_private = "." not in name or name.endswith(_PRIVATE_DOMAINS)

@@ -111,9 +111,9 @@ class Site:
         return self._page(path.removeprefix(ROOT), headers) if path.startswith(ROOT) else None
 
     def _page(self, location: str, headers: Headers) -> StaticResponse:
-        """Returns the HTML of the single-page application.
+        """Returns the app's HTML page, first rebuilding the bundles if the sources changed.
 
-        It includes preload links for the route's bundles and data, so that they load in parallel.
+        The page has preload links for the route's bundles and data, so that they load in parallel.
         """
         changed_at = _changed_at(_STATIC)
         if self._files is None or self._files.changed_at != changed_at:
