@@ -120,7 +120,10 @@ class KnownCalls:
         self._calls: dict[str, Call] = {}
 
     def get(self, target: str, catalogue: object) -> Call | None:
-        """Returns the cached call for a target, or None."""
+        """Returns the cached call for a request target, or None.
+
+        The cache is cleared first if ``catalogue`` has changed since the last lookup.
+        """
         if catalogue is not self._catalogue:
             self._catalogue = catalogue
             self._calls.clear()

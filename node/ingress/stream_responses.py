@@ -61,7 +61,7 @@ _REJECTIONS: dict[StreamResult, PerdureError] = {
 
 
 def add_browser_headers(response: Response) -> Response:
-    """Adds headers that disable MIME sniffing and allow cross-origin loading."""
+    """Returns a copy of ``response`` that forbids MIME sniffing and allows cross-origin loading."""
     return Response(response.status, [*response.headers, *_BROWSER], response.body)
 
 

@@ -388,7 +388,7 @@ class StreamEndpoint:
         self._respond(exchange, responses.add_browser_headers(response))
 
     def drain(self) -> None:
-        """Ends all live reads, so that clients reconnect to another node."""
+        """Ends event streams and fails pending reads with 503, so that clients try another node."""
         self._is_draining = True
         for reader in list(self._readers):
             if isinstance(reader, EventReader):

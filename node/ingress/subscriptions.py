@@ -129,7 +129,10 @@ class SubscriptionEndpoint:
     def _read(
         self, exchange: Exchange, path: ControlPath, key: str, address: str
     ) -> tuple[str, msgspec.Struct | None]:
-        """Parses a request into a call to the subscription service, as ``(handler, input)``."""
+        """Parses a request into a call to the subscription service, as ``(handler, input)``.
+
+        Also checks the caller's permissions, except on the callback, ack and release routes.
+        """
         check = partial(_check_permission, exchange)
         match path.parts[2:]:
             case ["callback" | "ack" | "release" as verb]:

@@ -84,7 +84,7 @@ def _why_no_json(fields: dict[str, str], body: bytes) -> str:
 
 
 def _has_json(body: bytes) -> bool:
-    """Returns whether a body is valid JSON. Very large bodies pass without being parsed."""
+    """Returns whether a body is valid JSON, assuming so if it is too large or deep to parse."""
     if len(body) > TEMPLATE_INPUT_BYTES_MAX:
         return True
     try:

@@ -87,7 +87,8 @@ class WebhookReceiver:
     def failing(self) -> dict[str, str]:
         """Returns the reasons for recent rejections, by webhook name.
 
-        A webhook is included if its latest request was rejected within the past day.
+        A webhook is included if its latest request was rejected within the past day, and its
+        settings haven't changed since. All other rejections are discarded.
         """
         webhooks = self._ruleset().webhooks
         begin_ms = self._clock.now_ms() - WEBHOOK_REJECTION_SHOWN_MS
@@ -99,10 +100,12 @@ class WebhookReceiver:
         return {name: each.reason for name, each in current.items()}
 
     def receive(self, exchange: Exchange, recorded: RecordedHeaders) -> Invoke | Signal:
-        """Returns the command that invokes the webhook's handler or completes its awakeable.
+        """Verifies a request, and converts it to a handler call or an awakeable's completion.
+
+        Whether the request was accepted or rejected is recorded for monitoring.
 
         Raises:
-            NotFound: the webhook doesn't exist, or its handler is no longer registered.
+            NotFound: the webhook is unknown or disabled, or its handler is no longer registered.
             WebhookRefused, RightMissing: the signature is invalid, or the sender isn't authorized.
             BadRequest: the request has no valid key or id, or the handler can't read the event.
             WebhookSecretUnusable: the secret is missing on this node, or is malformed.

@@ -295,11 +295,11 @@ class Attempt:
     def confirm(
         self, effects: list[Effect], flags: list[bool], outcome: Recorded
     ) -> list[bytes] | None:
-        """Returns the frames that tell the service that ``effects`` are now in the journal.
+        """Advances the cursor past newly recorded ``effects``, and returns the frames to send.
 
-        This is a fast path for ``on_recorded`` followed by ``send``, and avoids reading the entries
-        back. It returns None if other unsent entries come before or between the new ones, in which
-        case the caller must take the slow path.
+        This is a fast path for ``on_recorded`` followed by ``send``: it confirms the effects to the
+        service without reading their entries back. If other unsent entries come before or between
+        the new ones, it does nothing and returns None, and the caller must take the slow path.
         """
         count = len(effects)
         first = outcome.journal_length - count

@@ -132,7 +132,10 @@ def find_interruption(
 
 
 def _find_last_entry_time(store: PartitionStore, id: InvocationId, row: Invoked) -> int:
-    """Returns the time of the last journal entry written by this run's attempts, or 0."""
+    """Returns the time at which this run last recorded a command or a step result.
+
+    Returns 0 if there is none among the last ``_ENTRIES_SEARCHED_MAX`` journal entries.
+    """
     length, prefix = row.progress.journal_length, row.spec.prefix
     first = max(prefix.journal_length if prefix is not None else 1, length - _ENTRIES_SEARCHED_MAX)
     for index in reversed(range(first, length)):

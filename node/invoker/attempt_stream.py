@@ -232,7 +232,7 @@ class AttemptStream:
         return is_queued and self.route.origin.is_connected
 
     def find_worker(self) -> str:
-        """Returns the id of the attempt's worker, or an empty string if none is assigned."""
+        """Updates ``worker`` from the stream, and returns that ID, or "" if none is assigned."""
         if isinstance(self._stream, RequestStream) and self._stream.process:
             self.worker = self._stream.process
         return self.worker
@@ -512,7 +512,10 @@ class AttemptStream:
             limiter.mark_busy(self)
 
     def _is_sleeping(self) -> bool:
-        """Returns whether the handler awaits only timers that outlast the inactivity timeout."""
+        """Returns whether the attempt can suspend and is waiting only for distant timers.
+
+        A timer is distant if it won't fire within the inactivity timeout.
+        """
         due_ms = self.protocol.sleeps_until_ms() if self.can_suspend else None
         if due_ms is None:
             return False
@@ -714,10 +717,11 @@ class AttemptStream:
         self._stream = CLOSED_STREAM
 
     def _check_time(self) -> None:
-        """Timer callback that enforces the inactivity and abort timeouts.
+        """Enforces the inactivity and abort timeouts, and schedules the next check.
 
         A service that is silent for the inactivity timeout is asked to suspend. If it stays silent
-        for the abort timeout as well, the attempt fails.
+        for the abort timeout as well, the attempt fails. While a worker reports running steps, it
+        isn't asked to suspend, and the attempt fails only if the worker also stops answering pings.
         """
         self._timer = None
         if self.is_closed or self._has_ended:

@@ -58,7 +58,7 @@ def fails_as_before_cancel(
 
 
 def has_pending_cancel(store: PartitionStore, invocation: InvocationId, progress: Progress) -> bool:
-    """Returns whether an invocation was cancelled, and its handler has done nothing since."""
+    """Returns whether the journal has a cancel signal with no command after it."""
     signal_index = cancelled_at(store, invocation)
     return signal_index is not None and not _has_command_after(
         store, invocation, progress, signal_index

@@ -159,7 +159,10 @@ class ConcurrencyLimiter:
         return self._without_worker.add(start)
 
     def set_workers(self, count: int, busy_max: int) -> None:
-        """Scales the limit to ``busy_max`` attempts for each of ``count`` connected workers."""
+        """Sets the limit to ``busy_max`` attempts per worker, and wakes waiting attempts.
+
+        If ``count`` is 0, all queued attempts are woken so that they can wait for a worker instead.
+        """
         self.has_worker = count > 0
         self._busy_max = count * busy_max
         if self.has_worker:

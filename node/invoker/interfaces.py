@@ -133,7 +133,7 @@ OpenWriters = Callable[[InvocationId, int], StreamWriters]
 
 
 def _no_fence() -> "StartFence | None":
-    """The default for a single node, which needs no fence because no other node can take over."""
+    """Returns None, because a single node can't be deposed and so needs no ``StartFence``."""
     return None
 
 
@@ -206,7 +206,7 @@ class Workers(Protocol):
         ...
 
     def wait_for(self, worker: Worker, grace_ms: int, start: Callable[[], None]) -> QueuedStart:
-        """Calls ``start`` once a disconnected worker has reconnected, or counts as gone."""
+        """Calls ``start`` once a worker reconnects, or has been disconnected for ``grace_ms``."""
         ...
 
     def deployments_on(self, host: str) -> set[str]:
@@ -307,7 +307,7 @@ class Session(Protocol):
     def is_worker_responsive(self) -> bool: ...
 
     def on_long_journal(self, length: int) -> None:
-        """Warns about the journal's length, and ends the attempt gracefully at the limit."""
+        """Warns about a long journal, and ends the attempt gracefully if it has hit the limit."""
         ...
 
     def reserve_buffer(self, size: int) -> bool:

@@ -284,10 +284,13 @@ class InvocationSession:
     def start(
         self, is_admitted: bool = False, row: Invocation | None = None, has_grant: bool = False
     ) -> None:
-        """Starts the next attempt, either now or when the origin's limiter allows it.
+        """Starts the next attempt as soon as leadership is confirmed and there is capacity.
+
+        The session may end instead, if the invocation is no longer running, has passed its deadline
+        or is due to be paused.
 
         Args:
-            is_admitted: Whether the limiter has already admitted the attempt.
+            is_admitted: Whether the origin's limiter has already admitted the attempt.
             row: The invocation's row, if the caller has just read it.
             has_grant: Whether the attempt has queued for a worker slot and is next in line.
         """
@@ -425,7 +428,8 @@ class InvocationSession:
     ) -> str | None:
         """Returns the ID of the worker for the next attempt, or "" if any worker will do.
 
-        If no slot is free, this queues the attempt and returns None.
+        If no slot is free, this queues the attempt and returns None. An attempt that has a
+        cancellation or missed journal entries to deliver doesn't need a free slot.
         """
         waiting = self.waiting_steps
         if waiting is not None and (reserved := waiting.take_reserved(slots, host or "")):
@@ -455,7 +459,9 @@ class InvocationSession:
     ) -> None:
         """Sends a new attempt to the service immediately, bypassing the concurrency limits.
 
-        ``worker`` is the ID of the worker that must run it, or empty if any worker will do.
+        ``worker`` is the ID of the worker that must run it, or empty if any worker will do. A
+        sticky invocation without a host is bound to one first. If that fails, a retry is scheduled
+        instead.
         """
         if route.is_sticky and not row.progress.host:
             owners = self._owners
@@ -646,8 +652,9 @@ class InvocationSession:
     def journal_grew(self, journal_length: int) -> None:
         """Sends new journal entries, such as completions and signals, to the running attempt.
 
-        Between attempts, a cancellation cuts short the retry delay, which could otherwise last an
-        hour or more.
+        If the request body has already ended while a step is running, the attempt may be restarted
+        to deliver them. Between attempts, a cancellation cuts short the retry delay, which could
+        otherwise last an hour or more.
         """
         if self._attempt is not None:
             self._attempt.journal_grew(journal_length)
@@ -679,10 +686,10 @@ class InvocationSession:
             self.abort_attempt(retry_ms=0.0)
 
     def can_send(self) -> bool:
-        """Returns whether the attempt may send to the service now.
+        """Returns whether the attempt may send now, and arranges to resume it later if not.
 
-        It must not send while another node might be the leader, because that node may have recorded
-        different steps. Sending resumes once this node's leadership is confirmed.
+        It must not send to the service while another node might be the leader, because that node
+        may have recorded different steps. Sending resumes once this node's leadership is confirmed.
         """
         fence = self.ports.fence()
         if fence is None or fence.is_fresh():
@@ -1053,7 +1060,7 @@ def hook_effects_at_retry(
 
 
 def _log_failure(store: PartitionStore, id: InvocationId, failed: Failed, *, is_new: bool) -> None:
-    """Logs why an attempt failed.
+    """Logs why an attempt failed at debug level, unless the cause was a lost connection.
 
     If the node rejected a command, the first such failure is logged as a warning, because the
     service's own log won't show it.

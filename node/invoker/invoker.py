@@ -188,7 +188,10 @@ class Invoker:
                 session.retry_now()
 
     def is_starting(self, invocation: InvocationId) -> bool:
-        """Returns whether an invocation is waiting to run, but isn't behind a long backlog."""
+        """Returns whether an invocation is waiting for its session's first attempt.
+
+        An invocation that has no session yet counts only if its whole queue fits in memory.
+        """
         if (session := self._sessions.get(invocation)) is not None:
             return session.is_held_back and not session.attempt_count
         row = self._ports.store.invocations.get(invocation)
@@ -241,7 +244,8 @@ class Invoker:
     ) -> None:
         """Ends a killed invocation's session, and tells its worker to stop any running steps.
 
-        The arguments come from the ``AbortAttempt`` action.
+        The arguments come from the ``AbortAttempt`` action. ``steps`` is used to find the worker if
+        the invoker doesn't already know it.
         """
         self._counters.pop(invocation, None)
         session = self._sessions.get(invocation)
@@ -391,7 +395,11 @@ class Invoker:
         number: int,
         row: Invocation | None = None,
     ) -> None:
-        """Starts a session immediately. Pass ``row`` if it has just been read, to save a lookup."""
+        """Creates a session, and starts it once any previous attempt has settled.
+
+        This takes a slot even if none is free. Pass ``row`` if it has just been read, to save a
+        lookup.
+        """
         handler = split_queue(queue)[0] if "@" in queue else queue
         session = InvocationSession(
             self._ports,

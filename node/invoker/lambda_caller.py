@@ -61,7 +61,7 @@ class FunctionStream:
         self._is_ended = False
 
     def write(self, data: bytes) -> None:
-        """Buffers a chunk of the request body."""
+        """Buffers a chunk of the request body, or discards it if the body is over the limit."""
         if self.is_closed or self._is_ended:
             return
         self._size += len(data)
@@ -191,7 +191,7 @@ class FunctionCaller:
         self._functions.close()
 
     def _start_waiting(self) -> None:
-        """Starts as many queued calls as there are free threads."""
+        """Starts queued calls while threads are free, deferring any that ``may_call`` rejects."""
         denied: list[_Call] = []
         while self._waiting and self._running_count < self._calls_max:
             call = self._waiting.popleft()

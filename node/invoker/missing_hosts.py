@@ -55,10 +55,10 @@ class MissingHosts:
             self.closed[queue] = workers.wait_for_host(host, partial(self._open, queue))
 
     def park(self, session: InvocationSession) -> InvocationSession | None:
-        """Parks a session until its host has a worker.
+        """Adds a session to those that are waiting for a worker on their host.
 
-        Returns a session that the caller must end to save memory, or None. That is ``session``
-        itself if it has made no attempts, or the oldest session if too many are parked.
+        Returns a session that the caller must end to save memory: ``session`` itself if it has made
+        no attempts, or the oldest one if too many are waiting. Otherwise, returns None.
         """
         self.parked[session] = None
         if not session.attempt_count and not session.retry_state.retries:
