@@ -284,7 +284,7 @@ class AdminApplication:
         self._respond(exchange, error_response(error))
 
     async def poll_totals(self) -> None:
-        """Counts the cluster's in-flight invocations once a minute, until cancelled."""
+        """Records the cluster's in-flight invocation counts once a minute, until cancelled."""
         await in_flight.poll_forever(self._context)
 
     def statistics(self) -> AdminStatistics:

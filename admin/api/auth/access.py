@@ -83,7 +83,7 @@ class AuthStatus(msgspec.Struct):
 
 
 class AuthModeChange(msgspec.Struct):
-    """New cluster-wide authentication settings for the ports."""
+    """A request to change the cluster-wide authentication mode of the ingress or admin port."""
 
     ingress: Given[AuthMode] = UNSET
     admin: Given[AuthMode] = UNSET

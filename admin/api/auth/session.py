@@ -171,7 +171,7 @@ def note_sign_in(context: Context, request: Request, who: str, status: int) -> N
 
 
 def note_rejection(context: Context, request: Request, error: PerdureError) -> None:
-    """Records a failed sign-in in the audit log, if authentication or authorization failed."""
+    """Audits a failed sign-in if ``error`` is an authentication or authorization error."""
     if context.audit is not None and isinstance(error, REJECTIONS):
         rejected = AuditedRequest(
             caller="", source=request.address, operation=REJECTED, subject=error.code
@@ -195,7 +195,7 @@ async def sign_out(context: Context, request: Request) -> Response:
 
 
 def _own_cookies(context: Context, request: Request) -> dict[str, str]:
-    """Returns this cluster's session cookies, ignoring other clusters on the same host."""
+    """Returns the request's session cookies, except those of other clusters on the same host."""
     sessions = context.authenticators.store.sessions
     return find_sessions(request.headers, sessions, context.clock.now_ms())
 

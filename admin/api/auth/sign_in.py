@@ -192,7 +192,11 @@ def _find(context: Context, name: str) -> Issuer:
 
 
 def _read_attempt(context: Context, request: Request) -> Attempt:
-    """Reads the sign-in attempt from its cookie, proving that this browser started it."""
+    """Reads the sign-in attempt from the request's signed cookie.
+
+    Raises:
+        CredentialsRefused: The attempt has expired, or wasn't started in this browser.
+    """
     state = request.get(STATE) or ""
     value = find_cookie(request.headers, sign_in_cookie(state))
     sessions, now_ms = context.authenticators.store.sessions, context.clock.now_ms()

@@ -1,8 +1,9 @@
 """Endpoints for inspecting, verifying, sealing and closing partition logs.
 
 A log is a chain of segments, and only the last one is open for writing. These endpoints don't edit
-the chain themselves. They trigger a leader takeover, which opens the next segment. Their only
-metadata write is for an unsafe close, to let that takeover proceed without the lost replicas.
+the chain themselves. They trigger a leader takeover, which opens the next segment. They write to
+the metadata store only when an operator forces a segment closed after disk loss (an unsafe close),
+so that the takeover can proceed without the lost replicas.
 """
 
 import asyncio
@@ -126,7 +127,7 @@ async def seal_log(context: Context, request: Request) -> LogSeal:
     errors=_CHANGED,
 )
 async def reconfigure_log(context: Context, request: Request) -> Response:
-    """Start a new log segment on the most suitable nodes."""
+    """Start a new log segment, letting the leader choose again which nodes store the log."""
     plane = plane_of(context)
     _, part = await _refreshed(context, request)
     opened = open_segment(part.meta)

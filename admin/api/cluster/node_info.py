@@ -29,7 +29,7 @@ class Version(msgspec.Struct, kw_only=True):
 
 
 class MetadataHealth(msgspec.Struct):
-    """The IDs of the nodes that run a metadata member."""
+    """The IDs of the nodes that are metadata voters."""
 
     members: list[int]
 

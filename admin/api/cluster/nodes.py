@@ -1,7 +1,8 @@
 """Endpoints for inspecting and managing the cluster, its nodes and its partitions.
 
-Each change either edits one register or sends a message to a leader, and the controller and leaders
-then carry it out. A single node reports its status, but rejects changes.
+These endpoints only request a change, by editing a metadata register or sending a message to a
+partition's leader. The controller and the leaders then carry it out. A node that isn't part of a
+cluster reports its status, but rejects changes.
 """
 
 import asyncio

@@ -106,7 +106,10 @@ async def give_up_nodes(context: Context, lost: Nodes) -> None:
 
 
 async def _move_metadata(context: Context) -> None:
-    """Moves the metadata to three live nodes on different hosts, falling back to a single node."""
+    """Makes three live nodes on different hosts the metadata voters.
+
+    If fewer than three hosts have an eligible node, a single node becomes the only voter.
+    """
     running = [
         node
         for node in context.cluster.status().nodes

@@ -211,7 +211,10 @@ def _read(context: Context, request: Request) -> History:
 
 
 def _count(totals: HandlerTotals, history: HandlerHistory, start_ms: int) -> None:
-    """Adds a handler's history since ``start_ms`` to its totals."""
+    """Adds the invocations that a handler has finished since ``start_ms`` to ``totals``.
+
+    The history is kept in intervals, so the sums may include up to ``COARSE_MS`` of earlier data.
+    """
     # Only the coarse intervals have duration histograms.
     for _, step in history.coarse.since(start_ms - COARSE_MS):
         totals.ended += step.count
@@ -231,7 +234,7 @@ def _count(totals: HandlerTotals, history: HandlerHistory, start_ms: int) -> Non
 
 
 def _sampled(samples: Iterable[Sample], start_ms: int) -> list[Sampled]:
-    """Sums the time breakdowns of invocations sampled since ``start_ms``, per duration bucket."""
+    """Groups the samples taken since ``start_ms`` by duration, and sums each group's timings."""
     by_class: dict[int, Sampled] = {}
     for sample in samples:
         if sample.at_ms >= start_ms:

@@ -103,10 +103,10 @@ def _best(names: Iterable[str], text: str) -> list[str]:
 
 
 def _near(table: Rows[Any], text: str) -> Iterator[bytes]:
-    """Yields the keys in ``table`` to check against the search term ``text``.
+    """Yields the keys in ``table`` that are candidates for matching the search term ``text``.
 
-    To avoid a full scan, these are just the first few keys that start with ``text``, followed by
-    the table's last ``FIND_NAMES_MAX`` keys as candidates for a substring match.
+    To avoid a full scan, this reads only the first few keys that start with ``text``, and then the
+    last ``FIND_NAMES_MAX`` keys in the table, which may contain it as a substring.
     """
     first = text.encode()
     yield from (key for key, _ in table.scan(first, FIND_KIND_MAX) if key.startswith(first))

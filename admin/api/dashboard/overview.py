@@ -199,10 +199,10 @@ def _connected_workers(context: Context, viewer: Caller | None) -> list[Connecte
 
 
 async def _count(context: Context, partition: int, viewer: Caller | None) -> Totals:
-    """Counts the unfinished invocations in a partition that this node leads.
+    """Counts the unfinished invocations in a partition that this node leads, up to a limit.
 
-    If ``viewer`` is given, only the invocations visible to that caller are counted, which requires
-    reading every row.
+    If ``viewer`` is given, only the invocations visible to that caller are counted. That requires
+    reading each invocation's row, so counting stops at the limit on rows read.
     """
     store = store_of(context, partition)
     partitions = context.gateway.partition_count
@@ -248,10 +248,10 @@ async def _count(context: Context, partition: int, viewer: Caller | None) -> Tot
 def _inspect_holders(
     context: Context, tally: TotalsAccumulator, viewer: Caller | None
 ) -> list[Deadlock]:
-    """Annotates each queue in ``tally`` with what its lock holder is doing, and finds deadlocks.
+    """Annotates queues in ``tally`` with what their lock holders are doing, and returns deadlocks.
 
-    Returns the deadlocks: cycles of invocations in which each holds an object's lock or a unique
-    key, and waits for another's.
+    A deadlock is a cycle of invocations, each of which holds an object lock or unique key that
+    another is waiting for. At most ``_HOLDERS_MAX`` holders of each kind are inspected.
     """
     deadlocks: dict[tuple[str, ...], Deadlock] = {}
     reader = InvocationReader(context)

@@ -81,8 +81,8 @@ class Hit(msgspec.Struct, kw_only=True):
 class Hits(msgspec.Struct, kw_only=True):
     """Search results, with exact matches first.
 
-    `is_complete` is true if all partition leaders responded. For a kind of resource with a very
-    large number of names, matches in the middle of a name may be missed.
+    `is_complete` is true if all partition leaders responded. If there are very many resources of
+    one kind, the search may miss names that contain the term but don't start with it.
     """
 
     hits: list[Hit]

@@ -86,8 +86,9 @@ class KeyQueue(msgspec.Struct, kw_only=True):
 class Deadlock(msgspec.Struct, kw_only=True):
     """A cycle of invocations that are waiting for each other.
 
-    `objects` lists the objects that they are waiting for. A unique key is listed under the name of
-    its handler. `example` is the ID of an invocation that holds one of these locks or keys.
+    `objects` lists the objects whose locks they are waiting for. If an invocation is waiting for a
+    unique key instead, the key is listed under its handler's name. `example` is the ID of an
+    invocation that holds one of these locks or keys.
     """
 
     objects: list[str]
@@ -256,7 +257,10 @@ def _beginning(message: str) -> str:
 
 
 def merge(parts: Iterable[Totals]) -> Totals:
-    """Merges several partitions' totals, listing the largest failure groups and queues first."""
+    """Merges several partitions' totals.
+
+    Only the largest failure groups and queues are kept, in descending order of size.
+    """
     statuses = {status: StatusTotal(status=status) for status in STATUSES[:-1]}
     services: dict[str, ServiceTotal] = {}
     deployments: dict[str, DeploymentTotal] = {}

@@ -76,10 +76,10 @@ async def watch(context: Context, request: Request) -> Response:
 
 
 async def _visible(context: Context, caller: Caller, topics: list[Topic]) -> list[Topic]:
-    """Silently drops topics for invocations that the caller may not see.
+    """Returns ``topics`` without the invocations that the caller isn't allowed to see.
 
     Raises:
-        RightMissing: The caller may not see one of the requested services.
+        RightMissing: The caller isn't allowed to see one of the requested services.
     """
     viewer = limited_viewer(caller)
     if viewer is None:

@@ -158,7 +158,7 @@ class DeploymentDetail(_DeploymentFields, kw_only=True):
 
 
 class Registered(msgspec.Struct, kw_only=True):
-    """A registered deployment with its services."""
+    """The response to a registration request: the deployment's ID, services and versions."""
 
     id: str
     services: list[Service]
@@ -238,7 +238,10 @@ def service_json(
 def handler_json(
     handler: model.Handler, service: model.Service, deployment: model.Deployment
 ) -> Handler:
-    """Returns a handler's declared settings, without the inherited ones."""
+    """Converts a handler to its API representation.
+
+    Settings inherited from the service are omitted, except for ``public``.
+    """
     options = handler.options
     has_timeout = options.inactivity_timeout_ms is not None
     is_ignored = has_timeout and not deployment.is_bidirectional

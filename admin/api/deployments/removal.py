@@ -51,7 +51,7 @@ ROUTES = Routes("deployments")
 
 
 class DeploymentUses(msgspec.Struct, kw_only=True):
-    """Services and invocations that need a deployment, and whether it may be removed."""
+    """A deployment's remaining services and invocation count, and whether it can be removed."""
 
     id: str
     latest_of: list[str]
@@ -158,7 +158,7 @@ async def count_pinned(context: Context, partition: int) -> Counter[str | None]:
     group="reading",
 )
 async def get_deployment_uses(context: Context, request: Request) -> DeploymentUses:
-    """List the services and invocations that still use a deployment."""
+    """Get the services routed to a deployment, and the number of invocations that still use it."""
     deployment_id = check_deployment_id(request.parameters["id"])
     known = context.registry.registry.deployments.get(deployment_id)
     if known is not None:

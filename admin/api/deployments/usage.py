@@ -41,7 +41,7 @@ class DeploymentUsage(msgspec.Struct, kw_only=True):
 
 
 async def count_uses(context: Context, partition: int) -> DeploymentUsage:
-    """Returns per-deployment usage, covering one local partition and this node's workers."""
+    """Returns each deployment's invocation count in ``partition`` and its workers on this node."""
     uses = {
         id: DeploymentUse(id=id, unfinished=count, latest_of=[])
         for id, count in (await count_pinned(context, partition)).items()

@@ -73,5 +73,8 @@ async def _reload_sibling(socket: Path, timeout_s: int) -> ReloadedWorkers:
 
 
 def _url_of(socket: Path) -> str:
-    """Returns a Unix socket's URL, following the symlink used to work around path length limits."""
+    """Returns the URL of a Unix socket, or of its target if ``socket`` is a symlink.
+
+    Symlinks are used to work around the length limit on socket paths.
+    """
     return f"{UNIX}:{socket.readlink() if socket.is_symlink() else socket}"

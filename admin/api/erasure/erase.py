@@ -2,8 +2,8 @@
 
 ``inventory.py`` lists where user data is stored, and ``traversal.py`` visits those locations.
 
-An erasure stores no state, because that state would contain the erased value. It repeats idempotent
-steps until they find nothing, so an interrupted request can simply be sent again.
+An erasure doesn't save its progress, because that would store the value being erased. Instead, it
+repeats idempotent steps until no matching data remains, so an interrupted request can be retried.
 """
 
 from collections.abc import Iterator
@@ -101,7 +101,10 @@ class Redacted(msgspec.Struct):
     "POST", ERASURE_AT, permission=Permission.OWN, body=ErasureRequest, errors=(400, 415, 422, 501)
 )
 async def erase(context: Context, request: Request) -> Erasure:
-    """Erase all data for a label value or an object key. This request is safe to repeat."""
+    """Erase the data for a label value or an object key. This request is safe to repeat.
+
+    The response lists the places that may still contain related data.
+    """
     body = request.json(ErasureRequest)
     label = _parse_selection(body)
     context.gateway.check_version(ERASURE, "erasures")
