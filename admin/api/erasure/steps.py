@@ -65,7 +65,11 @@ _WRITERS = (HandlerKind.EXCLUSIVE, HandlerKind.WORKFLOW_SHARED)
 
 
 async def run_step(context: Context, step: ErasureStep) -> ErasedPage:
-    """Reads one page of rows and erases the matches, unless this is a dry run."""
+    """Reads one page of rows and erases the matches. A dry run only reads them.
+
+    After the last page, this also erases the state of the step's object, if any, and waits for the
+    messages in the outbox to be delivered.
+    """
     if step.partition >= context.gateway.partition_count:
         raise BadRequest(f"there is no partition {step.partition}")
     await context.gateway.confirm(PartitionId(step.partition))
@@ -250,7 +254,11 @@ def _has_other_value(step: ErasureStep, call: CallInfo) -> bool:
 
 
 async def _wait_until_delivered(store: PartitionStore, partition_count: int) -> None:
-    """Waits until all messages that are currently in the outbox have been delivered."""
+    """Waits until all messages that are currently in the outbox have been delivered.
+
+    Raises:
+        PartitionUnavailable: A message wasn't delivered in time.
+    """
     loop = asyncio.get_running_loop()
     deadline = loop.time() + ERASURE_RETRY_MS / 1000 / 6
     last = {each: store.sequences.get(outbox_counter(each)) or 0 for each in range(partition_count)}

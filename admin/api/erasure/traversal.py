@@ -175,7 +175,10 @@ class Traversal:
         self._lineage.add_erased((*page.ids, *map(hash_object, page.workflows)))
 
     async def _look_up(self, ids: set[str]) -> tuple[set[str], set[str]]:
-        """Splits ``ids`` into ``(existing, absent)``, omitting any in unreachable partitions."""
+        """Splits ``ids`` into ``(existing, absent)``.
+
+        IDs in unreachable partitions are omitted, and a warning is added to ``found``.
+        """
         existing, absent = set[str](), set[str]()
         for chunk in _chunks(sorted(ids), ERASURE_PAGE_ROWS):
             await asyncio.sleep(0)
@@ -198,7 +201,10 @@ class Traversal:
         return partition_of(partition_key_of(parse_invocation_id(id)), len(self._partitions))
 
     async def _read_pages(self, step: ErasureStep) -> AsyncIterator[ErasedPage]:
-        """Runs a step one page at a time, so that it doesn't starve other requests."""
+        """Runs an erasure step on its partition's leader, and yields each page of results.
+
+        Pages are requested one at a time, so that other requests aren't starved.
+        """
         while True:
             page = await self._query_leader(step)
             yield page

@@ -193,6 +193,7 @@ class LeaderForwarder:
         """Sends a request to the partition's leader, and returns its response.
 
         The request is retried for up to ``ROUTE_TIMEOUT_MS``, unless ``wait_for_leader`` is false.
+        Only GET requests are retried after an attempt whose outcome is unknown.
 
         Raises:
             PerdureError: No leader responded. The request may still have taken effect.

@@ -41,7 +41,7 @@ def check_request(caller: Caller, match: Match[Any]) -> None:
 
 
 def limited_viewer(caller: Caller) -> Caller | None:
-    """Returns the caller to filter results for, or None if ``caller`` may see every service."""
+    """Returns ``caller`` if its results must be filtered, or None if it may see every service."""
     return None if caller.may(Permission.LOOK) else caller
 
 

@@ -24,7 +24,10 @@ class RequestWarnings:
         self._logged: set[tuple[str, str]] = set()
 
     def attach(self, route: Route[Any], response: Response, warnings: Sequence[str]) -> Response:
-        """Returns the response with a ``Warning`` header for each warning."""
+        """Returns the response with ``Warning`` headers added, and logs any new warnings.
+
+        Duplicates are dropped, and the number and length of the warnings are capped.
+        """
         if not warnings:
             return response
         texts = [each[:WARNING_CHARACTERS_MAX] for each in dict.fromkeys(warnings)]

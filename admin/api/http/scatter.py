@@ -50,7 +50,7 @@ class NodeResults(msgspec.Struct, Generic[T], frozen=True):
 
     @property
     def missing(self) -> list[int]:
-        """A sorted list of partition numbers, with one partition led by each failed node.
+        """The failed nodes, each represented by one partition that it leads, in ascending order.
 
         Failed nodes that lead no partition are omitted.
         """

@@ -32,7 +32,7 @@ class TotalsHistory:
         self._points: dict[str, InFlightPoint] = {}
 
     def add(self, now_ms: int, counts: Mapping[PublicStatus, int]) -> None:
-        """Records a sample, replacing any earlier sample for the same minute."""
+        """Records or replaces the current minute's sample, and drops those over an hour old."""
         at = format_time(now_ms - now_ms % MINUTE_MS)
         self._points[at] = InFlightPoint(at=at, counts=dict(counts))
         self._points = {point.at: point for point in self.points(now_ms)}

@@ -168,7 +168,7 @@ async def resume(context: Context, target: InvocationId, deployment: str) -> int
 
 
 async def start(context: Context, target: InvocationId) -> int:
-    """Starts a scheduled invocation immediately.
+    """Starts a scheduled invocation immediately, and returns the HTTP status 200.
 
     Raises:
         NotFound: The invocation doesn't exist.

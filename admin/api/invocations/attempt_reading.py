@@ -126,7 +126,7 @@ def _steps_failed_with(course: InvocationTimeline, result: Failure) -> Iterator[
 
 
 def _latest_steps(course: InvocationTimeline) -> Iterator[int]:
-    """Yields the completion IDs of the most recent steps, newest first."""
+    """Yields the completion IDs of the most recent steps, newest first. IDs may be repeated."""
     for entry in reversed(course.entries):
         if entry.type in (MessageType.RUN_COMMAND, MessageType.RUN_COMPLETION):
             message: Any = decode_entry(entry.type, entry.payload)

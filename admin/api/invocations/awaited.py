@@ -88,7 +88,10 @@ class Journal(msgspec.Struct, frozen=True):
     callee_of: Callable[[int], InvocationId | None]
 
     def commands_back(self, entries_max: int) -> Iterator[tuple[int, Entry, Any]]:
-        """Yields ``(index, entry, message)`` for the most recent commands, newest first."""
+        """Yields ``(index, entry, message)`` for each recent command, newest first.
+
+        Only the last ``entries_max`` journal entries are examined.
+        """
         for index in range(self.length - 1, max(self.length - 1 - entries_max, 0), -1):
             entry = self.read(index)
             if entry is None:

@@ -317,7 +317,10 @@ async def _forward(
     targets: list[InvocationId],
     deployment: str | None,
 ) -> Outcome:
-    """Forwards a partition's share of a batch to its leader."""
+    """Sends the part of a batch that belongs to ``partition`` to that partition's leader.
+
+    If the request fails, all of ``targets`` are reported as failed.
+    """
     ids = [format_invocation_id(target) for target in targets]
     body = msgspec.json.encode(InvocationBatch(ids, deployment))
     request = ForwardRequest(partition, "POST", f"{_PATH}/{verb}", "application/json", None, body)

@@ -157,7 +157,10 @@ async def _walk_chain(
 
 
 async def _request(context: Context, partition: int, id: str, seconds: float) -> Link:
-    """Fetches a remote invocation's link in the wait chain from its partition's leader."""
+    """Fetches a remote invocation's link in the wait chain from its partition's leader.
+
+    If the request fails or takes longer than ``seconds``, the link's ``unknown`` field says why.
+    """
     target = f"/perdure/invocations/{quote(id)}/why?{LINKS.name}={_ALONE}"
     request = ForwardRequest(partition, "GET", target, None, None, b"")
     try:

@@ -207,7 +207,10 @@ def _may_have_failed(row: invocations.Invocation) -> bool:
 
 
 def _contains(message: str, needle: str) -> bool:
-    """Returns whether a message contains ``needle``, in which `#` matches a number or ID."""
+    """Returns whether a message contains ``needle``, ignoring the message's case.
+
+    ``needle`` must be lowercase. A ``#`` in it matches any number or ID.
+    """
     if needle in message.lower():
         return True
     return "#" in needle and needle in mask_numbers(" ".join(message.split())).lower()

@@ -1,6 +1,6 @@
 """An endpoint that returns the first few bytes of several invocations' inputs.
 
-Previews aren't included in lists, because pages poll their lists but need each preview only once.
+Invocation lists omit previews, because the web UI polls the lists but needs each preview only once.
 """
 
 import asyncio

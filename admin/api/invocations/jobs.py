@@ -360,7 +360,10 @@ async def _preview(
 async def _apply(
     context: Context, body: JobRequest, viewer: Caller | None, ids: Sequence[str]
 ) -> Sequence[tuple[str, str | None]]:
-    """Applies a job's operation, and returns the rejected and skipped invocations."""
+    """Applies a job's operation to the given invocations.
+
+    Returns ``(id, error)`` for each one that was rejected, and ``(id, None)`` for each one skipped.
+    """
     context.check_accepting()
     targets = [parse_invocation(id) for id in ids]
     if (signal := body.signal) is not None:  # the IDs were already filtered for the viewer
