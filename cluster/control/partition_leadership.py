@@ -80,7 +80,7 @@ class Replica(Protocol):
         ...
 
     def retire(self) -> None:
-        """Stops the replica for good, because the partition is no longer assigned to this node.
+        """Stops the replica permanently, because the partition is no longer assigned to this node.
 
         The replica makes no further callbacks.
         """

@@ -289,7 +289,7 @@ def _describe_copies(seen: Situation, tables: int, logs: int) -> Iterator[str]:
 def _wait_for_stranded_logs(seen: Situation) -> Iterator[str]:
     """Yields a ``Plan.waiting`` entry if the operator has to run ``perdure cluster recover``.
 
-    That is necessary when a log has lost so many disks that a new leader can't seal it.
+    That is necessary when too few of a log's disks remain for a new leader to seal it.
     """
     stranded: list[str] = []
     for partition, meta in sorted(seen.view.partitions.items()):

@@ -83,9 +83,9 @@ class WorkerCredit:
 
         The estimate is the smaller of:
 
-        - This handler's offer, minus the attempts of every handler whose offer is no larger. Those
-          handlers may share a limit with it in the worker. A handler with a larger offer can't, and
-          counting its attempts here would let its backlog starve this handler.
+        - This handler's offer, minus the attempts of every handler with an equal or smaller offer.
+          Those handlers may share a limit with it in the worker. A handler with a larger offer
+          can't, and counting its attempts here would let its backlog starve this handler.
         - The largest offer among this handler and those with attempts, minus all attempts.
         """
         if self.free is None:

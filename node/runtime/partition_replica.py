@@ -257,7 +257,7 @@ class PartitionReplica:
     def replace_tables(self, sources: tuple[NodeId, ...], lsn: int) -> None:
         """Starts replacing this follower's tables with a copy from one of the ``sources`` nodes.
 
-        This repairs tables that were found to differ from those of the other replicas at ``lsn``.
+        This repairs tables whose digest didn't match the other replicas at ``lsn``.
         It must not be called on the leader.
         """
         self._stop_following()

@@ -58,7 +58,7 @@ def read_histories(
     """Returns the attempt histories of an invocation's handler and steps, keyed by completion ID.
 
     Their number and total size are capped, so the most useful are read first: the handler's (under
-    the key ``HANDLER``), then those of failing steps, and then those of the most recent steps.
+    the key ``HANDLER``), then the histories of failing steps, and then the most recent steps.
     """
     histories: dict[int, AttemptHistory] = {}
     if isinstance(course.row, Scheduled | Inboxed) or not course.row.progress.has_attempt_history:

@@ -35,8 +35,8 @@ class Halted(msgspec.Struct, frozen=True, kw_only=True):
     """The state of a replay that has stopped, either at the end of its journal or on an error.
 
     Attributes:
-        stacks: The stack traces of any failures, followed by those of the waiting tasks. Empty if
-            the handler has returned.
+        stacks: One stack trace for each failure, and then one for each waiting task. Empty if the
+            handler has returned.
         commands: The steps, calls and sends that the handler made, in order.
         error: The exception that ended the replay, which may be a ``JournalMismatch``, a terminal
             error or a cancellation.

@@ -1,6 +1,6 @@
 """A length-limited ``repr`` for showing the variables of an inspected invocation.
 
-This module formats containers, dataclasses and the like item by item, so that it can stop at the
+This module formats containers and dataclass-like objects item by item, so that it can stop at the
 length limit. Fields declared with ``repr=False`` appear as ``<hidden>``. A handwritten ``__repr__``
 is never bypassed, because it may have been written to hide a secret.
 """
