@@ -69,7 +69,10 @@ class Reloader:
         self._files: Mapping[Path, int] = {}  # the newest version's modification times
 
     def run(self) -> None:
-        """Runs until the engine fails or the program can't be found."""
+        """Serves the program, and reloads it whenever a source file changes.
+
+        Returns when the engine fails or the program can't be found.
+        """
         try:
             self._load()
             while self._take_reports():
@@ -183,7 +186,10 @@ class _Process:
         return None
 
     def _reason(self) -> str:
-        """Describes the exit code or signal with which the process ended."""
+        """Waits briefly for the process to exit, and describes its exit code or signal.
+
+        The result is a suffix for an error message. It is empty if the process is still running.
+        """
         code = self._child.poll_for(_END_S)
         return "" if code is None else f" ({describe_exit(code)})"
 
@@ -212,7 +218,7 @@ class _Process:
         self.kill()
 
     def kill(self) -> None:
-        """Kills the process if it is still running."""
+        """Kills the process if it is still running, waits for it, and closes its pipes."""
         self.pipe.close()
         self._child.kill()
         self._child.join()

@@ -60,7 +60,10 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Loaded(msgspec.Struct, frozen=True, tag="loaded"):
-    """Reports that the program has loaded from these source files."""
+    """Reports that the program has loaded, and lists its source files.
+
+    ``differences`` describes the in-flight invocations that the new code couldn't resume.
+    """
 
     files: tuple[Path, ...]
     # Descriptions of the in-flight invocations that are incompatible with this version.
@@ -155,7 +158,8 @@ def run_here(options: Options, on_report: Callable[[Report], None]) -> None:
 async def _find_differences(app: "App", admin_url: str) -> tuple[str, ...]:
     """Returns descriptions of the in-flight invocations that the new code couldn't resume.
 
-    The journals come from the previous version, which is still running at ``admin_url``.
+    The journals come from the previous version, which is still running at ``admin_url``. If the
+    check times out or a request fails, the result covers only the journals replayed so far.
     """
     from perdure.embed.check.fetching import IN_FLIGHT, fetch_journals
     from perdure.embed.check.journals import Comparison, describe

@@ -76,7 +76,8 @@ class EmbeddedNode:
         """Starts the node and registers its services, replacing any earlier registration.
 
         Args:
-            has_new_services: False if the services haven't changed since the last start.
+            has_new_services: Pass False to skip registration if the services haven't changed since
+                the last start.
 
         Raises:
             PerdureError: The node can't start. Nothing is left running.

@@ -223,7 +223,7 @@ class Embedded(Client):
             raise Unreachable(f"the embedded engine {reason}")
 
     async def _watch(self) -> None:
-        """Waits for the engine to fail, then notifies ``on_failure`` and shuts it down."""
+        """Waits for the engine to fail, then calls ``on_failure`` and shuts the engine down."""
         self.failure = await self.wait_failed()
         self._is_running = False
         if self.on_failure is not None:

@@ -25,7 +25,7 @@ class SourceTimes:
         self._on_read = on_read
 
     def install(self) -> None:
-        """Starts recording the modules that are imported."""
+        """Adds this finder to ``sys.meta_path``, so that it sees all subsequent imports."""
         sys.meta_path.insert(0, self)
 
     def of(self, files: Iterable[Path]) -> dict[Path, int]:
@@ -58,7 +58,7 @@ class SourceTimes:
 
 
 def changed_at(file: Path) -> int:
-    """Returns a file's modification time, or 0 if it doesn't exist."""
+    """Returns a file's mtime in nanoseconds, or 0 if the file is missing or inaccessible."""
     try:
         return file.stat().st_mtime_ns
     except OSError:

@@ -63,10 +63,10 @@ class KeyMaker:
         return make_key(self._random_bits, buckets, now_ms if is_timed else None)
 
     def observe(self, service: str, headers: Iterable[tuple[bytes, bytes]], now_ms: int) -> None:
-        """Learns from a response's headers which keys to generate for ``service`` in future.
+        """Reads the hints in a response's headers, and applies them to future keys.
 
-        The headers list the hash buckets that the node leads, and say whether keys may contain a
-        timestamp. Call this for each response to a request with an automatic key.
+        The headers list the hash buckets of ``service`` that the node leads, and say whether keys
+        may contain a timestamp. Call this for each response to a request with an automatic key.
         """
         confirmed_at_ms = None
         for name, value in headers:

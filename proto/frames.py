@@ -83,7 +83,7 @@ def is_command(type_code: int) -> bool:
 
 
 class Frame(msgspec.Struct, frozen=True):
-    """One message: type code, flags, and serialized payload."""
+    """A service protocol message, consisting of a type code, flags and a serialized payload."""
 
     type: int
     flags: int
@@ -102,7 +102,7 @@ def encode_frame(type_code: int, payload: bytes, flags: int = 0) -> bytes:
 
 
 def encode_header(type_code: int, length: int, flags: int = 0) -> bytes:
-    """Returns only the header, so that a large payload can be sent without copying it."""
+    """Encodes a frame header on its own, so that a large payload can be sent without a copy."""
     return _HEADER.pack(type_code, flags, length)
 
 
@@ -163,7 +163,7 @@ class FrameReader:
         return frames
 
     def _complete(self) -> list[Frame]:
-        """Returns the buffered frame, which is now complete, and any frames after it.
+        """Removes the completed frame from the buffer, and returns it with any frames that follow.
 
         The payload can be many megabytes, so it is copied only once.
         """

@@ -122,7 +122,10 @@ def make_header(body: bytes, pointers: Iterable[str], defaults: Defaults = ()) -
 
 
 def find_in_header(headers: Mapping[str, str], pointer: str) -> str | None:
-    """Looks up a JSON Pointer in the caller's input values header. Returns None if it is absent."""
+    """Returns the value for ``pointer`` in the ``x-perdure-input-values`` header.
+
+    Returns None if the header is absent or malformed, or has no value for that pointer.
+    """
     header = headers.get(HEADER)
     try:
         return None if header is None else _VALUES.decode(header).get(pointer)
@@ -133,8 +136,9 @@ def find_in_header(headers: Mapping[str, str], pointer: str) -> str | None:
 def is_missing_in_header(headers: Mapping[str, str], pointer: str) -> bool:
     """Returns whether the caller looked up ``pointer`` in the input and found no value.
 
-    Callers list such pointers in the input values header. The result is False if that header is
-    absent or malformed. It is True for any pointer if the header has no list, as in release 0.6.0.
+    Callers list such pointers in the ``x-perdure-input-values`` header. Release 0.6.0 omits the
+    list, in which case every pointer counts as missing. Returns False if the header itself is
+    absent or malformed.
     """
     try:
         values = _VALUES.decode(headers.get(HEADER, ""))
@@ -144,7 +148,11 @@ def is_missing_in_header(headers: Mapping[str, str], pointer: str) -> bool:
 
 
 def is_json(body: bytes) -> bool:
-    """Returns whether ``parse_json`` accepts the input."""
+    """Returns whether ``body`` is valid JSON.
+
+    Up to ``TEMPLATE_INPUT_BYTES_MAX`` bytes, this is as lenient as ``parse_json``. A larger body is
+    only scanned by msgspec, without being decoded.
+    """
     try:
         if len(body) > TEMPLATE_INPUT_BYTES_MAX:
             msgspec.json.decode(body, type=msgspec.Raw)
@@ -196,7 +204,7 @@ def _is_omitted(body: bytes, default: Default) -> bool:
 
 
 def _scan_member(body: bytes, name: str) -> bytes:
-    """Returns one member of an object or item of an array, without parsing the others."""
+    """Returns the raw JSON of one object member or array item, without decoding the others."""
     is_array = body.lstrip().startswith(b"[")
     is_item = is_array and _INDEX.fullmatch(name) and int(name) < _SCANNED_ITEMS_MAX
     decoder = _item_decoder(int(name)) if is_item else _member_decoder(name)

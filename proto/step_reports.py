@@ -143,7 +143,7 @@ decode_attempt = msgspec.msgpack.Decoder(AttemptReport).decode
 
 
 def without_delays(encoded: bytes) -> bytes:
-    """Returns an encoded ``StepReport`` with its retry times cleared.
+    """Returns an encoded ``StepReport`` with the retry times in ``failed_attempts`` cleared.
 
     This is used when an invocation is resumed, so that its failed steps are retried immediately.
     """

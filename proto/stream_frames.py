@@ -46,7 +46,10 @@ class Publication(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Stored(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The server's acknowledgement of writer ``number``'s message batches up to ``sequence``."""
+    """The server's acknowledgement of a writer's message batches.
+
+    ``number`` identifies the writer, and ``sequence`` is the last batch being acknowledged.
+    """
 
     number: int
     sequence: int
@@ -65,18 +68,18 @@ def encode(message: Publication | Stored) -> bytes:
 
 
 def decode_publication(payload: bytes) -> Publication:
-    """Reads the payload of a ``PUBLICATION`` frame.
+    """Decodes the payload of a ``PUBLICATION`` frame.
 
     Raises:
-        msgspec.DecodeError: the payload is malformed.
+        msgspec.DecodeError: The payload is malformed.
     """
     return _DECODE_PUBLICATION(payload)
 
 
 def decode_stored(payload: bytes) -> Stored:
-    """Reads the payload of a ``STORED`` frame.
+    """Decodes the payload of a ``STORED`` frame.
 
     Raises:
-        msgspec.DecodeError: the payload is malformed.
+        msgspec.DecodeError: The payload is malformed.
     """
     return _DECODE_STORED(payload)

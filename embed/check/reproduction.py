@@ -122,7 +122,8 @@ class Replay:
     def first_cleanup(self) -> int | None:
         """The journal index of the first step or call that cleaned up after the handler's failure.
 
-        A compensation is a typical example. This is None if there was no failure or no cleanup.
+        A saga's compensation is an example of such cleanup. The index is None if the handler didn't
+        fail, or did no cleanup.
         """
         if self.halted.error is None or not self._recording.has_failed:
             return None

@@ -110,7 +110,8 @@ def main() -> None:
 def _diverges_elsewhere(first: Difference, second: Difference) -> bool:
     """Returns whether two replays of a journal have different mismatches.
 
-    Harmless differences are ignored, because their values often come from the clock.
+    Returns False if ``first`` is harmless, because the values in such a mismatch often come from
+    the clock.
     """
     is_same = _ADDRESS.sub("", first.text) == _ADDRESS.sub("", second.text)
     return not first.is_harmless and not is_same

@@ -102,7 +102,10 @@ class AsyncDurable:
         **kwargs: Any,
     ) -> AsyncIterator[Run[R]]: ...
     def crashes(self, handler: Any, *args: Any, **kwargs: Any) -> AsyncIterator[Run[Any]]:
-        """Runs a handler once per crash point. Use ``async for``. See ``Durable.crashes``."""
+        """Runs a handler once per crash point, to check that it recovers from each of them.
+
+        Iterate over the runs with ``async for``. See ``Durable.crashes``.
+        """
         return self._iterate(self._durable.crashes(handler, *args, **kwargs))
 
     @overload

@@ -403,8 +403,9 @@ class Durable:
     def settle(self, run: Run[Any] | None = None, until_ms: int | None = None) -> None:
         """Runs the engine, skipping time, until ``run`` completes or there is nothing left to do.
 
-        If ``until_ms`` is given, timers due after that timestamp don't fire. By default, newly
-        completed invocations are then replayed to check that they are deterministic.
+        If ``until_ms`` is given, timers due after that timestamp don't fire. Afterwards, in the
+        default ``replay="once"`` mode, newly completed invocations are replayed to check that they
+        are deterministic.
         """
         if self._engine.is_open:
             self._do(self._settle(run, until_ms))
@@ -519,10 +520,10 @@ class Durable:
         self.settle(until_ms=self._engine.clock.now_ms())
 
     def _request(self, send: Callable[[], Coroutine[Any, Any, T]], *, skips_time: bool) -> T:
-        """Makes a request on behalf of ``client``, then lets handlers run until they wait.
+        """Makes a request on behalf of ``Durable.client``, then lets handlers run until they wait.
 
-        With ``skips_time``, the clock advances until the response arrives. ``Stuck`` is raised if
-        it never would.
+        If ``skips_time`` is true, the clock is fast-forwarded until the response arrives. If the
+        engine runs out of work before then, this raises ``Stuck``.
         """
         self._do(self._open(None))
         self._services.use_context()
@@ -737,7 +738,11 @@ class Durable:
         self._engine.note_repeat(f"a handler has run step {step}", invocation_id)
 
     async def _replay_ended(self) -> None:
-        """Replays the journals of all invocations that have completed since the last check."""
+        """Replays newly completed invocations, and raises ``ReplayDiffers`` if any diverge.
+
+        A journal is skipped if it has no result or its handler isn't in the test's ``App``. During
+        ``crashes`` and ``cancels``, each code path is replayed only once.
+        """
         comparison = Comparison(self._services.app)
         async for id, recording in self._engine.read_ended_journals(self._replayed):
             if not recording.has_result or not self._services.has_handler(recording):

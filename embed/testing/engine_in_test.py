@@ -134,11 +134,11 @@ class EngineInTest:
         self.unretained.clear()
 
     async def wait_up(self) -> None:
-        """Waits for the restart after a crash."""
+        """Waits until the engine is running again after a simulated crash."""
         await self._is_up.wait()
 
     def start_task(self, work: Coroutine[Any, Any, None]) -> None:
-        """Runs ``work`` in the background. If it fails during ``settle``, that call fails too."""
+        """Runs ``work`` in the background. If it fails during ``settle``, ``settle`` fails too."""
         task = self.loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._on_task_done)
@@ -158,7 +158,10 @@ class EngineInTest:
     # --- Time -------------------------------------------------------------------------------------
 
     async def settle(self, is_done: Callable[[], bool], until_ms: int | None) -> None:
-        """Runs the engine until ``is_done()`` is true, or nothing more is due by ``until_ms``."""
+        """Runs the engine, skipping time, until it is idle and ``is_done()`` returns True.
+
+        This also returns if no timers or retries remain, or the next is due after ``until_ms``.
+        """
         self._is_done, self._until_ms, self._jumps = is_done, until_ms, 0
         self._repeats.clear()
         self._has_other_events.set()
@@ -189,8 +192,9 @@ class EngineInTest:
     def note_repeat(self, *what: str) -> None:
         """Counts one execution of a step or handler, to detect infinite loops.
 
-        The test fails with ``Stuck`` if the same ``what`` is counted more than ``REPEATS_MAX``
-        times while no time passes. Its first item describes the action in the error message.
+        ``what`` identifies the action, and ``what[0]`` describes it in the error message. The test
+        fails with ``Stuck`` if an action repeats more than ``REPEATS_MAX`` times without any time
+        passing.
         """
         self._repeats[what] += 1
         if self._repeats[what] > REPEATS_MAX:
@@ -228,16 +232,19 @@ class EngineInTest:
         return set(find_outside_waits(self._node.node.partitions)) if self._node else set()
 
     def name_waits(self) -> str:
-        """Returns a phrase such as ``" for signal paid"``, to append to "the handler waits"."""
+        """Describes the outside input that handlers are waiting for, to complete an error message.
+
+        The result looks like ``" for signal paid"``, or is empty if there are no such waits.
+        """
         return name_outside_waits(self._node.node.partitions) if self._node else ""
 
     def has_other_waits(self, known: set[Wait]) -> bool:
         return not self.find_waits() <= known
 
     async def read_ended_journals(self, known: set[RunId]) -> AsyncIterator[tuple[str, Recording]]:
-        """Yields the journals of completed invocations, with their ids.
+        """Yields an ``(invocation ID, journal)`` pair for each completed invocation.
 
-        Runs in ``known`` are skipped, and the others are added to it.
+        Runs that are already in ``known`` are skipped. Other completed runs are added to it.
         """
         assert self._node is not None
         node = self._node.node

@@ -43,7 +43,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, Any]:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Stops pytest from rewriting perdure's ``assert`` statements, as it would for any plugin.
+    """Disables the assertion rewriting that pytest applies to perdure because it is a plugin.
 
     Rewriting takes a second in each fresh environment, and there is no public way to disable it.
     """

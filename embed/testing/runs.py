@@ -35,7 +35,7 @@ _CANCEL_SIGNAL = 1
 
 
 class Stuck(AssertionError):
-    """Fails a test whose handler can't complete.
+    """Raised when a handler under test can't complete.
 
     The handler is waiting for input that never arrives, failing repeatedly, or looping forever. The
     message explains which.
@@ -43,7 +43,7 @@ class Stuck(AssertionError):
 
 
 class ReplayDiffers(AssertionError):
-    """Fails a test whose handler behaves differently when its journal is replayed."""
+    """Raised when a handler under test behaves differently as its journal is replayed."""
 
 
 class Run(Generic[R]):
@@ -68,7 +68,7 @@ class Run(Generic[R]):
         return f"<Run with .result {self.outcome!r}>" if self.has_ended else "<Run without result>"
 
     def end(self, outcome: R | Exception) -> None:
-        """Records the handler's result or error."""
+        """Marks the run as completed, and stores the handler's result or error."""
         self.outcome, self.has_ended = outcome, True
 
     @property

@@ -72,7 +72,8 @@ class ServiceLink(InProcessServer):
     def pass_on(self, client: ClientSide, event: Callable[[], None], data: bytes = b"") -> None:
         """Forwards part of a service's response to the engine, unless it must be held or dropped.
 
-        Calling ``event`` delivers that part. Its bytes, ``data``, are scanned for crash points.
+        ``event`` is the callback that delivers the part. ``data`` contains the part's bytes, which
+        are scanned for crash points.
         """
         if self._is_down:
             return
@@ -118,9 +119,9 @@ class ServiceLink(InProcessServer):
         return True
 
     def _find_place(self, data: bytes, is_crash: bool) -> int | None:
-        """Returns the offset of the frame in ``data`` at which to interrupt the run, or None.
+        """Advances through the crash points in ``data``, triggering the interruption if it is due.
 
-        Each crash point on the way is counted with ``reach_place``.
+        Returns the offset of the frame that triggered it, or None if no frame did.
         """
         at = 0
         while at < len(data):

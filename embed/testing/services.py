@@ -63,7 +63,7 @@ class ServicesInTest:
         self._asgi: AsgiService | None = None
 
     def add(self, service: Any) -> None:
-        """Serves an additional service, even if it is declared as part of another program."""
+        """Adds a service to serve when the engine starts, even if it belongs to another program."""
         self._added[service.service_name] = service
 
     def add_stubbed(self, handler: Handler[..., Any], *, has_started: bool) -> None:
@@ -97,8 +97,8 @@ class ServicesInTest:
     def connect(self, handler: Any, clock: VirtualClock) -> ServiceLink:
         """Starts the test's services, and returns the link through which the engine calls them.
 
-        ``handler`` is the first handler that the test calls, if known. By default, its module
-        decides between services that have the same name.
+        ``handler`` is the first handler that the test calls, if known. If two declared services
+        have the same name, the one in that handler's module is used by default.
         """
         first = self._chosen[0] if self._chosen else None
         if first is not None and not hasattr(first, "service_name") and not isinstance(first, App):
@@ -131,7 +131,7 @@ class ServicesInTest:
 
     @property
     def payloads(self) -> PayloadCodec | None:
-        """The payload codec of the ``App`` passed to ``Durable.serve``, or None without one."""
+        """The payload codec of the ``App`` passed to ``Durable.serve``, if one was passed."""
         first = self._chosen[0] if self._chosen else None
         return first.payloads if isinstance(first, App) else None
 
@@ -143,7 +143,7 @@ class ServicesInTest:
         self.app.context = copy_context()
 
     def restart(self, link: ServiceLink, clock: VirtualClock) -> None:
-        """Simulates a worker crash, and starts new services."""
+        """Simulates a worker crash by stopping all running steps and restarting the services."""
         step_execution.end_all()
         self.app = self.app.copy()
         link.restart(*self._start(clock))
@@ -186,7 +186,7 @@ async def call_by_name(ingress: Client, target: str, args: tuple[Any, ...]) -> s
 
 
 def _find_services(handler: Handler[..., Any] | None, module_name: str) -> list[Any]:
-    """Returns all declared services.
+    """Returns the declared services, keeping only one for each name.
 
     If several test modules declare the same name, the service in the handler's module wins. Without
     a handler, the service in the test's module wins.

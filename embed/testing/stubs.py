@@ -121,7 +121,10 @@ class Stub:
         self._lost_left = self._lost
 
     def give(self) -> Any:
-        """Records a use of a stubbed resource, and returns the value that replaces it."""
+        """Records a use of a stubbed resource, and returns the value that replaces it.
+
+        If any simulated failures remain, this raises the next one instead.
+        """
         self._note_call()
         return self._result
 

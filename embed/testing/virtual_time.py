@@ -119,4 +119,4 @@ class InlineExecutor:
             self._call_soon(done, result)
 
     def close(self) -> None:
-        """Does nothing: there is no thread."""
+        """Does nothing, because this executor has no thread to shut down."""

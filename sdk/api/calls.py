@@ -308,9 +308,10 @@ class CallOptions(Generic[P, R]):
 
 
 def _refuse_host(invocation: Invocation) -> None:
-    """Fails the attempt because a call uses ``host=``, which the server doesn't support.
+    """Fails the attempt when a call uses ``host=`` with a server that doesn't support it.
 
-    The server would ignore the option and run the call on any host. Replayed calls are allowed.
+    Such a server would ignore the option and run the call on any host. This does nothing if the
+    call is being replayed.
     """
     if invocation.runs_steps and invocation.journal.peek() is None:
         # A replay after the upgrade wouldn't raise this, so the handler must not catch it.
