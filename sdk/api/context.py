@@ -153,7 +153,7 @@ def reject(awakeable_id: str, error: str | Exception) -> None:
 
 
 def _check_id(awakeable_id: str) -> None:
-    """Raises a terminal error for a malformed ID, because a retry would see the same ID."""
+    """Raises ``TerminalError`` if an awakeable ID is malformed, since retrying wouldn't help."""
     try:
         parse_awakeable_id(awakeable_id)
     except IdError as error:

@@ -164,7 +164,7 @@ def find_starter() -> CurrentStep | None:
 
 
 def qualified_name(target: object) -> str:
-    """Returns a name for a step or resource that is the same in every process."""
+    """Returns a step's or resource's dotted name, which identifies it across processes."""
     return f"{target.__module__}.{getattr(target, '__qualname__', '')}"
 
 

@@ -35,7 +35,8 @@ def isolate_in_test(attempt: Any) -> None:
 def close_connections(*, only_old: bool = False) -> None:
     """Closes the current thread's Django database connections. Errors are logged, not raised.
 
-    With ``only_old``, closes only connections that are broken or older than ``CONN_MAX_AGE``.
+    Connections that are shared between threads stay open. If ``only_old`` is true, a connection is
+    closed only if it is broken, older than ``CONN_MAX_AGE``, or still in an ``atomic`` block.
     """
     if not is_django_used():
         return

@@ -106,7 +106,7 @@ def identify_database(database: dict[str, Any]) -> list[str]:
 
 
 def find_real_databases() -> list[list[str]]:
-    """Returns the databases that the running tests have replaced with test databases."""
+    """Returns ``[name, host, port]`` for each database that a test database has replaced."""
     databases: list[list[str]] = json.loads(os.environ.get(REAL_DATABASES_VARIABLE, "[]"))
     return databases
 

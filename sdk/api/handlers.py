@@ -389,7 +389,10 @@ class BoundHandler(Generic[P, R]):
         return self._handler, self._instance.key
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
-        """Calls the handler. Await the returned ``Call`` to get the result."""
+        """Calls the handler. Await the returned ``Call`` to get the result.
+
+        A call through ``self`` runs as an ordinary method within the current invocation.
+        """
         if self._instance._states is not None:
             handler = self._handler
             if handler.is_async:
@@ -618,7 +621,11 @@ class Object:
         self._set_up(key, None)
 
     def _set_up(self, key: str, states: States | None) -> None:
-        """Sets the object's key and state. ``states`` is None for a mere reference."""
+        """Sets the object's key and state.
+
+        ``states`` is None if the instance is only a reference for making calls, such as
+        ``Stock("tea")``.
+        """
         self._states = states
         vars(self)["key"] = key
 
@@ -632,7 +639,10 @@ class Object:
         return f"{type(self).__name__}({self.key!r})"
 
     def _copy_for_step(self) -> Self:
-        """Returns a copy of the object with read-only state, to pass to a step."""
+        """Returns a copy of the object with read-only state, to pass to a step.
+
+        Returns the object itself if it is already such a copy, or is only a reference.
+        """
         if not isinstance(self._states, States):
             return self
         made = object.__new__(type(self))

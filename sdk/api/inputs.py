@@ -1,8 +1,8 @@
 """Deserializes an invocation's input, even if the handler's signature has since changed.
 
-The server reports the handler's signature at the time of the call. This lets an input keep its
-meaning when, for example, one argument becomes two. An invalid input is only blamed on the caller
-if it was sent to the current signature.
+The server tells the worker which signature the handler had when it was called. The input can then
+still be matched to the right parameters if, for example, a second parameter has been added. An
+invalid input counts as the caller's error only if the signature hasn't changed.
 """
 
 from collections.abc import Mapping

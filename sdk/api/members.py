@@ -19,7 +19,7 @@ _RESERVED = ("key", "handlers", "state_fields")
 
 
 def check_settable(instance: "Object", name: str) -> None:
-    """Warns about setting an attribute that is neither state nor private.
+    """Warns about setting a public attribute that isn't a state field.
 
     Such attributes are lost when the handler ends. This is only a warning because some programs use
     them for temporary values.

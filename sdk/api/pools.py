@@ -56,8 +56,9 @@ def pool_metadata(pools: str | Pool | Sequence[str | Pool]) -> dict[str, str]:
     limits as JSON.
 
     Raises:
-        ValueError: Two pool names start with the same part, but neither pool contains the other
-            (``a/b`` and ``a/c``). Also raised if a pool is declared with conflicting limits.
+        ValueError: A pool is declared with conflicting limits, or two pools share their first part
+            without being nested (``a/b`` and ``a/c``). Nesting is checked only if at least one pool
+            declares limits.
     """
     given = [pools] if isinstance(pools, str | Pool) else pools
     names = [name for each in given if isinstance(each, str) for name in each.split()]

@@ -46,7 +46,10 @@ def enter_context(step_context: StepContext) -> None:
 
 
 def _find_variables() -> Iterator[tuple[str, str, ContextVar[Any]]]:
-    """Yields the module-level context variables of user code and of the SDK's logging."""
+    """Yields ``(module name, attribute name, variable)`` for module-level context variables.
+
+    Only the user's modules and the SDK's ``logs`` and ``labels`` modules are searched.
+    """
     for module_name, module in sys.modules.copy().items():
         if _libraries.get(module_name) is module:
             continue

@@ -143,7 +143,7 @@ def _try_pickle(value: Any) -> bytes:
 
 
 def _set(error: BaseException, name: str, value: Any) -> None:
-    """Sets an attribute, even on a frozen dataclass."""
+    """Sets an attribute on an exception if possible, even if it is a frozen dataclass."""
     if isinstance(getattr(type(error), name, None), property):
         vars(error)[name] = value
     else:

@@ -107,7 +107,7 @@ def _find_declared(function: object) -> Location | None:
 
 
 def _make_label(function: Any) -> str:
-    """Returns a key made of the names of a function and the functions that it wraps.
+    """Returns a registry key that joins a function's name with those of the functions it wraps.
 
     An example is ``retry.<locals>.wrapper/resize``. Wrappers from the same decorator share a name,
     so the extra names tell them apart even if the module is edited.

@@ -48,7 +48,10 @@ class Promise(PendingResult, Generic[T]):
         return found
 
     def __bool__(self) -> bool:
-        """Warns about a missing ``await``, because the promise object itself is always true."""
+        """Warns about a missing ``await``, because the promise object itself is always true.
+
+        In a synchronous handler, this raises ``TypeError`` instead, except during a replay.
+        """
         self._refuse()
         warnings.warn(
             f"{find_user_code()} tests promise {self._name} without `await`, so the condition is "
@@ -109,7 +112,8 @@ async def check_completed(completed: list[DurableFuture[None]]) -> None:
     """Waits for a handler's ``resolve`` and ``reject`` calls to finish before the handler ends.
 
     Raises:
-        TerminalError: A promise was already completed, and the handler didn't await the error.
+        TerminalError: One of the calls failed because its promise was already completed, and the
+            handler never awaited that call.
     """
     for future in completed:
         if not future.done():

@@ -23,7 +23,7 @@ _CLOSE_S = 10.0
 
 
 class Resource(Generic[T]):
-    """A resource declared with an async generator. Steps get its value with ``await http()``.
+    """A resource declared with an async generator. Steps call and await it to get its value.
 
     Async clients are tied to the event loop that opened them, so each loop gets its own value. A
     worker normally has only one loop.
@@ -78,7 +78,7 @@ class Resource(Generic[T]):
 
 
 class SyncResource(Generic[T]):
-    """A resource declared with a synchronous generator. Steps get its value with ``engine()``."""
+    """A resource declared with a synchronous generator. Steps call it to get its value."""
 
     def __init__(self, function: Callable[[], Iterator[T]]) -> None:
         self.stand_in: Callable[[], T] | None = None  # set by a test's stub
@@ -138,7 +138,10 @@ if hasattr(os, "register_at_fork"):  # a client on Windows imports the program t
 
 
 def close_resources_of_test() -> None:
-    """Closes synchronous resources after a Django test, since they may depend on its settings."""
+    """Closes all synchronous resources if a Django test is running.
+
+    They may depend on that test's settings, so later tests must open them again.
+    """
     global _process
     if "django.test.utils" in sys.modules:
         from perdure.sdk.api.django_tests import is_django_test
@@ -170,7 +173,10 @@ async def close_resources() -> None:
 
 
 async def _wait_for_end(loop: asyncio.AbstractEventLoop) -> None:
-    """Waits for cancellation, and then for any dependent resources to close."""
+    """Waits until this resource's task is cancelled, then lets newer resources close first.
+
+    Resources that were opened later may depend on this one.
+    """
     task = asyncio.current_task()
     assert task is not None
     _keeping.remove(task)  # move to the end, after any dependencies that it has opened
@@ -184,7 +190,10 @@ async def _wait_for_end(loop: asyncio.AbstractEventLoop) -> None:
 
 
 def _check_caller(found: Resource[Any] | SyncResource[Any]) -> None:
-    """Raises if the resource is used directly in a handler rather than in a step."""
+    """Raises if the resource is used directly in a handler rather than in a step.
+
+    It also raises if a ``process=True`` step uses a resource that a test has stubbed.
+    """
     check_not_stubbed(found)
     loop = asyncio._get_running_loop()
     if isinstance(loop, DurableLoop):

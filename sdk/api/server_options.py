@@ -61,13 +61,19 @@ def check_unique_header(headers: Mapping[str, str]) -> None:
 
 
 def warn_of_call_options(handler: "Handler[..., Any]", headers: Mapping[str, str]) -> None:
-    """Warns if a call uses options that an older server ignores."""
+    """Warns that the server will ignore any call options in ``headers``.
+
+    Call this only if the server is too old to support them.
+    """
     if names := [name for header, name in OPTION_HEADERS.items() if header in headers]:
         warn_unsupported(f"a call of {handler!r}", ", ".join(names))
 
 
 def warn_of_declared_options(handler: "Handler[..., Any]", *, has_codec: bool) -> None:
-    """Warns if a handler declares options that an older server ignores."""
+    """Warns that the server will ignore any of a handler's options that need perdure 0.6.0.
+
+    Call this only if the server is too old to support them.
+    """
     options = handler.options
     retry = options.retry or handler.service.service_options.retry
     used = {

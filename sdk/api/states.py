@@ -251,7 +251,10 @@ class States:
             self._fields[field.name] = field
 
     def _find_changes(self) -> None:
-        """Writes values that were mutated in place, such as a list that was appended to."""
+        """Stores values that were mutated in place, such as a list that was appended to.
+
+        A shared handler can't write state, so its changes only cause a warning to be logged.
+        """
         for name, known in self._encoded.items():
             field, value = self._fields[name], self._values[name]
             if _has_content(field.codec, value, known):
@@ -309,9 +312,9 @@ class StatesOfStep:
 
     @property
     def invocation(self) -> NoReturn:
-        """Raises an error, to stop a step from using a ``mapping`` field.
+        """Always raises, because a step can't use a ``mapping`` field.
 
-        Mappings fetch their entries through this property, which only a handler may do.
+        Mappings access this property to fetch their entries, and only handlers may fetch them.
         """
         self._refuse("uses a mapping")
 

@@ -47,7 +47,7 @@ class Execution(Protocol):
     def stop_grace_s(self) -> float: ...
 
     def on_progress(self, content: bytes) -> None:
-        """Called with the serialized value when the step reports progress, from any thread."""
+        """Receives each serialized progress value from the step. May be called from any thread."""
         ...
 
     def on_abandoned(self) -> None: ...
@@ -120,7 +120,7 @@ class StepAttempt(CurrentStep):
 
     @property
     def is_left_running(self) -> bool:
-        """Whether the attempt has ended without waiting for its function."""
+        """Whether the attempt has ended without waiting for the step's function to finish."""
         return self._is_abandoned or self._is_interrupted
 
     @property
@@ -178,6 +178,9 @@ class StepAttempt(CurrentStep):
 
     def stop(self, error: BaseException) -> bool:
         """Asks the step's function to stop, after which the attempt raises ``error``.
+
+        The request is ignored if the function is already stopping, or if a ``once`` step has begun
+        to commit.
 
         Returns False if the function isn't running in a separate thread or task. The caller must
         then cancel the task that is running the step.
@@ -334,7 +337,8 @@ async def _catching(work: Coroutine[Any, Any, Any]) -> tuple[Any, BaseException 
     """Awaits a coroutine, and returns either ``(result, None)`` or ``(None, error)``.
 
     Errors are returned rather than raised, because a ``SystemExit`` that escaped from a task would
-    stop the event loop.
+    stop the event loop. ``CancelledError``, ``GeneratorExit`` and ``KeyboardInterrupt`` still
+    propagate.
     """
     try:
         return await work, None

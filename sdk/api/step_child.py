@@ -151,7 +151,10 @@ def main() -> None:
 
 
 def run_job(connection: socket.socket, module: ModuleType | None = None) -> None:
-    """Receives a job and runs it. Pass ``module`` if the job's module is already imported."""
+    """Reads a job from the worker, runs it, and sends back its result or exception.
+
+    Pass ``module`` if the job's module is already imported.
+    """
     with connection.makefile("rb") as reader:
         job: Job = pickle.loads(reader.read(*LENGTH.unpack(reader.read(LENGTH.size))))
     step = _Step(connection, job.step)

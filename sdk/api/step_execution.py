@@ -264,7 +264,7 @@ class StepExecution:
         return None
 
     def _count_failure(self, attempt: int) -> None:
-        """Records that the step has failed at least ``attempt`` times, and tells the invocation."""
+        """Increases the failure count to at least ``attempt``, and notifies the invocation."""
         self.failed_attempts = max(self.failed_attempts, attempt)
         self._invocation.on_failed_attempts(self, self._number)
 
@@ -592,9 +592,10 @@ class StepExecution:
         await steps.permits.wait(self.name, self.failed_attempts, error is None, end_attempt)
 
     async def _wait_if_expired(self, error: BaseException) -> None:
-        """Waits for the server's cancellation, if the invocation's deadline has passed.
+        """Waits for the server to cancel the invocation, if its deadline has passed.
 
         This keeps the step from being retried after the deadline, even if the cancellation is late.
+        If no more messages can arrive from the server, the attempt fails with ``error``.
         """
         while self._invocation.expects_cancel:
             if self._invocation.journal.is_input_closed:  # only a new attempt can be cancelled
@@ -688,7 +689,7 @@ class StepExecution:
         return f"step {self.name} failed {'once' if tries == 1 else f'{tries} times'}"
 
     def _ask_for_correction(self, error: BaseException, tries: int) -> NeedsCorrection:
-        """Builds the error that pauses the invocation if ``Retry.on`` doesn't match ``error``."""
+        """Builds the error that pauses the invocation when ``error`` isn't in ``Retry.on``."""
         made = NeedsCorrection(
             f"{self._describe_failures(tries)}: {describe_error(error)}. This error isn't "
             "listed in Retry(on=...), so it is treated as a bug. Fix the code, then resume the "
@@ -799,10 +800,10 @@ class StepExecution:
         self._invocation.fail_step(self.completion, error, delay_s, command)
 
     def _encode(self, value: Any) -> bytes | None:
-        """Serializes the step's result.
+        """Serializes the step's result, and reports the success if earlier attempts failed.
 
-        On failure, this pauses the invocation and returns None, because a retry would repeat the
-        side effects.
+        If serialization fails, this pauses the invocation and returns None, because a retry would
+        repeat the step's side effects.
         """
         try:
             if isinstance(value, Recorded):
@@ -820,7 +821,7 @@ class StepExecution:
         return content
 
     def _encode_in_transaction(self, value: Any) -> bytes:
-        """Serializes the result of a ``once`` step. An error rolls back its transaction."""
+        """Serializes a ``once`` step's result. If that fails, the transaction is rolled back."""
         try:
             return self._encode_checked(value)[0]
         except Exception as error:  # bulkhead: pauses the invocation and reports it
@@ -883,7 +884,10 @@ async def pause(seconds: float, step: "Step[Any, Any]", tries: int, error: BaseE
 
 
 async def run_async(work: Coroutine[Any, Any, Any]) -> Any:
-    """Runs an async step's coroutine. Tests replace this function."""
+    """Runs an async step's coroutine, on a separate event loop if ``step_loops`` has one.
+
+    If Django is in use, its connections are managed as in a request. Tests replace this function.
+    """
     if is_django_used():
         work = run_like_request(work)
     if step_loops and (loop := step_loops.get(asyncio.get_running_loop())) is not None:
@@ -901,9 +905,9 @@ def are_running() -> bool:
 
 
 def reload_functions() -> None:
-    """Updates unfinished step calls after a test has replaced a step's function.
+    """Makes unfinished step calls use their step's current function from their next retry on.
 
-    Their next retry then calls the new function.
+    This is needed after a test has replaced the function.
     """
     for work in [*_running]:
         if (function := work._step.function) != work._call.func:

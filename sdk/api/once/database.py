@@ -89,7 +89,7 @@ class Database:
         return nullcontext()
 
     def is_open(self) -> bool:
-        """Returns False if the library knows that the transaction can no longer commit."""
+        """Returns whether the transaction can still commit, as far as the library can tell."""
         raise NotImplementedError
 
     def flush(self, id: str) -> Any:

@@ -224,9 +224,10 @@ def enter(atomic: Any) -> Iterator[Any]:
 
 
 def check_enqueue(path: str) -> None:
-    """Raises ``Refused`` if a task is enqueued from a ``once`` step that doesn't use Django's ORM.
+    """Rejects a task that is enqueued from a ``once`` step that doesn't use Django's ORM.
 
-    Only the Django adapter can store the task in the step's transaction.
+    This raises ``Refused``, because only the Django adapter can store the task in the step's
+    transaction.
     """
     _refuse_other_library(_ENQUEUES.format(path))
 

@@ -106,7 +106,7 @@ async def _enter(stack: AsyncExitStack, context: Any) -> None:
 
 @cache
 def _guarded(factory: Any) -> Any:
-    """Returns a cursor subclass that passes each SQL statement to the guard before running it."""
+    """Returns a cursor subclass whose ``execute`` and ``executemany`` call the guard first."""
 
     class GuardedCursor(factory):  # type: ignore[misc]
         def execute(self, query: Any, *args: Any, **kwargs: Any) -> Any:

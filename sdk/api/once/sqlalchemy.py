@@ -92,7 +92,7 @@ class SqlAlchemyDatabase(Database):
         """Returns whether the transaction on the step's underlying connection is still open.
 
         If a session has joined an existing transaction, committing the session leaves that
-        transaction open.
+        transaction open. The result is always False if the step wasn't called by a handler.
         """
         return self.is_step and bool(self._transaction.is_active)
 

@@ -70,10 +70,13 @@ def enter(connection: Any) -> Any:
 
 
 def begin_writing(database: Database, connection: Any) -> None:
-    """Begins a SQLite write transaction, regardless of which library opened the connection.
+    """Begins a SQLite write transaction, unless the connection is already in a transaction.
 
-    The write lock is acquired immediately, because a transaction that reads first may fail at its
-    first write.
+    This works with any library's adapter. The write lock is acquired immediately, because a
+    transaction that reads first may fail at its first write.
+
+    Raises:
+        Refused: A step's database has ``journal_mode = off``, so it can't roll back.
     """
     if not connection.in_transaction:
         database.execute("begin immediate")

@@ -80,6 +80,9 @@ def is_write(statement: str) -> bool:
 
 
 def find_target(statement: str) -> tuple[str | None, str] | None:
-    """Returns the schema (or None) and name of the first table that a MySQL statement writes to."""
+    """Returns ``(schema, table)`` for the first table that a MySQL statement writes to, or None.
+
+    ``schema`` is None if the table's name isn't qualified.
+    """
     found = _TARGET.match(statement)
     return (found[1], found[2]) if found else None

@@ -160,7 +160,11 @@ class _Attempt:
         return content
 
     async def _recover(self) -> bytes | None:
-        """Returns the committed result, or None if there is none or the lookup fails."""
+        """Returns the committed result, or None if there is none or the lookup fails.
+
+        Raises:
+            NeedsCorrection: The step's function committed by itself, so no result was stored.
+        """
         try:
             rows = await self._opener.use(self._look_up)
         except Exception:  # bulkhead: the caller raises the first, more useful error
@@ -194,7 +198,11 @@ class _Attempt:
         return rows
 
     def _explain(self, error: Exception) -> None:
-        """Raises a clearer error if the transaction was lost or the table is missing."""
+        """Raises a replacement for ``error`` if it needs one, and otherwise does nothing.
+
+        A lost transaction becomes ``RetryLater`` during the first few attempts. A missing
+        ``perdure_steps`` table becomes a ``LookupError`` that explains how to create it.
+        """
         step = running_step.get()
         can_retry = step and step.attempt < TRIES_OF_MISTAKES and not step.is_last_attempt
         if isinstance(error, TransactionLost) and can_retry:
