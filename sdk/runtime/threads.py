@@ -93,7 +93,7 @@ class HandlerThread:
     # --- In the thread ----------------------------------------------------------------------------
 
     def wait(self, awaitable: Awaitable[T]) -> T:
-        """Blocks the thread while the durable loop awaits ``awaitable``."""
+        """Blocks the thread while the invocation's loop awaits ``awaitable``."""
         if isinstance(awaitable, asyncio.Future) and awaitable.done():
             found: T = awaitable.result()
             return found

@@ -30,7 +30,10 @@ def is_used() -> bool:
 
 
 def add_current(headers: Mapping[str, str]) -> dict[str, str]:
-    """Returns a copy of ``headers`` with the current W3C trace context added, if there is one."""
+    """Returns a copy of ``headers`` with the current W3C trace context added, if there is one.
+
+    Header names are lowercased. Trace headers that are already present take precedence.
+    """
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
     found = dict[str, str]()
@@ -114,7 +117,7 @@ async def trace_step(name: str, run: Callable[[], Awaitable[T]]) -> T:
 
 @cache
 def _parent_class() -> Any:
-    """Returns a span class whose children aren't recorded while the handler is replaying."""
+    """Returns a class that wraps an attempt's span, suppressing child spans during a replay."""
     from opentelemetry.trace import NonRecordingSpan, SpanContext, TraceFlags
 
     class Parent(NonRecordingSpan):

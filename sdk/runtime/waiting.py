@@ -63,7 +63,10 @@ class Condition:
         return self.encode_flat() + nested + wire.number(5, self.kind)
 
     def encode_flat(self) -> bytes:
-        """Encodes this node's completions and signals, in the format used before version 7."""
+        """Encodes this node's own completions and signals, without its kind or nested conditions.
+
+        Before protocol version 7, a suspension message consists of just these fields.
+        """
         numbers = sorted(signal for signal in self.signals if isinstance(signal, int))
         names = sorted(signal for signal in self.signals if isinstance(signal, str))
         return (
@@ -81,13 +84,15 @@ def find_condition(
 ) -> Condition:
     """Builds the condition for resuming an invocation, by inspecting what its tasks are awaiting.
 
-    The condition is met as soon as any task could continue, or the invocation is cancelled.
+    The condition is met as soon as any task could continue, or the invocation is cancelled. If a
+    task is waiting for something opaque, such as a lock, any of ``completions`` and ``signals``
+    meets it.
 
     Args:
-        wakers: The completion IDs of timers and step announcements. Any one of them is enough.
-        completions: All outstanding completion IDs. Any one is enough if a task is waiting for
-            something opaque, such as a lock.
-        signals: All awaited signals, which are used in the same way as ``completions``.
+        wakers: The IDs of completions that always resume the invocation, such as timers and the
+            journal entries that announce ``once`` steps.
+        completions: The IDs of all outstanding completions.
+        signals: All signals that are being awaited.
     """
     top = Condition(_ANY)
     top.completions.update(wakers)

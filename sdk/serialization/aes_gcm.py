@@ -75,7 +75,11 @@ class AesGcmCodec:
         self.full_coverage: bool = encrypt or getattr(previous, "full_coverage", False)
 
     def encode(self, content: bytes) -> bytes:
-        """Encrypts a payload with the first key. See ``PayloadCodec.encode``."""
+        """Encrypts a payload with the first key. See ``PayloadCodec.encode``.
+
+        With ``encrypt=False``, the payload is passed to the ``previous`` codec instead, or returned
+        unchanged if there is none.
+        """
         if not self._encrypts:
             return content if self._previous is None else self._previous.encode(content)
         id, key = next(iter(self._keys.items()))

@@ -29,7 +29,7 @@ class Codec(NamedTuple):
     has_secret: bool = False
 
     def encode(self, value: Any) -> bytes:
-        """Returns the payload for a value, after checking the round trip."""
+        """Serializes a value, and checks that the payload decodes to an equivalent value."""
         return self.record(value)[0]
 
 

@@ -18,7 +18,10 @@ _BASE64_TEXT = re.compile(r"(?:[\w+/-]{4})*(?:[\w+/-]{4}|[\w+/-]{3}=|[\w+/-]{2}=
 
 
 def accept_raw_bytes(codec: Codec, hint: Any) -> Codec:
-    """Wraps a ``bytes | None`` codec so that it also reads values stored as plain ``bytes``."""
+    """Wraps a ``bytes | None`` codec so that it also reads values stored as plain ``bytes``.
+
+    If ``hint`` is any other type, the codec is returned unchanged.
+    """
     members = members_of(hint)
     if bytes not in members or NoneType not in members or len(members) != 2:
         return codec

@@ -71,9 +71,10 @@ class Items:
 
 
 def read_iterators(args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, ...]:
-    """Reads each iterator among a step's arguments into an ``Items``, so that retries can reuse it.
+    """Reads a step's iterator arguments into ``Items`` objects, so that retries can reuse them.
 
-    Returns the new ``args``. ``kwargs`` is updated in place.
+    This covers generators and common built-in iterators, such as ``map`` and ``zip``. Returns the
+    new ``args``, and updates ``kwargs`` in place.
     """
     for name, each in kwargs.items():
         if type(each) in _ONCE:

@@ -140,7 +140,10 @@ def _describe_custom(hint: Any) -> dict[str, Any]:
 
 
 def _inlined(schema: dict[str, Any]) -> dict[str, Any]:
-    """Inlines a schema's top-level ``$ref``, because some tools don't follow it."""
+    """Inlines a schema's top-level ``$ref``, because some tools don't follow it.
+
+    The schema is returned unchanged if the referenced definition refers to itself.
+    """
     reference = schema.get("$ref", "")
     definitions = schema.get("$defs", {})
     name = reference.rpartition("/")[2]

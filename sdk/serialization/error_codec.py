@@ -56,7 +56,10 @@ def to_failure(error: TerminalError) -> Failure:
 
 
 def from_failure(failure: Failure) -> TerminalError:
-    """Deserializes an error, as its original class if this program defines it."""
+    """Rebuilds an error from a stored failure, using its original class where possible.
+
+    If this program doesn't define that class, the result is a plain ``TerminalError``.
+    """
     metadata = dict(failure.metadata)
     name = metadata.pop(_CLASS, "")
     kind = _find_class(name, metadata.pop(_MODULE, ""))

@@ -78,7 +78,7 @@ class Converter:
         return {}
 
     def members(self) -> list["Converter"]:
-        """Returns the members of a union. Any other converter returns just itself."""
+        """Returns the converters for a union's members, or ``[self]`` if this isn't a union."""
         return [self]
 
     def parts(self, segment: str) -> list["Converter"]:

@@ -154,7 +154,7 @@ def variables_of(hint: Any) -> Any:
 
 
 def _bases_of(kind: type[Any]) -> list[Any]:
-    """Returns the bases of a class with their arguments, such as ``Page[date]``."""
+    """Returns a class's bases, including their type arguments, as in ``Page[date]``."""
     bases = vars(kind).get("__orig_bases__")
     if bases is None:
         return [*getattr(kind, "__bases__", ())]

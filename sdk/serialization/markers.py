@@ -50,7 +50,10 @@ def add_marker(content: bytes, marker: bytes) -> bytes:
 
 
 def marker_of(content: bytes) -> bytes | None:
-    """Returns the marker that records how a JSON value's ``bytes`` were written, if any."""
+    """Returns the format marker at the start of a JSON value, or None if it has none.
+
+    The marker says whether the value's ``bytes`` are written as text or as base64.
+    """
     at = content[:1] in _BRACKETS
     found = content[at : at + 2]
     return found if found in (BASE64, TEXT, URL_SAFE) else None
@@ -89,7 +92,8 @@ def with_marker(
 def with_text_or_base64(codec: Codec, binary: Codec) -> Codec:
     """Returns a codec that writes ``bytes`` as text, or as base64 if they aren't valid UTF-8.
 
-    ``codec`` writes text. ``binary`` writes base64, for a tuple whose only item is the value.
+    ``codec`` handles the text form, and ``binary`` the base64 form. Values are wrapped in a
+    one-item tuple for ``binary``, so it must be a codec for ``tuple[T]`` rather than ``T``.
     """
     text = with_marker(codec, TEXT, lambda data: binary.decode(b"[%b]" % data)[0])
 

@@ -197,7 +197,10 @@ def _has_default(schema: dict[str, Any]) -> bool:
 
 
 def _reveal(value: Any) -> Any:
-    """Returns a copy of ``value`` in which secrets such as ``SecretStr`` are plain values."""
+    """Returns a copy of ``value`` with secrets such as ``SecretStr`` replaced by their contents.
+
+    Only built-in containers are searched. Tuples and sets become lists.
+    """
     if isinstance(value, dict):
         return {_reveal(key): _reveal(each) for key, each in value.items()}
     if isinstance(value, list | tuple | set | frozenset):

@@ -50,7 +50,10 @@ def is_response(kind: Any) -> bool:
 
 
 def is_about_recorded(error: BaseException) -> bool:
-    """Returns whether an error comes from ``raise_for_status`` on a recorded response."""
+    """Returns whether an error's ``response`` attribute is an HTTP response recorded by a step.
+
+    Such errors typically come from ``raise_for_status``.
+    """
     response = vars(error).get("response")
     return is_response(type(response)) and hasattr(response, _RECORDED)
 

@@ -141,10 +141,10 @@ def json_forms(schema: dict[str, Any]) -> list[tuple[Any, Any]]:
 
 
 def read_iterators(value: Any) -> Any:
-    """Replaces every iterator nested in ``value`` with a list, so it can be read more than once.
+    """Replaces the iterators nested in ``value`` with lists, so they can be read more than once.
 
-    Containers and objects are modified in place. Returns ``value``, or a list if ``value`` is
-    itself an iterator.
+    Lists, dicts and dataclass-like objects are searched and modified in place. Returns ``value``,
+    or a list if ``value`` is itself an iterator.
     """
     if isinstance(value, Iterator):
         return [read_iterators(each) for each in value]
@@ -194,7 +194,10 @@ def _may_read_null(schema: dict[str, Any]) -> bool:
 
 
 def _with_forms(schema: dict[str, Any]) -> Any:
-    """Patches a schema that ``_is_unread`` has flagged, so that its values round-trip."""
+    """Patches a schema node so that pydantic can read back the values that it writes.
+
+    Nodes that don't need a patch (see ``_is_unread``) are returned unchanged.
+    """
     if not _is_unread(schema):
         return schema
     if is_iterable(schema):
@@ -235,8 +238,9 @@ def _with_custom_type(schema: dict[str, Any]) -> Any:
 def _missing_types(schema: dict[str, Any]) -> dict[str, Any]:
     """Returns the field types that pydantic loses from a generic base such as ``Page[date]``.
 
-    They can't be recovered if they depend on the class's own type arguments, because pydantic
-    retains only the arguments' names.
+    Raises:
+        LostField: The types can't be recovered. They depend on the class's own type arguments, of
+            which pydantic retains only the names.
     """
     kind: Any = schema.get("cls") if schema["type"] in _CLASSES else None
     found = {} if kind is None else inherited_types(kind)

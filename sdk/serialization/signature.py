@@ -136,10 +136,10 @@ class Signature(NamedTuple):
         return self.decode_each(found)
 
     def decode_each(self, found: Mapping[str, bytes]) -> dict[str, Any]:
-        """Decodes arguments that were serialized separately.
+        """Decodes a mapping of parameter names to serialized values into keyword arguments.
 
         Raises:
-            TerminalError: An argument is missing or invalid.
+            TerminalError: A required argument is missing, or an argument is invalid.
         """
         values: dict[str, Any] = {}
         for name, codec in self.arguments.items():
@@ -152,9 +152,9 @@ class Signature(NamedTuple):
         return values
 
     def complete(self, given: dict[str, Any]) -> dict[str, Any]:
-        """Returns ``given`` plus a fresh copy of the mutable default of each omitted argument.
+        """Returns the ``given`` arguments, with omitted mutable defaults filled in as fresh copies.
 
-        Without the copy, changes to a default such as ``[]`` would leak into other invocations.
+        Without the copies, changes to a default such as ``[]`` would leak into other invocations.
         """
         return {**copy_value(self.defaults), **given} if self.defaults else given
 

@@ -17,7 +17,10 @@ from typing import Any
 
 
 def as_function(called: Any) -> Any:
-    """Wraps a callable object, such as a ``partial``, in a real function."""
+    """Wraps a callable object, such as a ``partial``, in a function with the same signature.
+
+    Anything that already has a ``__name__``, or isn't callable, is returned unchanged.
+    """
     if hasattr(called, "__name__") or not callable(called):
         return called
     inner = called

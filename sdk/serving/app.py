@@ -107,7 +107,11 @@ class App:
         await self._asgi(scope, receive, send)
 
     def copy(self) -> "App":
-        """Returns a fresh copy of the application, as if its process had restarted."""
+        """Returns a fresh copy of the application, as if its process had restarted.
+
+        The copy has the same services, codec and inspection policy, but doesn't inherit
+        ``identity_keys``.
+        """
         services = self.services.values()
         return self.context.run(App, *services, codec=self.payloads, inspection=self.inspection)
 

@@ -146,7 +146,7 @@ class _Request:
         """Does nothing, because the ASGI server handles flow control for the request body."""
 
     def detach(self) -> None:
-        """Returns None: the connection belongs to the ASGI server."""
+        """Does nothing, because the connection can't be taken over from the ASGI server."""
 
     def get_extra_info(self, name: str) -> None:
         """Returns None: only the ASGI server knows the details of the connection."""

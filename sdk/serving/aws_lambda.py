@@ -36,7 +36,7 @@ class Function:
         return self._runner.run(_respond(self._server, event))
 
     def close(self) -> None:
-        """Closes the event loop. On Lambda, the loop simply lives as long as the process."""
+        """Closes the event loop. On Lambda, it can stay open until the process exits."""
         self._runner.close()
 
 

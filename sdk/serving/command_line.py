@@ -71,7 +71,10 @@ class _Formatter(argparse.ArgumentDefaultsHelpFormatter):
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Runs the command until a signal stops it, and returns its exit code."""
+    """Runs ``perdure run`` with the given command-line arguments, and returns its exit code.
+
+    This blocks until the command fails or is stopped, usually by a signal.
+    """
     try:
         options = _parser().parse_args(arguments)
     except SystemExit as done:  # after --help or an invalid option

@@ -128,7 +128,7 @@ class Connector:
         endpoint.server.on_lost = self._wake_tasks
 
     async def run(self) -> None:
-        """Keeps the process connected, until it is cancelled."""
+        """Connects to the server, and reconnects as needed until cancelled or shut down."""
         async with self._tasks:
             self._set_nodes([_ANY])
 
@@ -216,9 +216,10 @@ class Connector:
         self._endpoint.on_head(exchange)
 
     def _on_check(self, exchange: Exchange) -> Headers:
-        """Returns the worker's credentials when the server periodically asks to check them again.
+        """Handles the server's periodic credentials check, and returns the authorization header.
 
-        In a cluster, the request also carries the current list of nodes to stay connected to.
+        In a cluster, the request also lists the current nodes, so this updates the set of nodes to
+        stay connected to.
         """
         if (nodes := exchange.header(NODES_HEADER)) is not None:
             self._set_nodes(nodes.decode().split())
@@ -265,7 +266,11 @@ class Connector:
         self._report(logging.WARNING, line)
 
     async def _register(self) -> None:
-        """Registers the program's services, unless the server already knows this version."""
+        """Registers the program's services with the server, and stores the ID of the deployment.
+
+        This is safe to repeat for a version that the server already knows. It reports a warning for
+        each service that still belongs to another program.
+        """
         version, only = self._program.version, self._program.only
         if only:
             # Registers the other services too, so that calls to them wait for a worker instead of

@@ -191,7 +191,7 @@ class Endpoint:
         return drained
 
     async def _wait_for_attempts_in_transit(self, drained: "list[ServerConnection]") -> None:
-        """Waits for attempts that the server sent before it learned of the shutdown."""
+        """Waits briefly for attempts that the server sent before it learned of the shutdown."""
         with suppress(TimeoutError):
             async with asyncio.timeout(_CLOSE_S):
                 while any(each.may_get_streams for each in drained):  # noqa: ASYNC110

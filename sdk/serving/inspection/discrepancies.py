@@ -75,7 +75,7 @@ def _check_failure(halted: Halted, recording: Recording) -> str:
 
 
 def _describe_failure(halted: Halted) -> str | None:
-    """Returns the message that a worker would have sent for the replay's error."""
+    """Formats the replay's error as a worker would report it, or returns None if there was none."""
     error = halted.error
     if error is None:
         return None

@@ -52,7 +52,10 @@ class ProgramFrames:
         return self._select(walk_tb(error.__traceback__))
 
     def of_waiting_task(self, task: "asyncio.Task[Any]") -> Frames:
-        """Returns where a task is waiting, including the thread of a synchronous handler."""
+        """Returns the frames of user code in which a task is waiting.
+
+        If the task runs a synchronous handler, the frames of that handler's thread are included.
+        """
         frames: list[tuple[FrameType, int]] = []
         for frame in walk_awaits(task):
             frames.append((frame, frame.f_lineno))
@@ -113,7 +116,11 @@ def _walk_stack(frame: FrameType | None) -> list[tuple[FrameType, int]]:
 
 
 def _find_package_paths(function: Callable[..., Any]) -> tuple[str, ...]:
-    """Returns the folders of a function's top-level package, or the file of its module."""
+    """Returns the path prefixes of the top-level package that defines ``function``.
+
+    These are the package's folders or, for a standalone module, its file. perdure's own functions
+    have none.
+    """
     name = str(getattr(function, "__module__", "")).partition(".")[0]
     module = sys.modules.get(name) if name != "perdure" else None
     if folders := getattr(module, "__path__", None):
