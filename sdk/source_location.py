@@ -32,7 +32,7 @@ def find_user_code() -> str:
 
 
 def describe_line(frame: FrameType) -> str:
-    """Formats a frame's current line, such as ``shop.py:41 in buy``."""
+    """Formats a frame's file, line number and function, as in ``shop.py:41 in buy``."""
     return _describe(frame.f_code.co_filename, frame.f_lineno, frame.f_code.co_name)
 
 
@@ -95,9 +95,10 @@ def _describe(path: str, line: int, function: str) -> str:
 
 
 def find_waiting_line(tasks: Iterable[object]) -> str:
-    """Returns where the first of ``tasks`` with user code is waiting, as in ``shop.py:41 in buy``.
+    """Returns the location in user code at which a task is waiting, as in ``shop.py:41 in buy``.
 
-    If none has a frame in user code, this returns "the handler", which fits in the same messages.
+    It uses the first of ``tasks`` that has a frame in user code. If none does, it returns "the
+    handler", which can stand in for a location in messages.
     """
     for task in tasks:
         place: Any = task.get_coro() if isinstance(task, asyncio.Task) else None

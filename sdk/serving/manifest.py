@@ -56,7 +56,10 @@ def find_sticky(services: Iterable[ServiceLike]) -> str | None:
 
 
 def choose_version(accept: str) -> int:
-    """Returns the newest version of the discovery document that an ``Accept`` header allows."""
+    """Returns the newest version of the discovery document that an ``Accept`` header lists.
+
+    If it lists no supported version, the oldest one is used.
+    """
     accepted = [version for version in VERSIONS if CONTENT_TYPE.format(version) in accept]
     return max(accepted, default=VERSIONS[0])
 
@@ -116,7 +119,10 @@ def _handler(handler: Handler[..., Any], version: int) -> dict[str, Any]:
 
 
 def _declared(handler: Handler[..., Any]) -> dict[str, str]:
-    """Returns the metadata for options that only perdure's server understands."""
+    """Returns a handler's ``metadata`` entries for the discovery document.
+
+    They carry the options that only perdure's server understands, such as schedules and pools.
+    """
     found = {inputs.METADATA: inputs.declared_by(handler)}
     if handler.options.gather is not None:
         found |= gather_metadata(handler.options.gather)

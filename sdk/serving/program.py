@@ -22,9 +22,10 @@ class UnusableProgram(ValueError):
 
 
 def load_app(program: str) -> App:
-    """Imports a file (``shop.py``) or a module (``shop``), and returns its services.
+    """Imports a file (``shop.py``) or a module (``shop``), and returns an ``App`` of its services.
 
-    Use ``shop:app`` to select a particular ``App``.
+    Use ``shop:app`` to select a particular ``App``. This also installs a ``ProgramFinder`` import
+    hook, and adds the working directory to ``sys.path``.
 
     Raises:
         UnusableProgram: The file, module or App doesn't exist, declares no services, exits

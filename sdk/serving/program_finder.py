@@ -23,7 +23,7 @@ _PACKAGE = "__init__.py"
 
 
 class ProgramFinder:
-    """A meta path finder that knows which folders belong to the program."""
+    """An import hook that resolves name clashes and loads each of the program's files only once."""
 
     is_inherited_by_steps = True  # the process of a process=True step gets a pickled copy
 
@@ -38,7 +38,7 @@ class ProgramFinder:
         sys.meta_path.insert(1, self)  # the first finder may be one that watches all imports
 
     def add_folder(self, folder: Path) -> None:
-        """Makes a folder's modules importable."""
+        """Marks a folder as part of the program, and makes sure that it is on ``sys.path``."""
         self._folders.add(str(folder))
         if str(folder) not in sys.path:
             sys.path.insert(0, str(folder))

@@ -25,16 +25,16 @@ def name_of(program: str) -> str:
 
 
 def name_of_module(names: Mapping[str, Any]) -> str:
-    """Derives a program's name from the globals of its module, which may be run as a script."""
+    """Derives a program's name from its module's globals. A script is named after its file."""
     spec = names.get("__spec__")
     return name_of(spec.name if spec is not None else Path(names["__file__"]).stem)
 
 
 def find_module(application: object) -> Mapping[str, Any]:
-    """Returns the globals of the module that defines a web application.
+    """Returns the globals of the first loaded module in which ``application`` is a global.
 
     Raises:
-        LookupError: No module has the application as a global variable.
+        LookupError: There is no such module.
     """
     for module in [*sys.modules.values()]:
         names = getattr(module, "__dict__", {})

@@ -14,7 +14,7 @@ HANDLER_MEMORY_CHECK_MS = 1_000
 
 
 class RecyclingEndpoint(Endpoint):
-    """An endpoint that asks for its worker to be replaced once a limit is reached."""
+    """An endpoint that asks for its worker to be replaced at an invocation or memory limit."""
 
     def __init__(self, app: Services, options: WorkerOptions, streams_max: int | None) -> None:
         super().__init__(app, streams_max=streams_max)

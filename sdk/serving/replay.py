@@ -46,7 +46,7 @@ class Recording(NamedTuple):
 
     @property
     def has_result(self) -> bool:
-        """Whether the handler has returned a result or raised a terminal error."""
+        """Whether the journal records the handler's outcome: a return value or a terminal error."""
         return self._output is not None
 
     @property
@@ -70,7 +70,7 @@ class ReplayProblem(msgspec.Struct, frozen=True):
 
 
 class ReplayResult(msgspec.Struct, frozen=True):
-    """The outcome of a replay."""
+    """The incompatibility, if any, and the changed arguments that a replay has found."""
 
     # Why the code is incompatible with the journal, or None if it is compatible.
     problem: ReplayProblem | None = None
@@ -79,12 +79,16 @@ class ReplayResult(msgspec.Struct, frozen=True):
 
 
 async def check_replay(app: "App", recording: Recording) -> ReplayProblem | None:
-    """Returns why an application is incompatible with a journal, or None if it is compatible."""
+    """Replays a journal, and returns the incompatibility that it reveals, or None."""
     return (await replay(app, recording)).problem
 
 
 async def replay(app: "App", recording: Recording) -> ReplayResult:
-    """Replays a journal against an application's code."""
+    """Replays a journal to check whether an application's code is compatible with it.
+
+    No steps run. If the invocation hasn't started, its input is checked without running the
+    handler. A mismatch that only affects recorded values is reported as harmless.
+    """
     name = f"{recording.service}/{recording.handler}"
     handler = app.find(recording.service, recording.handler)
     if handler is None:

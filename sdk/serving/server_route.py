@@ -152,7 +152,10 @@ class ServerRoute:
 
 
 def credentials() -> Headers:
-    """Returns the authorization header, rereading the token file in case it was rotated.
+    """Returns the worker's authorization header in a list, which is empty if there is no token.
+
+    The token comes from ``PERDURE_AUTH_TOKEN``, or else from ``PERDURE_AUTH_TOKEN_FILE``. The file
+    is read on every call, in case the token has been rotated.
 
     Raises:
         OSError: The token file can't be read.

@@ -19,11 +19,13 @@ RESERVATION_MS = 3_000
 
 
 class Reservations:
-    """The slots that are reserved for invocations being moved to this worker.
+    """Holds slots for invocations that the server is moving to this worker.
+
+    A reservation expires after ``RESERVATION_MS``, unless its invocation is still replaying.
 
     Args:
-        handlers: The slots of each ``Service/handler``.
-        is_replaying: Returns whether an invocation has an attempt here that is still replaying.
+        handlers: Maps each ``Service/handler`` name to that handler's slots.
+        is_replaying: Returns whether this worker is replaying the invocation with a given ID.
     """
 
     def __init__(

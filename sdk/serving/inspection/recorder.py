@@ -104,7 +104,7 @@ class Recorder:
         return {each.completion: each for each in self.commands if each.status == "unfinished"}
 
     def find_other_commands(self) -> dict[int, Command]:
-        """Returns the recorded commands that are neither steps nor calls, by completion ID."""
+        """Returns the journal's commands other than steps and calls, keyed by completion ID."""
         return {commands.read_completion(each): each for each in self._other_commands}
 
     def find_recorded_failure(self) -> Failure | None:

@@ -46,11 +46,13 @@ WATCHED_COMMANDS_MAX = 2_000
 async def inspect_recording(
     app: "App", recording: Recording, first: int = 0, limit: int = 100
 ) -> InspectionReport:
-    """Replays a journal, and reports up to ``limit`` steps and calls from entry ``first`` on.
+    """Replays a journal, and returns a report with one page of its steps and calls.
 
-    Call it in a separate process: it runs the program's code without a time limit, and silences
-    the process's logs and standard streams in the meantime. If the journal can't be replayed at
-    all, the report only has a warning.
+    The page starts at the journal index ``first``, and has at most ``limit`` items. If the journal
+    can't be replayed at all, the report contains only a warning.
+
+    Call this in a separate process: it runs the program's code without a time limit, and silences
+    the process's logs and standard streams in the meantime.
     """
     reporter = _Reporter(recording, first, limit)
     try:

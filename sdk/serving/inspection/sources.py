@@ -58,7 +58,10 @@ def _has_changed(path: str, functions: set[CodeType]) -> bool:
 
 
 def _is_loaded_verbatim(path: str) -> bool:
-    """Returns False if an import hook, such as pytest's, may have rewritten the code."""
+    """Returns whether a file was imported by Python's standard source loader.
+
+    If it wasn't, an import hook such as pytest's may have rewritten its code.
+    """
     loaders = (
         getattr(module, "__dict__", {}).get("__loader__") for module in [*sys.modules.values()]
     )
@@ -73,7 +76,7 @@ def _walk_code(code: CodeType) -> Iterator[CodeType]:
 
 
 def _display(path: str) -> str:
-    """Returns a path relative to the working directory, if the file is inside it."""
+    """Makes a path relative to the working directory. Paths outside it are returned unchanged."""
     file, directory = Path(path), Path.cwd()
     is_inside = file.is_relative_to(directory) and directory != directory.parent
     return str(file.relative_to(directory)) if is_inside else path

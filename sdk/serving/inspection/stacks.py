@@ -114,7 +114,10 @@ def _find_failing_steps(invocation: Invocation, recorder: Recorder) -> Iterator[
 
 
 def _find_unfinished_steps(recorder: Recorder) -> Iterator[HaltedStack]:
-    """Yields the call stack of each unfinished step, for when the failing one is unknown."""
+    """Yields the call stack of each step that is in the journal but has no result.
+
+    These are shown when an invocation is failing, but the failing step is unknown.
+    """
     for step in recorder.find_unfinished().values():
         if step.kind == "step" and step.index is not None:
             title = f'Step "{step.name}" has no result'

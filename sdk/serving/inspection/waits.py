@@ -35,7 +35,7 @@ class Waits:
         self._unfinished = recorder.find_unfinished()
 
     def find_command(self, task: "asyncio.Task[Any]") -> ReplayedCommand | None:
-        """Returns the step or call that a task is awaiting directly."""
+        """Returns the step or call that a task is awaiting directly, or None if there isn't one."""
         return self._unfinished.get(getattr(_waiter_of(task), "completion", 0))
 
     def find_first(self, task: "asyncio.Task[Any]") -> ReplayedCommand | None:

@@ -165,7 +165,7 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
         return _held[self.alias]
 
     def clear(self) -> None:
-        """Empties ``results`` and ``client.sent``."""
+        """Discards the tasks (``results``) and messages (``client.sent``) recorded in tests."""
         self.results.clear()
         delivery.sent[self.alias].clear()
 
@@ -179,7 +179,7 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
         """Enqueues a task and returns its ``TaskResult``.
 
         The task is sent when the current transaction commits, or immediately outside a transaction.
-        Everything that could make the server reject it is checked here, before the commit.
+        The task and its arguments are validated here, so that invalid ones fail before the commit.
         """
         self.validate_task(task)
         if is_in_handler():
@@ -330,9 +330,9 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
         return holds_calls(self.options)
 
     def _find_entry(self, admin: SyncClient, result_id: str) -> outbox.Entry | None:
-        """Looks up a task that is in the outbox or on its way from there to its queue.
+        """Looks up a task that is still in the outbox table, or is being forwarded to its queue.
 
-        Returns None if the task is in neither place.
+        Returns None for any other task.
         """
         entry = call_outside_loop(self.database, partial(outbox.find, self.database, result_id))
         if entry is not None:

@@ -38,7 +38,9 @@ class Batched:
 def find_transactions(database: str, *, includes_others: bool) -> list[Any]:
     """Returns this thread's connections that are in a Django-managed transaction.
 
-    Only the alias ``database`` is considered, unless ``includes_others`` is true.
+    Only the alias ``database`` is considered, unless ``includes_others`` is true. Other databases
+    are skipped if they may never commit, because ``AUTOCOMMIT`` is off or their only transaction
+    belongs to a ``TestCase``.
     """
     own = connections[database]
     found = [own] if own.in_atomic_block or _is_manual(own) else []
@@ -229,7 +231,10 @@ def _close(connection: Any, close: Callable[[], None]) -> None:
 
 
 def _take_callbacks(connection: Any, *, only_manual: bool = False) -> list[Any]:
-    """Removes perdure's entries from ``run_on_commit`` and returns them."""
+    """Removes the callbacks that ``_on_commit`` added to ``run_on_commit``, and returns them.
+
+    With ``only_manual``, it takes only those that were registered in a manual transaction.
+    """
     taken, kept = [], []
     for entry in connection.run_on_commit:
         savepoints = entry[0]

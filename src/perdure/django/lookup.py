@@ -68,7 +68,10 @@ def _make_missing(path: str, message: str, cause: BaseException | None) -> Any:
 
 
 def _declares(module: str, name: str) -> bool:
-    """Returns whether a module declares ``name`` as a task, without importing the module."""
+    """Guesses from a module's source whether ``name`` is a task, without importing the module.
+
+    It looks for a function of that name with a decorator that contains the text "task".
+    """
     try:
         source = _find_source(module)
         nodes = ast.walk(ast.parse(source.read_bytes())) if source is not None else ()

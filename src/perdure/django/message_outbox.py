@@ -80,7 +80,10 @@ def contact_server(message: Message) -> None:
 
 
 def encode(message: Message) -> str:
-    """Serializes a message for storage in the project's database, using the payload codec."""
+    """Serializes a message for storage in the project's database, using the payload codec.
+
+    Raises ``ValueError`` if the result is too large for the server.
+    """
     content = find_payloads().encode_json(msgspec.json.encode(message), "message")
     check_size(content, f"{message}, when encoded for the database,")
     return content.decode()

@@ -144,7 +144,7 @@ def table_of(database: str) -> str:
 
 
 def sender_id(id: str) -> str:
-    """Returns the ID of the ``DjangoOutbox`` invocation that sends the task with this ID."""
+    """Given a task's ID, returns the ID of the ``DjangoOutbox`` invocation that forwards it."""
     return format_invocation_id(workflow_invocation_id(DjangoOutbox.service_name, id))
 
 
@@ -170,10 +170,11 @@ def find_problem(database: str) -> tuple[str, str] | None:
 
 
 def find_lack(database: str) -> tuple[str, str] | None:
-    """Checks for anything that would prevent the server from reading the outbox.
+    """Checks the prerequisites for the server to read the outbox.
 
     The server needs psycopg 3, an existing table, and a schema name that it can use in a URL.
-    Returns a ``(warning, hint)`` pair for ``manage.py check``, or None if no problem was found.
+    Returns a ``(warning, hint)`` pair for ``manage.py check``, or None if nothing is missing or the
+    database can't be queried.
     """
     if find_spec("psycopg") is None:
         return (
@@ -195,7 +196,7 @@ def find_lack(database: str) -> tuple[str, str] | None:
 
 
 def place_of(database: str) -> str:
-    """Returns how error messages refer to a database, such as ``DATABASES['default']``."""
+    """Formats a database alias for error messages, as in ``DATABASES['default']``."""
     return f"DATABASES[{database!r}]"
 
 

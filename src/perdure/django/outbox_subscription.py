@@ -92,7 +92,10 @@ def _find_tls_files(outbox: Outbox) -> dict[str, Any]:
 
 
 def _unsubscribe(admin: SyncClient, source: str, sink: str) -> None:
-    """Removes any subscription that release 0.5.0 created with an unqualified table name."""
+    """Deletes all subscriptions from ``source`` to ``sink``.
+
+    This is used to remove those that release 0.5.0 created with an unqualified table name.
+    """
     query = urlencode({"source": source, "sink": sink})
     found = msgspec.json.decode(admin.request("GET", f"/subscriptions?{query}", b"", {}))
     for each in found["subscriptions"]:

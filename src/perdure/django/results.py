@@ -43,7 +43,7 @@ def fetch(admin: SyncClient, id: str) -> Stored | None:
 
 
 def decode(content: bytes, kind: type[T]) -> T:
-    """Decodes a stored payload as type ``kind``, first reversing the project's payload codec.
+    """Decodes a stored payload with the project's payload codec, and parses it as type ``kind``.
 
     The JSON is parsed by the SDK, because plain msgspec would reject NaN.
     """

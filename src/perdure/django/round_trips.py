@@ -79,9 +79,10 @@ def check_transaction(backend: "Backend", request: Request) -> None:
 
 
 def fetch(backend: "Backend", request: Request) -> Any:
-    """Sends a request and blocks for the response.
+    """Sends a request, and blocks until the response arrives.
 
-    A 404 is retried if the invocation may still be in the outbox. See ``Transit``.
+    The request must first pass ``check_transaction``. A 404 is retried if the invocation may still
+    be in the outbox. See ``Transit``.
     """
     check_transaction(backend, request)
     transit = Transit(backend, request)

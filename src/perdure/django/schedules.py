@@ -173,7 +173,7 @@ def _make_handler(name: str, entry: Entry) -> Handler[..., Any]:
     plan = step(plan_call, thread=False)
 
     async def run(self: DjangoTask) -> None:
-        """Runs a task on its schedule, and waits for it."""
+        """Runs the scheduled task once, and waits for it to finish."""
         planned = await plan()
         handler = service_of(planned.separate_queue)(planned.path).run
         await call_task(handler, replace(planned.call, enqueued_at=read_clock()))

@@ -80,7 +80,7 @@ class Command(BaseCommand):  # type: ignore[misc]  # Django has no types
         return self.handle(command=command, others=others)
 
     def handle(self, *_: Any, command: str = "", others: Sequence[str] = (), **__: Any) -> None:
-        """Starts the server, the workers or both."""
+        """Replaces this process with one that runs the server, the workers or both."""
         check_command()
         command = command or _default_command(others)
         os.environ["PYTHONPATH"] = os.pathsep.join(_project_paths())
