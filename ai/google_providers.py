@@ -1,7 +1,7 @@
 """Deterministic ID and time providers for Google's Agent Development Kit (ADK).
 
-ADK stores its providers in context variables, so they are scoped to one invocation. Steps inherit
-the providers, but inside a step they return random IDs and the real time.
+ADK stores its providers in context variables, so they are scoped to one invocation. Inside a step,
+the same providers return random IDs and the real time.
 """
 
 from collections.abc import Callable, Iterator

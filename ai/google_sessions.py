@@ -124,8 +124,8 @@ class StateSessions(BaseSessionService):  # type: ignore[misc]  # google-adk is 
     def _find(self, app_name: str, user_id: str, session_id: str) -> str | None:
         """Returns the key under which a session is stored, or None if it doesn't exist.
 
-        The ID is tried with and without its surrounding whitespace, which release 0.5.0 didn't
-        strip.
+        Release 0.5.0 didn't strip whitespace from session IDs, so both the given ID and its
+        stripped form are looked up.
         """
         stripped = session_id.strip()
         for key in (session_id, stripped, _key(app_name, user_id, stripped)):
@@ -194,7 +194,10 @@ def _key(*names: str) -> str:
 
 
 def _shared_key(stored: Stored, name: str) -> str:
-    """Returns the key of the shared entry that holds the ``app:`` or ``user:`` value ``name``."""
+    """Returns the storage key for the state that a session shares with its app or its user.
+
+    The prefix of ``name``, either ``app:`` or ``user:``, selects between the two.
+    """
     if name.startswith(State.APP_PREFIX):
         return _key(stored["app_name"])
     return _key(stored["app_name"], stored["user_id"])

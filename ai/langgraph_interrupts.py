@@ -87,7 +87,8 @@ class Run(AbstractContextManager["Run"]):
     def _with_answers(self, config: Any) -> Any:
         """Returns a copy of a graph config in which ``interrupt`` returns this run's answers.
 
-        If ``config`` isn't the config of a graph task, it is returned unchanged.
+        The copy also disables checkpointing. If ``config`` isn't the config of a graph task, it is
+        returned unchanged.
         """
         task = _task_of(config)
         if task is None:

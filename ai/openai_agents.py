@@ -177,7 +177,8 @@ class DurableModel(Model):
 def _is_final(error: Exception) -> bool:
     """Returns whether a failed model request is non-retryable.
 
-    For a ``ModelBehaviorError``, the provider's error code has to be parsed out of the message.
+    A ``ModelBehaviorError`` is non-retryable if its message reports a truncated response or
+    contains a non-retryable provider error code.
     """
     if not isinstance(error, ModelBehaviorError):
         return is_refused(error)

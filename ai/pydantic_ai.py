@@ -156,10 +156,11 @@ class Durable(BaseDurabilityCapability[AgentDepsT]):
     async def wrap_run(
         self, ctx: RunContext[AgentDepsT], *, handler: WrapRunHandler
     ) -> AgentRunResult[Any]:
-        """Runs the agent, with tracing suppressed during replay.
+        """Runs the agent, making the run safe to replay if it is in a handler.
 
-        In a handler, functions that Pydantic AI would run in a thread run inline instead, except
-        within steps.
+        In a handler, messages get deterministic timestamps, external events use awakeables, and
+        tracing is suppressed during replay. Outside steps, functions that Pydantic AI would run in
+        a thread run inline instead.
         """
         if not self.in_durable_context:
             return await super().wrap_run(ctx, handler=handler)
@@ -177,7 +178,7 @@ class Durable(BaseDurabilityCapability[AgentDepsT]):
             return result
 
     def _find_model_id(self, model: Model) -> str | None:
-        """Returns the ID by which a step can look up a model.
+        """Returns the ID by which a step can look up a model, registering the model if needed.
 
         The base class rejects models that weren't registered in advance. Our steps run in the same
         process as their handler, so such a model is simply kept in memory under a new ID.

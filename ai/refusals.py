@@ -39,9 +39,9 @@ _CAUSES_MAX = 8
 def is_refused(error: BaseException) -> bool:
     """Returns whether a failed model request is non-retryable.
 
-    Frameworks wrap client errors, so the result comes from the first exception in the cause chain
-    that can be classified. An exception group, which has one error per fallback model, is
-    non-retryable only if all its errors are.
+    Frameworks wrap client errors, so the first recognized exception in the cause chain decides. If
+    none is recognized, the request is retryable. An exception group, which has one error per
+    fallback model, is non-retryable only if all its errors are.
     """
     for each in causes_of(error):
         if isinstance(each, BaseExceptionGroup):
@@ -61,7 +61,11 @@ def has_final_status(error: BaseException) -> bool:
 
 
 def is_final_code(code: str) -> bool:
-    """Returns whether an error code, such as ``invalid_prompt`` or ``400``, is non-retryable."""
+    """Returns whether an error code, such as ``invalid_prompt`` or ``400``, is non-retryable.
+
+    A textual code is assumed to be non-retryable unless it suggests a transient problem, such as a
+    rate limit or a timeout.
+    """
     if _ERROR_STATUS.match(code):
         return _is_final_status(int(code))
     words = re.sub(r"[- ]|(?<=[a-z])(?=[A-Z])", "_", code).lower()
@@ -69,7 +73,7 @@ def is_final_code(code: str) -> bool:
 
 
 def causes_of(error: BaseException) -> Iterator[BaseException]:
-    """Yields ``error``, followed by the exceptions in its ``__cause__`` chain."""
+    """Yields ``error`` and then its ``__cause__`` chain, up to ``_CAUSES_MAX`` in total."""
     for _ in range(_CAUSES_MAX):
         yield error
         if error.__cause__ is None:
@@ -78,7 +82,10 @@ def causes_of(error: BaseException) -> Iterator[BaseException]:
 
 
 def _by_flag(error: BaseException) -> bool | None:
-    """Classifies LangChain's ``ModelError`` by its ``is_retryable`` flag."""
+    """Returns whether a LangChain ``ModelError`` is non-retryable, or None for other errors.
+
+    The ``is_retryable`` flag decides, except that running out of credit is never retryable.
+    """
     is_retryable = getattr(error, "is_retryable", None)
     if not isinstance(is_retryable, bool):
         return None

@@ -376,7 +376,10 @@ def _callers(document: Document, ports: Iterable[str], field: str) -> list[list[
 
 
 def _emit_key(context: CliContext, document: Document) -> None:
-    """Prints a new key to stdout with nothing else, so that scripts can capture it."""
+    """Prints a new API key on its own to stdout, so that scripts can capture it.
+
+    A reminder to save the key goes to stderr. With ``--json``, prints ``document`` instead.
+    """
 
     def show_key() -> None:
         click.echo(document.get("key"))

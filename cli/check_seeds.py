@@ -39,10 +39,10 @@ def rerun_with_random_seed(context: click.Context) -> int:
 
 
 def find_worker_seeds(admin: AdminClient) -> list[str]:
-    """Returns the hash seeds that the workers may be using.
+    """Returns the ``PYTHONHASHSEED`` values that the workers may be using.
 
-    These are the seed that the user set, if any, and the seed that the server gives to its workers.
-    The latter is omitted if the request for it fails.
+    The list has the seed that the user had set before ``rerun_with_random_seed``, if any, followed
+    by the seed that the server gives to its workers, if it can be fetched.
     """
     seeds = [os.environ[_USER_SEED]] if _USER_SEED in os.environ else []
     with suppress(AdminApiError, NodeUnreachable, UnexpectedAnswer):

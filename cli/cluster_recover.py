@@ -137,7 +137,11 @@ def recover(
 
 
 async def _recover_quorum(config: Config, names: list[str], consent: _Consent) -> None:
-    """Forms a new metadata quorum, unless a majority of the voters has survived."""
+    """Forms a new metadata quorum from the surviving nodes, once the operator has confirmed.
+
+    ``names`` lists the lost nodes. Nothing changes in a dry run, or if a majority of the voters has
+    survived.
+    """
     from perdure.core.entropy import SystemEntropy
     from perdure.core.task_supervisor import Supervisor
     from perdure.node.access.local_user import user_name

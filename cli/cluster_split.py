@@ -123,7 +123,13 @@ def _follow(client: AdminClient) -> Document:
 
 
 def _wait_until_settled(client: AdminClient) -> None:
-    """Waits until every partition's leader and replicas are ready. Other problems are ignored."""
+    """Waits until every partition's leader and replicas are ready, and prints the progress.
+
+    Other cluster problems are ignored.
+
+    Raises:
+        click.ClickException: The partitions didn't become ready in time.
+    """
     shown = ""
     for _, status in zip(
         range(_SETTLING_POLLS_MAX), _poll(client, "/perdure/cluster"), strict=False

@@ -64,8 +64,8 @@ def connect(address: tuple[str, int], timeout: float, source: None = None) -> so
 def connect_unix(path: Path, timeout: float) -> socket.socket:
     """Connects to a Unix socket.
 
-    The path may be a symlink into a directory that other users can write to. To prevent
-    impersonation, the listening process must then run as the symlink's owner.
+    If ``path`` is a symlink, the listening process must run as the symlink's owner. This prevents
+    impersonation when the link points into a directory that other users can write to.
 
     Raises:
         OSError: No process is listening, or the listener belongs to another user.

@@ -122,11 +122,12 @@ def debug(
 
 
 def _load_subject(source: str, url: str | None, ca_file: Path | None) -> "tuple[Subject, str]":
-    """Loads the invocation to debug. ``source`` is an invocation ID or a file path.
+    """Loads the invocation to debug, given its ID or a file path. Returns ``(subject, warning)``.
 
-    Returns the invocation and a possibly empty warning that this process may not have the workers'
-    hash seed, to be shown if the replay ends in a journal mismatch. Given an ID, this may instead
-    restart the command to adopt that seed.
+    ``warning`` is empty unless this process may have a different hash seed from the workers. It
+    should be shown if the replay ends in a journal mismatch.
+
+    Given an ID, this function may restart the command with the workers' seed instead of returning.
     """
     from perdure.cli.debugging.subject import fetch_subject, read_subject
     from perdure.cli.journals import JournalClient

@@ -17,10 +17,11 @@ _NEEDS_FLAG = "`perdure dev` uses a server's data directory only with --base-dir
 
 
 def configure_dev(loaded: ResolvedConfig, *, is_in_memory: bool) -> tuple[Config, list[str]]:
-    """Returns the engine's configuration, and notices about the settings that it ignores.
+    """Returns the configuration for ``perdure dev``, and warnings about ignored settings.
 
     Raises:
-        InvalidConfiguration: Ignoring a setting would lose data.
+        InvalidConfiguration: An unsupported setting can't safely be ignored, for example because
+            data would be lost.
     """
     values = {
         each.path: value for each, value, _ in loaded.rows() if Mode.DEV in each.applies.modes

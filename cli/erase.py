@@ -103,7 +103,8 @@ def erase(context: CliContext, /, **options: Any) -> None:
 def _is_worth_waiting(files: Any) -> bool:
     """Returns whether erased data remains in any files that will be cleaned up automatically.
 
-    Snapshots don't count while there are pinned sets, which stay until an operator unpins them.
+    If any snapshot set is pinned, snapshots are ignored, because a pinned set is kept until an
+    operator unpins it.
     """
     return bool({*files["pending"]} - ({"snapshots"} if files.get("pinned_sets") else set()))
 

@@ -59,7 +59,7 @@ def show_attempts(document: Document) -> None:
 
 
 def describe_step_attempts(state: Document) -> list[str]:
-    """Returns a phrase such as ``attempt 3 of charge`` for each step that is being retried."""
+    """Returns phrases like ``attempt 3 of charge`` for the first few steps being retried."""
     return [
         f"attempt {cast(int, each['failed']) + 1} of {plain(each['step'])}"
         for each in rows_of(state, "step_attempts")[:_HISTORIES_SHOWN]

@@ -18,7 +18,8 @@ def fetch_why(client: AdminClient, path: str) -> Document:
     """Fetches the wait chain of the invocation at API path ``path``.
 
     The node returns a partial result while it is still searching the invocation's calls, so the
-    request is repeated up to ``_REQUESTS_MAX`` times.
+    request is repeated up to ``_REQUESTS_MAX`` times. If the last result is still partial, it is
+    returned anyway and a notice is printed.
     """
     why = client.get(f"{path}/why")
     for _ in range(_REQUESTS_MAX):

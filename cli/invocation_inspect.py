@@ -146,8 +146,9 @@ def _fetch_subjects(
 ) -> "list[InspectedCommand]":
     """Returns the steps and calls at which the invocation's tasks are waiting or have failed.
 
-    Those that aren't on the report's current page each take another replay to fetch, so only a few
-    are fetched. Returns an empty list if the whole journal already fits on the screen.
+    Fetching one that isn't on the report's current page costs a replay, so at most
+    ``_EXTRA_REPLAYS_MAX`` are fetched, and a hint is printed for the rest. Returns an empty list if
+    the whole journal already fits on the screen.
     """
     if inspection.next_from is None and len(inspection.commands) <= _SCREEN_COMMANDS:
         return []

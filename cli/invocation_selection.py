@@ -81,7 +81,7 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def matching_rows(page: Document, query: dict[str, str]) -> list[Document]:
-    """Returns the invocations in one page of a listing, allowing for older nodes.
+    """Returns the invocations in one page of a listing that match ``query``.
 
     Older nodes ignore filters that they don't know, so the ``children`` filter is reapplied here
     and the ``label`` filter is verified.

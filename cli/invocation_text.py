@@ -37,7 +37,7 @@ def event_word(event: Document) -> str:
 
 
 def entry_word(entry: Document) -> str:
-    """Returns the display name of a journal entry's type. The protocol calls a step a "run"."""
+    """Returns the display name of a journal entry's type, such as ``Step`` for a ``Run`` entry."""
     kind = str(entry["type"])
     return _ENTRY_WORDS.get(kind, kind)
 
@@ -96,7 +96,10 @@ def field_text(name: str, value: object) -> str:
 
 
 def value_text(value: object) -> str:
-    """Formats any JSON value as plain text, so that fields from newer releases are shown too."""
+    """Formats an arbitrary JSON value as one line of plain text.
+
+    It needs no schema, so it can also show fields that were added in newer releases.
+    """
     if isinstance(value, dict):
         fields = cast(Document, value).items()
         return ", ".join(field_text(name, item) for name, item in fields)

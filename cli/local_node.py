@@ -17,9 +17,10 @@ _TIMEOUT_S = 5.0
 
 
 def find_socket() -> Path | None:
-    """Returns the path of the local node's admin socket, or None if the node isn't running.
+    """Returns the path of the local node's admin socket, or None if it can't be reached.
 
-    Environment variables can override the default data directory and node name.
+    Environment variables can override the default data directory and node name. Prints a notice if
+    the data directory exists but the node doesn't respond.
     """
     place = DEFAULT_PLACE
     # Loading the configuration is slow, so skip it unless a variable could change the defaults.

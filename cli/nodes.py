@@ -160,7 +160,11 @@ def _remove_drained(context: CliContext, name: str) -> None:
 
 
 def _collection(context: CliContext, name: str) -> str:
-    """Returns ``/perdure/hosts`` if ``name`` refers to a host, and ``/perdure/nodes`` otherwise."""
+    """Returns ``/perdure/hosts`` if ``name`` refers to a host, and ``/perdure/nodes`` otherwise.
+
+    This fetches the list of nodes. If the user isn't allowed to read it, a notice is printed and
+    ``name`` is treated as a node.
+    """
     try:
         rows = rows_of(context.client.get(_NODES), "nodes")
     except AdminApiError as error:

@@ -35,7 +35,10 @@ def plain(value: object) -> str:
 
 
 def style(text: str, colour: str | None = None, *, bold: bool = False) -> str:
-    """Adds ANSI styles to text. ``click.echo`` strips them unless it writes to a terminal."""
+    """Adds ANSI styles to text, unless colours are disabled.
+
+    ``click.echo`` strips the styles when it isn't writing to a terminal.
+    """
     return click.style(text, fg=colour, bold=bold) if are_colours_allowed() else text
 
 

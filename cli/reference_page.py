@@ -111,7 +111,7 @@ class _Option(NamedTuple):
 
 
 def render() -> str:
-    """Returns the page as Markdown.
+    """Returns the CLI reference, docs/cli.md, as Markdown.
 
     Raises:
         ValueError: A command or an option has no help text.

@@ -83,7 +83,7 @@ def serve(
 
 
 def _creates_data(config: Config, mode: Mode) -> bool:
-    """Returns whether this start appears to create a new data set from scratch.
+    """Returns whether the node appears to be starting from scratch, with no existing data.
 
     That is the case on the first start of a standalone node or of a cluster's first member, but not
     when a node joins a cluster.

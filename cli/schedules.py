@@ -332,7 +332,10 @@ def apply(context: CliContext, file: Path, prune: bool, dry_run: bool) -> None:
 
 
 def _read_all(context: CliContext, prefix: str) -> Iterable[Document]:
-    """Yields every schedule whose name starts with ``prefix``, fetching pages as needed."""
+    """Yields the schedules whose names start with ``prefix``, fetching pages as needed.
+
+    Partitions that have no leader are skipped, and a notice is printed.
+    """
     query = {"limit": str(_PAGE), "prefix": prefix}
     while True:
         page = context.client.get(_AT, query)
@@ -382,7 +385,10 @@ def _json(text: str) -> object:
 
 
 def _read_schedules(file: Path, *, is_pruning: bool) -> dict[str, Document]:
-    """Reads schedule definitions from a TOML or JSON file, and returns them by name."""
+    """Reads schedule definitions from a TOML or JSON file, and returns them by name.
+
+    If ``is_pruning`` is true, an empty file is rejected, because it would remove every schedule.
+    """
     try:
         text = read_text(file)
     except (OSError, ValueError) as error:

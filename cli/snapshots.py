@@ -327,9 +327,10 @@ def _plan_takeover(
 ) -> "Takeover":
     """Decides where a node restored from the snapshot set ``document`` may write new snapshots.
 
-    The node may take over ``source``, which it is restored from, and its configured destination. If
-    either holds a newer set, taking it over would supersede that data, so this requires
-    ``accepts_loss``.
+    The candidates are ``source``, which holds the set, and the node's configured destination.
+    Writing to either would supersede any newer set there. Unless ``accepts_loss`` is true, a newer
+    set in the destination is therefore an error, and one in ``source`` rules out that store with a
+    warning.
     """
     from perdure.node.snapshots import takeover
 

@@ -160,7 +160,8 @@ def parked(
 ) -> None:
     """List, retry or delete records that couldn't be turned into invocations.
 
-    Applies to the 100 oldest parked records, unless you select records with --number.
+    Applies to the 100 oldest parked records of one partition. To retry or delete specific records,
+    select them with --number.
     """
     path = path_to(_AT, subscription, "parts", partition, "parked")
     if retry and drop:

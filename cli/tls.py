@@ -108,7 +108,10 @@ def create(names: Sequence[str], out: Path, days: int, as_json: bool) -> None:
 
 
 def _open_authority(folder: Path, now: datetime) -> "tuple[Issued, bool]":
-    """Loads the CA from ``folder``, or generates a new one. Returns ``(authority, is_new)``."""
+    """Loads the CA from ``folder``, or generates one without saving it if there is none.
+
+    Returns ``(authority, is_new)``.
+    """
     from perdure.cli.private_authority import Issued, make_authority
 
     certificate, key = folder / _AUTHORITY, folder / _AUTHORITY_KEY

@@ -18,7 +18,10 @@ _DAY_MS = 86_400_000
 
 
 def check_api_keys(client: AdminClient, clock: Clock) -> Iterator[Finding]:
-    """Reports API keys that haven't been used recently. Yields nothing if listing keys fails."""
+    """Reports API keys that haven't been used recently, except for those in the access file.
+
+    Yields nothing if the node rejects the request to list the keys.
+    """
     try:
         keys = cast("list[dict[str, Any]]", client.get("/perdure/keys")["keys"])
     except AdminApiError:

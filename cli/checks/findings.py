@@ -37,7 +37,7 @@ def ok(check: str, what: str, where: str = "") -> Finding:
 
 
 def worst_first(findings: Iterable[Finding]) -> list[Finding]:
-    """Sorts findings by severity, preserving their order within each level."""
+    """Returns the findings with the most severe first, preserving the order within each level."""
     return sorted(findings, key=lambda finding: finding.level)
 
 

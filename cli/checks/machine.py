@@ -99,9 +99,9 @@ def check_settings(config: Config, *, has_users: bool = True) -> Iterator[Findin
 
 
 def _stream_address(config: Config) -> Iterator[Finding]:
-    """Reports a loopback ingress URL on a node whose cluster address isn't loopback.
+    """Reports a node that advertises a loopback ingress URL but a non-loopback cluster address.
 
-    Services are given this URL to access streams, and those on other machines couldn't reach it.
+    Services access streams through that URL, so those on other machines couldn't reach them.
     """
     port, ingress = config.ingress.bind_address.port, config.ingress
     url = advertised(ingress.advertised_address, ingress.bind_address, port, has_tls=config.has_tls)
@@ -463,9 +463,9 @@ def _is_world_readable(path: Path) -> bool:
 
 
 def is_container(root: Path = Path("/"), environment: Mapping[str, str] = os.environ) -> bool:
-    """Returns whether this process is running in a container.
+    """Returns whether this process appears to be running in a container.
 
-    The checks assume that a container has no other users.
+    ``perdure doctor`` assumes that a container has no other users who could read the node's files.
     """
     return "KUBERNETES_SERVICE_HOST" in environment or any(
         (root / each).exists() for each in _CONTAINER_MARKS

@@ -78,7 +78,7 @@ class StepAttempts(msgspec.Struct, frozen=True):
 
 
 class Link(msgspec.Struct, frozen=True):
-    """An invocation in a chain of waiting invocations."""
+    """One invocation in ``Why.chain``, where each invocation is waiting for the next."""
 
     id: str
     target: str = ""
@@ -98,7 +98,7 @@ class Why(msgspec.Struct, frozen=True):
     circle: tuple[str, ...] = ()
 
     def find_next(self) -> str | None:
-        """Returns the ID of the invocation that is blocking this one, if it can be replayed."""
+        """Returns the ID of the blocking invocation to debug next, or None if none has started."""
         cause = find_replayable_cause(msgspec.json.decode(msgspec.json.encode(self)))
         return None if cause is None else str(cause["id"])
 

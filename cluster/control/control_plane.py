@@ -162,7 +162,7 @@ class ControlPlane:
         )
 
     def others_busy_percent(self) -> float:
-        """Returns the average reported event loop utilization of the other live nodes."""
+        """Returns the mean event loop utilization that the other live nodes report, in percent."""
         others = [node for node in self.detector.alive() if node != self.detector.me.node]
         reports = map(self.detector.report_of, others)
         return sum(report.busy_percent for report in reports) / max(len(others), 1)
@@ -278,10 +278,10 @@ class ControlPlane:
             pass
 
     async def _watch_register(self) -> None:
-        """Rechecks this node's metadata after each membership change, until cancelled.
+        """Updates this node's register as needed after each membership change, until cancelled.
 
-        Other nodes can edit it too. After a cancelled drain, for example, this node has to enable
-        its log server again.
+        Other nodes can edit the register too. After a cancelled drain, for example, this node has
+        to enable its log server again.
         """
         while True:
             await self._node_changed.wait()
@@ -301,9 +301,9 @@ class ControlPlane:
         await self._serve_storage()
 
     async def _serve_storage(self) -> None:
-        """Makes this node's log server eligible for new segments, unless its disk is marked lost.
+        """Makes this node's log server eligible for new segments if it is still ``PROVISIONING``.
 
-        The local log must already be open.
+        Does nothing if the disk is marked lost. The local log must already be open.
         """
         node = self.membership.me.node
         known = self.membership.nodes[node]

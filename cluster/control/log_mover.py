@@ -49,7 +49,10 @@ class LogMover:
             self._task = self._supervisor.start("log.copy", self._run())
 
     async def aclose(self) -> None:
-        """Cancels the copy in progress. The partition's next leader will resume it."""
+        """Stops the mover, and cancels any copy in progress.
+
+        The partition's next leader will resume the copy.
+        """
         self._is_closed = True
         if self._task is not None:
             await cancel_and_wait(self._task)

@@ -363,6 +363,8 @@ class Membership(RegisterCache):
     ) -> PartitionMeta | None:
         """Applies ``change`` to a partition's register, and returns the new value.
 
+        Returns None if the register doesn't exist and ``change`` doesn't create it.
+
         Raises:
             MetadataConflict, MetadataUnavailable: see ``edit_register``.
         """
