@@ -35,11 +35,17 @@ class OutageTimes:
         return node in self._heard_at
 
     def silent_ms(self, node: NodeId) -> int:
-        """Returns the time since the node's last heartbeat, or since this process started."""
+        """Returns the time since the node's last heartbeat.
+
+        If none has arrived yet, the time is measured from the start of this process.
+        """
         return self._since_ms(self._heard_at.get(node, self._started_at))
 
     def leaderless_ms(self, partition: int) -> int:
-        """Returns the time since the partition last had a leader, or since this process started."""
+        """Returns the time since the partition last had a leader.
+
+        If no leader has been seen yet, the time is measured from the start of this process.
+        """
         return self._since_ms(self._led_at.get(partition, self._started_at))
 
     def _since_ms(self, at: float) -> int:

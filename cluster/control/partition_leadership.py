@@ -91,8 +91,8 @@ class Replica(Protocol):
     ) -> int:
         """Claims the partition and takes over its log. Returns the new segment's epoch.
 
-        ``on_claimed(epoch)`` is called once the claim is written, and may raise to abort. The call
-        is cancelled if the takeover becomes obsolete.
+        ``on_claimed(epoch)`` is called once the claim is written, and may raise to abort the
+        takeover. This coroutine is cancelled if the takeover becomes obsolete.
 
         Raises:
             StoreAheadOfLog, HistoryForsaken: the replica's tables are unusable.
@@ -197,7 +197,7 @@ class PartitionLeaderships:
         self._notify(partition, lambda core: core.on_log_stopped(reason))
 
     def on_broken(self, partition: int, reason: str) -> None:
-        """Marks the replica as unusable."""
+        """Marks the local replica as unusable, and gives up any leadership or takeover."""
         if (slot := self._slots.get(partition)) is not None:
             log.error("leadership.replica.broken", partition=partition, reason=reason)
             self._perform(slot, slot.core.on_broken(reason))
@@ -251,7 +251,7 @@ class PartitionLeaderships:
         ]
 
     def core(self, partition: int) -> LeadershipCore | None:
-        """Returns a partition's leadership state machine, or None without a local replica."""
+        """Returns the local replica's leadership state machine, or None if there is no replica."""
         slot = self._slots.get(partition)
         return slot.core if slot is not None else None
 

@@ -48,9 +48,10 @@ async def check_silent(transport: Transport, nodes: Sequence[AbsentNode]) -> Non
 
 
 async def _probe(transport: Transport, node: NodeId, address: str, retries: int = 2) -> str:
-    """Checks whether a node is running at ``address``, and returns "" if it isn't.
+    """Contacts ``node`` at ``address``, and describes any sign of life for an error message.
 
-    Otherwise, returns a phrase for the error message, such as "responds" or "is starting".
+    Returns a phrase such as "responds" or "is starting", or an empty string if the address is
+    unreachable or another node responds there.
     """
     try:
         found = (await transport.request_at(address, Identify(), _TIMEOUT_S)).node

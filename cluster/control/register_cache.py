@@ -74,7 +74,7 @@ class RegisterCache:
             self._has_changes.set()
 
     def record(self, key: str, register: Versioned) -> None:
-        """Caches ``register`` and calls ``on_register``, if it is newer than the cached value."""
+        """Caches ``register`` if it is newer than the cached value, then calls ``on_register``."""
         known = self._newest.get(key)
         if known is not None and register.version <= known.version:
             return
@@ -121,7 +121,11 @@ class RegisterCache:
                 unsubscribe()
 
     async def _watch(self) -> None:
-        """Refreshes all registers, then handles notifications until the next refresh is due."""
+        """Refreshes all registers, then rereads individual ones as they change.
+
+        Returns when the next full refresh is due, or when too many registers have changed to reread
+        them individually.
+        """
         await self.refresh()
         loop = asyncio.get_running_loop()
         due = loop.time() + REGISTER_REFRESH_MS / 1000

@@ -1,9 +1,9 @@
 """Changes the set of metadata voters, either at an operator's request or automatically.
 
 The ``voters`` register records whether the cluster may choose its own voters. If the register is
-missing, automatic changes are allowed only while the initial quorum is in use: any later quorum
-must have been chosen by an operator under an earlier release. A restore resets both the voters and
-the operator's choice.
+missing, automatic changes are allowed only while the initial quorum or a restored one is in use:
+any other quorum must have been chosen by an operator under an earlier release. Restoring the
+metadata resets the voters and turns automatic changes back on.
 """
 
 import asyncio

@@ -1,8 +1,8 @@
 """A read-only consistency check that compares the replicas of a log by checksum.
 
 It reports committed records that are under-replicated, missing from every replica, or different
-between replicas, which must never happen (I-2). It works through the log in windows and reads small
-chunks, so that it doesn't block any node.
+between replicas. A difference violates invariant I-2. The check works through the log in windows
+and reads small chunks, so that it doesn't block any node.
 """
 
 import asyncio
@@ -197,7 +197,10 @@ class Verifier:
     async def _state(
         self, member: Member, segment: SegmentMeta, partition: int
     ) -> _HeldRange | None:
-        """Returns a member's state, or None if it doesn't respond or its disk was replaced."""
+        """Asks a replica for the range of committed records that it has in ``segment``.
+
+        Returns None if the replica doesn't respond or its disk was replaced.
+        """
         request = GetSegmentStates((segment.params(partition).ref,))
         response = await query_replica(self._server, self._transport, member, request)
         if response is None or response.member != member:
@@ -258,9 +261,10 @@ class _Findings(msgspec.Struct):
 
 
 def differing_blocks(digests: Iterable[Sequence[Extent]], step: int) -> list[int]:
-    """Returns the start of each block of ``step`` offsets whose checksums differ between replicas.
+    """Finds the blocks of ``step`` records on which replicas disagree.
 
-    A block also differs if a replica has only part of it.
+    Returns the first offset of each such block. Replicas disagree if their checksums differ, or if
+    they hold different parts of the block. A replica that has none of the block is ignored.
     """
     held: dict[int, set[tuple[Extent, ...]]] = {}
     for extents in digests:

@@ -116,7 +116,7 @@ class WalWriter:
         return self._staged_bytes
 
     def is_stuck(self, after_ms: int) -> bool:
-        """True if writing the current group has taken longer than ``after_ms``."""
+        """Returns whether the write in progress has been running for more than ``after_ms``."""
         return self._is_writing and self._loop.time() - self._writing_since > after_ms / 1000
 
     def before_flush(self, collect: Callable[[], None]) -> None:
@@ -128,7 +128,7 @@ class WalWriter:
         self._after_sync.append(callback)
 
     def stage(self, frame: Frame, on_durable: Callable[[], None] | None) -> None:
-        """Adds a frame to the next group. ``on_durable`` is called once the group is synced."""
+        """Queues a frame and schedules a flush. ``on_durable`` is called once it is synced."""
         size = FRAME_HEADER_BYTES + sum(map(len, frame.body))
         self._staged.append(_Staged(frame, size, on_durable))
         self._staged_bytes += size

@@ -84,7 +84,7 @@ class _Wakeup:
         self._has_news = False
 
     def add(self) -> None:
-        """Reports new records. The follower wakes after a delay, so it can read them as a batch."""
+        """Schedules a delayed wakeup, so that the follower reads new records in batches."""
         if self._batch_timer is None:
             self._batch_timer = self._loop.call_later(self._delay_s, self.wake)
 
@@ -315,7 +315,7 @@ class Follower:
         self._read_tail(key)
 
     def _read_tail(self, key: SegmentKey) -> bool:
-        """Rereads the local replica's tail, and returns whether it has moved."""
+        """Passes the local replica's tail to the reader. Returns whether it was new information."""
         state = self._ports.server.tail(key)
         return state is not None and self._core.on_tail(key, state)
 

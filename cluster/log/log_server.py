@@ -182,7 +182,7 @@ class LogServer:
     def close_segment(
         self, key: SegmentKey, tail: int, version: int, is_unsafe: bool = False
     ) -> None:
-        """Sets the final end of the local replica to offset ``tail``, without waiting for a sync.
+        """Closes the local replica at offset ``tail``, without waiting for the change to be synced.
 
         ``version`` is the version of the partition register that recorded this tail. ``is_unsafe``
         means that the segment was closed by force, which may discard committed records.
@@ -202,7 +202,7 @@ class LogServer:
                 )
 
     def trim(self, key: SegmentKey, up_to: int) -> None:
-        """Marks the committed records below ``up_to`` as deletable."""
+        """Marks the records below offset ``up_to`` as both committed and deletable."""
         if (state := self.replicas.state(key)) is not None:
             # A trim implies that the records are committed, and may arrive before their release.
             self.release(state.ref, up_to)
@@ -212,7 +212,7 @@ class LogServer:
             self._writer.stage(frame, None)
 
     def trim_for(self, ref: SegmentRef, up_to: int) -> None:
-        """Like ``trim``, but ignores the request unless ``ref`` matches the segment's writer."""
+        """Trims the segment if ``ref`` matches its writer, but never past the local tail."""
         state = self.replicas.state(ref.key)
         if state is not None and state.ref == ref:
             self.trim(ref.key, min(up_to, state.local_tail))
@@ -262,10 +262,11 @@ class LogServer:
     def read(
         self, key: SegmentKey, lower: int, upper: int, *, for_repair: bool = False
     ) -> Records | None:
-        """Returns synced records starting at ``lower``, or None if none are readable yet.
+        """Reads a chunk of a segment's synced records from the offsets ``[lower, upper)``.
 
-        Only committed records are readable (I-10), except that ``for_repair`` also exposes the
-        uncommitted records of a sealed segment.
+        Returns None if nothing in that range is readable yet, and an empty chunk if the record at
+        ``lower`` is trimmed or missing. Only committed records are readable (I-10). With
+        ``for_repair``, uncommitted ones are readable too, but the segment must be sealed.
 
         Raises:
             LogDamaged: the log file can't be read.
@@ -290,7 +291,8 @@ class LogServer:
     def _readable(self, segment: Segment) -> int:
         """Returns the offset just past the last readable record.
 
-        Records can't be looked up until they are synced, so an earlier read would see a hole.
+        Committed records that are still being synced are excluded. They can't be looked up yet, so
+        they would appear to be missing.
         """
         if segment.durable_tail < segment.local_tail:
             return min(segment.kgt, segment.durable_tail)

@@ -206,7 +206,7 @@ class ReplicationSender:
             self._tick_timer = self._loop.call_later(REPLICATION_TICK_MS / 1000, self._tick)
 
     def close(self) -> None:
-        """Stops all timers and requests."""
+        """Cancels the timers and any pending requests for the replicas' state."""
         self._is_closed = True
         for timer in (self._release_timer, self._tick_timer):
             if timer is not None:

@@ -94,7 +94,7 @@ class LogBatcher:
             self.sender.tick_soon()
 
     def request_flush(self) -> None:
-        """Schedules the sender's pending records to be sent in the next loop iteration."""
+        """Schedules a group commit, which also sends the records queued for remote replicas."""
         self._writer.request_flush()
 
     def _collect(self) -> None:
@@ -109,8 +109,8 @@ class LogBatcher:
 class SegmentLog(Generic[C]):
     """Appends records to the open segment of a partition that this process leads.
 
-    The ``followers`` callback returns the nodes that read committed records from their own
-    replicas.
+    ``followers`` returns the nodes that follow the log by reading their own replicas. Unless the
+    segment spans zones, those replicas have priority for receiving new records immediately.
     """
 
     def __init__(
@@ -282,7 +282,10 @@ class SegmentLog(Generic[C]):
         )
 
     async def confirm(self) -> bool:
-        """Returns whether this node is still the leader. This is the async form of ``check``."""
+        """Asks the replicas whether this node is still the leader, and returns the answer.
+
+        This is the awaitable form of ``check``.
+        """
         checked: asyncio.Future[bool] = self._loop.create_future()
         self.check(lambda response: None if checked.done() else checked.set_result(response))
         return await checked

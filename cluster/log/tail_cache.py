@@ -13,7 +13,7 @@ RECENT_BYTES_MAX = 256 * KIB
 
 
 class TailCache:
-    """A contiguous run of records that ends with the most recently stored one."""
+    """Caches a segment's most recently stored records, as one contiguous range."""
 
     def __init__(self) -> None:
         self._batches: deque[tuple[int, tuple[bytes, ...]]] = deque()

@@ -336,7 +336,10 @@ class _ChainRegister:
         return RecoveryOverrides(self._plan.lacks_disks(), self._find_survivors())
 
     def _find_survivors(self) -> Survivors | None:
-        """Returns the old segment's surviving replicas, if an operator permits an unsafe close."""
+        """Returns the old segment's surviving replicas if an unsafe close is allowed, or None.
+
+        This also saves the operator's authorization, which ``extend`` records in the register.
+        """
         opened, allowed = segment_chain.open_segment(self.meta), self.meta.allowed
         if opened is None or allowed is None or allowed.segment != opened.index:
             return None

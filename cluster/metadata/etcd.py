@@ -270,7 +270,10 @@ class EtcdMetadata:
         )
 
     async def _log_in(self) -> str | None:
-        """Returns an authentication token, or None if authentication isn't in use."""
+        """Returns the cached authentication token, logging in first if there is none.
+
+        Returns None if authentication isn't in use.
+        """
         user = self._settings.user
         if user is None or self._token is not None:
             return self._token
@@ -357,9 +360,10 @@ class EtcdMetadata:
                 await self._next_endpoint()
 
     async def _watch(self, call: Any, request: Any) -> bool:
-        """Forwards one watch stream's events to the watchers.
+        """Starts a watch, reports every key as changed, and then notifies watchers of each event.
 
-        Returns True if it stopped because the stream was idle for ``METADATA_WATCH_MS``.
+        Returns True once the stream has been idle for ``METADATA_WATCH_MS``, or False if the server
+        ends it.
         """
         async with asyncio.timeout(2 * METADATA_TRY_MS / 1000):
             # Don't use a request iterator: grpc leaks its task if the server ends the call.
@@ -410,7 +414,7 @@ def _versioned(pair: Any) -> Versioned:
 
 
 def _end_of(prefix: bytes) -> bytes:
-    """Returns the first key after all keys that start with ``prefix``."""
+    """Returns the exclusive upper bound of the range of keys that start with ``prefix``."""
     return prefix[:-1] + bytes([prefix[-1] + 1])
 
 

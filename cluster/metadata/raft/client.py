@@ -248,7 +248,7 @@ class RaftMetadata:
         )
 
     async def member_statuses(self) -> list[MemberStatus]:
-        """Returns the status of each member, nearest first."""
+        """Asks every member for its status. The results are in the same order as the members."""
         return list(await asyncio.gather(*map(self._status_of, range(self._member_count))))
 
     async def aclose(self) -> None:

@@ -96,7 +96,10 @@ class RaftStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RaftMember:
-    """A Raft member that keeps a copy of the registers."""
+    """One member of the metadata quorum, which replicates the registers using pysyncobj.
+
+    It is driven by calls to ``tick`` and ``receive``. ``state`` holds its copy of the registers.
+    """
 
     def __init__(
         self,

@@ -12,7 +12,7 @@ from perdure.cluster.protocol.message_codec import Message, Request
 
 
 class Read(msgspec.Struct, frozen=True, tag=1, array_like=True):
-    """Reads one register, or all registers that start with ``key`` if ``is_prefix`` is set."""
+    """A request to read one register or, with ``is_prefix``, all whose keys start with ``key``."""
 
     key: str
     is_prefix: bool
@@ -34,7 +34,7 @@ class Write(msgspec.Struct, frozen=True, tag=2, array_like=True):
 
 
 class ImportRegisters(msgspec.Struct, frozen=True, tag=3, array_like=True):
-    """Imports registers with their versions into an empty store."""
+    """A request to load registers into an empty store, preserving their versions."""
 
     client: int
     number: int
@@ -45,7 +45,10 @@ class ImportRegisters(msgspec.Struct, frozen=True, tag=3, array_like=True):
 
 
 class Watch(msgspec.Struct, frozen=True, tag=4, array_like=True):
-    """Long-polls for changes. ``boot`` and ``position`` come from the previous ``Changes``."""
+    """A long-poll request for the keys that have changed.
+
+    To resume watching, pass the ``boot`` and ``position`` of the previous ``Changes`` response.
+    """
 
     boot: int
     position: int
@@ -57,7 +60,7 @@ class GetStatus(msgspec.Struct, frozen=True, tag=5, array_like=True):
 
 
 class StopQuorum(msgspec.Struct, frozen=True, tag=6, array_like=True):
-    """Stops a quorum permanently, provided that the register ``key`` is still at ``version``."""
+    """A request to stop a quorum permanently, if the register ``key`` is still at ``version``."""
 
     client: int
     number: int
@@ -114,7 +117,11 @@ class StatusResponse(msgspec.Struct, frozen=True, tag=4, array_like=True):
 
 
 class Unavailable(msgspec.Struct, frozen=True, tag=5, array_like=True):
-    """Reports that no majority responded in time. A write may still take effect."""
+    """The response when a member can't complete a request. A write may still take effect.
+
+    Either no majority responded in time, the request was meant for another quorum, or it tried to
+    export a quorum that is still running.
+    """
 
 
 class Redirect(msgspec.Struct, frozen=True, tag=6, array_like=True):

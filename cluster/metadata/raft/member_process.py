@@ -221,7 +221,10 @@ def _fabric(
 
 
 def _arm_watchdog(loop: asyncio.AbstractEventLoop) -> None:
-    """Resets the watchdog, which kills the process if the event loop stays blocked."""
+    """Starts a watchdog that kills the process if the event loop stays blocked.
+
+    This function reschedules itself every second to reset the watchdog.
+    """
     faulthandler.dump_traceback_later(METADATA_STUCK_MS / 1000, exit=True)
     loop.call_later(1.0, _arm_watchdog, loop)
 

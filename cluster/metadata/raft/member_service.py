@@ -318,7 +318,11 @@ class MemberService:
             self.failed.set_result(failure)
 
     async def _watch_health(self) -> None:
-        """Periodically commits a barrier to check that the quorum is making progress."""
+        """Periodically commits a barrier to check that the quorum is making progress.
+
+        Fails the member if it is connected to a majority but commits nothing for
+        ``METADATA_STALLED_MS``. Also logs a warning if elections are unusually frequent.
+        """
         term, term_at = self._member.term(), self._clock.monotonic()
         while not self.failed.done():
             try:
