@@ -29,17 +29,18 @@ async def edit_register(
     change: Callable[[T | None], T | None],
     known: Versioned | None = None,
 ) -> Edited[T] | None:
-    """Updates a register by compare-and-set, retrying on conflict.
+    """Updates a register by compare-and-set, retrying after a conflict or an unknown outcome.
 
     Returns the resulting register, or None if it still doesn't exist.
 
     Args:
         change: Receives the current value (None if there is none) and returns the new one, or None
-            to leave it unchanged. It may be called several times.
+            to leave it unchanged. It may be called several times, and after an unknown outcome it
+            may receive a value that already includes its change.
         known: A recently read copy of the register, which saves the initial read.
 
     Raises:
-        MetadataConflict: every attempt conflicted with another writer.
+        MetadataConflict: the attempts ran out, and the last one conflicted with another writer.
         MetadataUnavailable: the store is unreachable. The change may have taken effect.
     """
     register, is_uncertain = known or await store.get(key), False

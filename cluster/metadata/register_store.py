@@ -33,7 +33,10 @@ class Conflict(msgspec.Struct, frozen=True):
 
 
 class Unknown(msgspec.Struct, frozen=True):
-    """The write may or may not have taken effect. Read the register back to find out."""
+    """The result of a compare-and-set that may or may not have taken effect.
+
+    Read the register back to find out.
+    """
 
 
 CasOutcome = Versioned | Conflict | Unknown
@@ -51,9 +54,11 @@ class MetadataStore(Protocol):
         ...
 
     async def cas(self, key: str, expected: int | None, value: bytes) -> CasOutcome:
-        """Writes ``value`` if the register's version is ``expected``.
+        """Atomically writes ``value`` if the register's version is ``expected``.
 
-        Pass None as ``expected`` to create a register that doesn't exist yet.
+        Pass None as ``expected`` to create a register that doesn't exist yet. Returns the new
+        ``Versioned`` on success, ``Conflict`` if the version didn't match, or ``Unknown`` if the
+        write wasn't confirmed.
 
         Raises:
             MetadataTooLarge: a size limit was exceeded. Nothing was written.

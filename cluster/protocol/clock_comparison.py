@@ -46,7 +46,7 @@ class ClockComparison:
         self._wrong: set[NodeId] = set()
 
     def set_members(self, nodes: Collection[NodeId]) -> None:
-        """Forgets the clocks of nodes that have left."""
+        """Forgets the clocks of peers that aren't in ``nodes``, and reassesses the others."""
         for node in self._readings.keys() - {self._me, *nodes}:
             del self._readings[node]
         self._judge()
@@ -75,9 +75,9 @@ class ClockComparison:
 
     @property
     def apart_ms(self) -> int:
-        """How far the clocks disagree when they are split into two equally large groups.
+        """The gap between the two middle clocks, or 0 if it is within ``CLOCK_ERROR_MS_MAX``.
 
-        This is the gap between the two middle clocks, or 0 if it is within ``CLOCK_ERROR_MS_MAX``.
+        A nonzero value means that half of the nodes disagree with the other half about the time.
         """
         median = self.median()
         apart = median.upper_ms - median.lower_ms if median is not None else 0

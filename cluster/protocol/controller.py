@@ -53,7 +53,10 @@ class View(msgspec.Struct, frozen=True):
 
 
 class Nominate(msgspec.Struct, frozen=True):
-    """A decision to ask ``node`` to lead a partition. It declines if it sees a working leader."""
+    """A decision to ask ``node`` to lead a partition.
+
+    The node declines if it believes that the partition still has a working leader.
+    """
 
     partition: int
     node: NodeId
@@ -74,7 +77,10 @@ class MoveLeader(msgspec.Struct, frozen=True):
 
 
 class SetReplicas(msgspec.Struct, frozen=True):
-    """A decision to set a partition's replica sets to ``replicas``, if they are still ``seen``."""
+    """A decision to change a partition's replica sets from ``seen`` to ``replicas``.
+
+    It has no effect if the sets have changed in the meantime.
+    """
 
     partition: int
     seen: Replicas
@@ -82,7 +88,10 @@ class SetReplicas(msgspec.Struct, frozen=True):
 
 
 class SetNode(msgspec.Struct, frozen=True):
-    """A decision to set a node's metadata to ``value``, if it is still ``seen``."""
+    """A decision to change a node's metadata from ``seen`` to ``value``.
+
+    It has no effect if the metadata has changed in the meantime.
+    """
 
     node: NodeId
     seen: NodeMeta
@@ -90,7 +99,10 @@ class SetNode(msgspec.Struct, frozen=True):
 
 
 class SetCluster(msgspec.Struct, frozen=True):
-    """A decision to set the cluster-wide metadata to ``value``, if it is still ``seen``."""
+    """A decision to change the cluster-wide metadata from ``seen`` to ``value``.
+
+    It has no effect if the metadata has changed in the meantime.
+    """
 
     seen: ClusterMeta
     value: ClusterMeta
@@ -100,7 +112,10 @@ Decision = Nominate | MoveLeader | SetReplicas | SetNode | SetCluster
 
 
 def controller(view: View) -> NodeId | None:
-    """Returns the node that this node considers to be the controller, if any."""
+    """Returns the controller, which is the live admin node with the lowest id, or None.
+
+    Nodes may disagree about this, because each relies on its own failure detector.
+    """
     for node in view.detector.alive():
         known = view.nodes.get(node)
         if known is not None and not known.is_removed and NodeRole.ADMIN in known.roles:
@@ -329,7 +344,11 @@ class ControllerCore:
     def _move_from_leaving(
         self, view: View, leaders: Mapping[int, NodeId], decisions: list[Decision]
     ) -> None:
-        """Immediately moves leaders off nodes that are leaving or have a bad disk or clock."""
+        """Adds decisions that move leadership off nodes that are leaving or unhealthy.
+
+        A node is unhealthy if it has a bad disk or clock. These moves skip the rebalancing
+        cooldown, but are limited to ``LEADER_MOVES_MAX`` per leader in each round.
+        """
         moved = Counter[NodeId]()
         led = _count_leaders(view)
         for partition, leader in sorted(leaders.items()):
@@ -442,7 +461,7 @@ class _Nomination(msgspec.Struct):
 
 
 def _table_nodes(meta: PartitionMeta) -> tuple[NodeId, ...]:
-    """Returns the nodes that have the partition's tables, or will have them."""
+    """Returns the nodes that hold the partition's tables, or the target nodes during a move."""
     sets = meta.replicas
     if sets.following:
         return sets.following

@@ -21,7 +21,7 @@ class StartDecision(Enum):
 def check_generation(
     marker: int | None, published: int, *, was_writable: bool = True
 ) -> StartDecision:
-    """Compares the generation on disk with the one in the metadata.
+    """Decides whether a node can start, by comparing its generation on disk with the metadata.
 
     Args:
         marker: The generation on disk, or None if the disk is empty.

@@ -113,7 +113,7 @@ class HeartbeatCounter(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Gossip(Message, frozen=True, tag=0x0201):
-    """A gossip message: the sender's heartbeat, then the latest it has seen from other nodes."""
+    """A message with the sender's heartbeat, followed by the latest known one of each peer."""
 
     beats: tuple[HeartbeatCounter, ...]
     report: Report | None = None
@@ -217,10 +217,10 @@ class FailureDetector:
 
     @property
     def has_compared_clocks(self) -> bool:
-        """True once this node has checked its clock against its peers, as it must before leading.
+        """True once this node has finished waiting for its peers' clock readings at startup.
 
-        A starting node waits until each peer has reported or is dead, for up to
-        ``FD_ISOLATED_TICKS``.
+        The wait ends when every peer has reported or is dead, or after ``FD_ISOLATED_TICKS``. Until
+        then, the node doesn't claim vacant partitions.
         """
         return self._count > FD_ISOLATED_TICKS or all(
             peer.has_reported or peer.state is NodeState.DEAD for peer in self._peers.values()
@@ -281,7 +281,7 @@ class FailureDetector:
     # --- Events ---------------------------------------------------------------------------------
 
     def set_members(self, nodes: Iterable[NodeId]) -> list[Effect]:
-        """Replaces the set of nodes to monitor."""
+        """Replaces the set of nodes to monitor, and reports each removed node as dead."""
         peers = {node for node in nodes if node != self.me.node}
         effects: list[Effect] = []
         for node in sorted(set(self._peers) - peers):
@@ -352,7 +352,7 @@ class FailureDetector:
         return effects
 
     def send_report_soon(self) -> None:
-        """Attaches the report to the next heartbeat for every peer, to spread a change quickly."""
+        """Makes the next heartbeat to each peer carry the status report, even if it isn't due."""
         self._reported_at.clear()
 
     def leave(self) -> list[Effect]:

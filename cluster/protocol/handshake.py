@@ -287,7 +287,12 @@ class Handshake:
         return hmac.compare_digest(self._prove(role), proof)
 
     def _unpack(self, frame: bytes) -> Message:
-        """Decodes a frame's single message. Raises an error if that message is a rejection."""
+        """Decodes a handshake frame, which must contain exactly one message.
+
+        Raises:
+            IncompatibleNode: the frame is malformed or too large.
+            RejectedByPeer: the message is a ``HandshakeRefused``.
+        """
         if len(frame) > FABRIC_HELLO_BYTES_MAX:
             raise IncompatibleNode("the received bytes are too long for a handshake message")
         try:

@@ -19,7 +19,7 @@ from perdure.core.errors import MembershipRefused
 
 
 def nodes_of(nodes: Nodes, host: str) -> list[NodeId]:
-    """Returns a host's nodes, sorted by name. Removed nodes are excluded."""
+    """Returns a host's nodes, except removed ones, sorted by name with shorter names first."""
     host_nodes = [
         node for node in nodes if nodes[node].host_name == host and not nodes[node].is_removed
     ]

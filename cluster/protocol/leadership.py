@@ -144,7 +144,7 @@ class Lead(msgspec.Struct, frozen=True):
 
 
 class Pause(msgspec.Struct, frozen=True):
-    """Tells the caller to stop or resume starting new invocation attempts.
+    """Tells the caller to pause or resume the dispatch of new invocation attempts.
 
     A leader pauses while it is cut off from the other nodes or can't commit.
     """
@@ -246,7 +246,11 @@ class LeadershipCore:
     # --- Registers and nodes --------------------------------------------------------------------
 
     def on_register(self, now: int, meta: PartitionMeta) -> list[Effect]:
-        """Handles a new value of the partition's register. Values must arrive in order."""
+        """Handles a new value of the partition's register. Values must arrive in order.
+
+        The node steps down or abandons its takeover if it has been superseded. It bootstraps or
+        retires its replica if it has been added to or removed from the replica sets.
+        """
         invariant(meta.epoch >= self.meta.epoch, "epochs grow (I-19)", partition=self.partition)
         before, self.meta = self.meta, meta
         if meta.claim != before.claim:
@@ -467,7 +471,10 @@ class LeadershipCore:
         return rank
 
     def _vacancy_reason(self, now: int) -> str | None:
-        """Returns why the partition has no leader, or None if it may have one."""
+        """Returns why the partition is vacant, or None if it may have a leader or is getting one.
+
+        If the leader's latest report shows it leading, this also resets its silence timeout.
+        """
         opened, claim = segment_chain.open_segment(self.meta), self.meta.claim
         # A takeover is in progress. Give it time, or the claimants would keep superseding each
         # other and none would finish.
@@ -492,7 +499,7 @@ class LeadershipCore:
         return "leader silent" if now - self._leader_seen_at >= CLAIM_TIMEOUT_MS else None
 
     def _is_abandoned(self, claim: Claim) -> bool:
-        """True if the claim's node is gone, or reports that it has given up that epoch."""
+        """Returns whether the node that made ``claim`` is gone or reports having given it up."""
         if self._detector.is_gone(claim.writer):
             return True
         report = self._detector.replica_report(claim.writer, self.partition)
@@ -537,7 +544,12 @@ class LeadershipCore:
         return [*effects, Offer(to, epoch), *self._match_replica_sets()]
 
     def tick(self, now: int, draw: float) -> list[Effect]:
-        """Checks timeouts, and claims the partition if it is vacant."""
+        """Runs the periodic checks for the replica's current state.
+
+        A leader that is cut off or can't commit pauses, and eventually steps down. It also steps
+        down if a handover takes too long. A node that stays isolated abandons its takeover, and a
+        follower may claim the partition if it is vacant.
+        """
         if not self._detector.is_isolated:
             self._isolated_since = None
         elif self._isolated_since is None:

@@ -17,7 +17,7 @@ from perdure.cluster.protocol.message_codec import Message, Request
 
 
 class Stores(Message, frozen=True, tag=0x0101):
-    """A batch of records sent by a sequencer for a replica to store."""
+    """Asks a node to store batches of records, which may belong to different segments."""
 
     items: tuple[Store, ...]
 
@@ -53,7 +53,7 @@ class GetSegmentStates(Request[SegmentStates], frozen=True, tag=0x0104):
 
 
 class Sealed(Message, frozen=True, tag=0x0107):
-    """The response to ``SealSegment``: exactly one of the two fields is set."""
+    """The response to ``SealSegment``, with ``reply`` set on success and ``refused`` otherwise."""
 
     reply: SealOk | None
     refused: StoreRefused | None = None

@@ -52,7 +52,7 @@ class WaitReplica(msgspec.Struct, frozen=True):
 
 
 class TrimGap(msgspec.Struct, frozen=True):
-    """Records below ``lsn`` are trimmed. The reader needs a snapshot that covers them."""
+    """Reports that the records below ``lsn`` were trimmed, so the caller needs a snapshot."""
 
     lsn: int
 
@@ -168,7 +168,10 @@ class ReaderCore:
         return any(self._empty_below.get(member, 0) <= self.next_lsn for member in others)
 
     def retry(self) -> None:
-        """Makes the unavailable replicas eligible again. Call this after the retry delay."""
+        """Forgets which replicas failed to respond, so that ``step`` considers them again.
+
+        Call this after the retry delay.
+        """
         self._unavailable.clear()
 
     def invalidate_chain(self) -> None:

@@ -38,7 +38,10 @@ from perdure.storage.wal_format import Frame, FrameHeader, FrameType
 
 
 class Segment(msgspec.Struct):
-    """The local replica of one segment. All tails are exclusive offsets."""
+    """The in-memory state of this node's replica of a segment.
+
+    Each *tail* is an exclusive end: the offset just past the last record that it covers.
+    """
 
     # The epoch and incarnation identify the only writer whose records are accepted.
     epoch: int
@@ -85,8 +88,8 @@ class Segment(msgspec.Struct):
 class SegmentSummary(msgspec.Struct, frozen=True, array_like=True):
     """The stored form of a ``Segment`` in a checkpoint.
 
-    ``crcs`` are included, because the files with the records may be deleted before recovery needs
-    them.
+    It includes the records' CRCs, which recovery may need after the log files that held those
+    records have been deleted.
     """
 
     partition: int
@@ -152,9 +155,10 @@ class ReplicaCore:
     # --- Requests from sequencers ---------------------------------------------------------------
 
     def store(self, item: Store) -> Frame | StoreRefused | StoreAck:
-        """Accepts or rejects a batch of records from a sequencer.
+        """Validates a batch of records from a sequencer, and updates the replica's state.
 
-        Returns the frame to write, a rejection, or an acknowledgement if the batch is a duplicate.
+        Returns the ``Frame`` to write if the batch has new records, a ``StoreAck`` if it is a
+        duplicate, or ``StoreRefused`` if it is rejected.
         """
         key = (item.partition, item.segment)
         if not self.is_authoritative:
@@ -209,10 +213,10 @@ class ReplicaCore:
         )
 
     def release(self, ref: SegmentRef, kgt: int) -> bool:
-        """Records that a segment's records below the offset ``kgt`` are committed.
+        """Marks a segment's records below the offset ``kgt`` as committed.
 
-        The call is ignored unless ``ref`` names the segment's writer. Returns whether the replica's
-        committed tail advanced.
+        Does nothing if ``ref`` doesn't name the segment's writer, or if the segment was closed
+        unsafely. Returns whether the replica's committed tail advanced.
         """
         segment = self._segments.get(ref.key)
         if segment is None or (segment.epoch, segment.incarnation) != (ref.epoch, ref.incarnation):
@@ -401,7 +405,10 @@ class ReplicaCore:
         return _meta_frame(FrameType.CLOSE, key, segment, tail, body)
 
     def trim(self, key: SegmentKey, up_to: int) -> Frame | None:
-        """Marks the records below ``up_to`` as deletable. Returns None if nothing changes."""
+        """Marks the records below ``up_to`` as deletable. They must already be committed.
+
+        Returns the frame to write, or None if nothing changes.
+        """
         segment = self._segments.get(key)
         if segment is None or up_to <= segment.trim:
             return None
@@ -421,7 +428,7 @@ class ReplicaCore:
             del self._segments[key]
 
     def on_durable(self, key: SegmentKey, local_tail: int) -> StoreAck:
-        """Records that a STORE frame ending at ``local_tail`` is synced. Returns its ack."""
+        """Marks the records below ``local_tail`` as synced, and returns the ack to send."""
         segment = self._segments.get(key)
         if segment is None:  # The segment was dropped from the chain during the sync.
             return StoreAck(*key, local_tail)

@@ -102,10 +102,10 @@ class Store(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StoreAck(msgspec.Struct, frozen=True, array_like=True):
-    """A replica's acknowledgement that all records below ``local_tail`` are synced to its disk.
+    """A replica's acknowledgement that it has synced a segment up to the offset ``local_tail``.
 
-    The range may include committed records that the sequencer skipped, since other replicas have
-    them.
+    The replica may still lack some earlier records: the sequencer can skip those that are already
+    committed on other replicas.
     """
 
     partition: int
@@ -114,7 +114,7 @@ class StoreAck(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StoreRefused(msgspec.Struct, frozen=True, array_like=True):
-    """A replica's rejection of a store, seal or repair."""
+    """The response of a replica that rejects a request to append to, seal or repair a segment."""
 
     partition: int
     segment: int

@@ -236,13 +236,13 @@ class LibraryTransport:
         self.on_disconnected = callback
 
     def setOnReadonlyNodeConnectedCallback(self, callback: Any) -> None:
-        """Not used: there are no read-only nodes."""
+        """Does nothing, because the quorum has no read-only nodes."""
 
     def setOnReadonlyNodeDisconnectedCallback(self, callback: Any) -> None:
-        """Not used: there are no read-only nodes."""
+        """Does nothing, because the quorum has no read-only nodes."""
 
     def setOnUtilityMessageCallback(self, message: str, callback: Any) -> None:
-        """Not used: there are no utility messages."""
+        """Does nothing, because pysyncobj's utility messages aren't used."""
 
     def destroy(self) -> None:
         """Does nothing: the member owns the connections."""

@@ -69,7 +69,7 @@ class Position(msgspec.Struct, frozen=True, tag=6, array_like=True):
 
 
 class Forward(msgspec.Struct, frozen=True, tag=7, array_like=True):
-    """Forwards a command to the leader."""
+    """A command that a follower passes to the leader, to be appended to the log."""
 
     command: bytes
     request_id: int

@@ -67,7 +67,7 @@ SendFrame = Callable[[int, bytes], object]
 
 
 class PeerListener(Protocol):
-    """Callbacks for connection events."""
+    """The callbacks through which a ``PeerConnection`` reports messages and state changes."""
 
     def on_connected(self, peer: int) -> None: ...
 
@@ -127,7 +127,11 @@ class PeerConnection:
             self._listener.on_disconnected(self._peer)
 
     def receive(self, now: float, content: bytes) -> None:
-        """Handles a frame from the peer."""
+        """Processes a handshake or data frame, and passes any Raft message to the listener.
+
+        Undecodable frames and stale or duplicate data are dropped. A gap in the sequence numbers
+        resets the connection.
+        """
         try:
             frame = _decoder.decode(content)
         except msgspec.MsgspecError as error:

@@ -163,7 +163,7 @@ class DurableJournal:
         return self._voted_for
 
     def onOneSecondTimer(self) -> None:
-        """Does nothing: no work is deferred."""
+        """Does nothing. pysyncobj requires this hook, but the journal has no periodic work."""
 
     def _destroy(self) -> None:
         self.close()

@@ -53,7 +53,7 @@ def encode_dump(dump: Dump) -> bytes:
 
 
 def decode_dump(content: bytes) -> Dump:
-    """Decodes a snapshot; raises DataDirectoryDamaged if it is damaged."""
+    """Decodes a snapshot file. Raises ``DataDirectoryDamaged`` if it is corrupt."""
     body = content[_HEAD_BYTES:]
     if content[:_HEAD_BYTES] != _MAGIC + zlib.crc32(body).to_bytes(4, "little"):
         raise storage_damaged(f"wrong checksum in the file {NAME}")
@@ -128,7 +128,11 @@ class DumpSerializer:
             raise
 
     def deserialize(self) -> tuple[None, Entry, Entry, frozenset[object]]:
-        """Loads the snapshot and removes the log entries that it covers."""
+        """Restores the registers from the snapshot file, and returns its last two log entries.
+
+        The result is the tuple that pysyncobj expects. If the log contains those two entries, all
+        earlier ones are removed from it.
+        """
         try:
             self._content = self._disk.read_file(NAME)
             dump = decode_dump(self._content)
@@ -151,7 +155,10 @@ class DumpSerializer:
         return chunk, start == 0, not chunk
 
     def setTransmissionData(self, data: Chunk | None) -> bool:
-        """Receives a chunk. Returns True once the complete snapshot has been stored."""
+        """Buffers a snapshot chunk from the leader, and saves the snapshot after the last chunk.
+
+        Returns True once a complete, valid snapshot has been saved.
+        """
         if data is None:
             return False
         chunk, is_first, is_last = data

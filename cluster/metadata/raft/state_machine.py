@@ -72,13 +72,16 @@ Command = Cas | Barrier | Import | Stop
 
 
 class Written(msgspec.Struct, frozen=True, tag=1, array_like=True):
-    """The write succeeded, and the register is now at ``version``."""
+    """The outcome of a successful ``Cas`` or ``Import`` command.
+
+    ``version`` is the register's new version or, for an import, the number of registers.
+    """
 
     version: int
 
 
 class Conflicting(msgspec.Struct, frozen=True, tag=2, array_like=True):
-    """The compare-and-set failed.
+    """The outcome of a ``Cas`` or ``Stop`` command whose expected version didn't match.
 
     ``version`` is the register's current version, or None if the register doesn't exist.
     """

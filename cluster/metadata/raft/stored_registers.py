@@ -20,12 +20,15 @@ class StoredCopy(msgspec.Struct, frozen=True):
 
 
 def read_stored_registers(disk: Disk, entropy: Entropy) -> dict[str, Versioned]:
-    """Reads the registers from a member's files. The caveats of ``read_stored_copy`` apply."""
+    """Reads the registers from a member's files.
+
+    As with ``read_stored_copy``, the result may lack recent writes or include uncommitted ones.
+    """
     return read_stored_copy(disk, entropy).registers
 
 
 def read_stored_copy(disk: Disk, entropy: Entropy) -> StoredCopy:
-    """Rebuilds the registers by replaying the member's entire log.
+    """Rebuilds the registers by loading a member's snapshot and replaying the rest of its log.
 
     The result may lack the quorum's latest writes. It may also include writes that were never
     committed, because a member doesn't store its commit index.
