@@ -24,6 +24,7 @@ from perdure.core.clock import Clock
 from perdure.core.errors import (
     BadRequest,
     CredentialsMissing,
+    CredentialsRefused,
     DeploymentNotFound,
     MethodNotAllowed,
     PerdureError,
@@ -43,7 +44,7 @@ from perdure.node.ingress.public_routes import CONNECT
 from perdure.node.registry.catalogue import locate
 from perdure.node.registry.model import Deployment, Registry
 from perdure.node.registry.versions import PROGRAM, VERSION, is_program
-from perdure.node.workers.connections import ConnectedWorkers, WorkerInfo
+from perdure.node.workers.connections import Admit, ConnectedWorkers, WorkerInfo
 from perdure.node.workers.ownership import Claimant
 from perdure.node.workers.registration import Announced, Announcement
 from perdure.web.codec_interface import Headers
@@ -235,14 +236,9 @@ class ConnectEndpoint:
 
         ``gate`` is used to recheck the worker's credentials later.
         """
-
-        def admit(request: Exchange) -> None:
-            if gate is not None and gate.admit(request) is ANONYMOUS:
-                raise CredentialsMissing("the worker no longer has a valid API key")
-            check_connect(request.caller, deployment.services)
-
+        admit = None if gate is None else _reauthenticator(gate, worker.caller, deployment)
         origin, _, _ = locate(deployment.uri, deployment.http_version)
-        if self._connected_workers.take(worker, origin, transport, None if gate is None else admit):
+        if self._connected_workers.take(worker, origin, transport, admit):
             log.info(
                 "handlers.connected",
                 program=deployment.metadata[PROGRAM],
@@ -280,6 +276,26 @@ def check_connect(caller: Caller, services: Iterable[str]) -> None:
     """
     for service in services:
         check_permission(caller, Permission.CONNECT, service)
+
+
+def _reauthenticator(gate: Authenticator, caller_name: str, deployment: Deployment) -> Admit:
+    """Returns the periodic credential check for a connection that ``caller_name`` opened."""
+
+    def admit(request: Exchange | None) -> None:
+        nonlocal caller_name
+        if request is None:
+            # A blocked event loop can't respond, so silence alone doesn't disconnect a worker. But
+            # it must not let a worker outlast the last key that it presented.
+            kind, _, name = caller_name.partition("/")
+            if kind == "key" and not gate.has_key(name):
+                raise CredentialsRefused(f"the worker's API key ({name}) was revoked or expired")
+            return
+        if gate.admit(request) is ANONYMOUS:
+            raise CredentialsMissing("the worker no longer has a valid API key")
+        check_connect(request.caller, deployment.services)
+        caller_name = request.caller.name  # the worker may have switched to another key
+
+    return admit
 
 
 def _query(exchange: Exchange) -> dict[str, str]:

@@ -35,8 +35,11 @@ CONNECTED_CHECK_MS = 45_000
 _CREDENTIALS = b"/credentials"
 _OK = 200
 
-Admit = Callable[[Exchange], None]
-"""Authorizes a worker's request to connect, and raises PerdureError if it isn't allowed."""
+Admit = Callable[[Exchange | None], None]
+"""Raises PerdureError if a worker may no longer stay connected.
+
+It is called with a request that carries the worker's credentials, or None if it didn't send them.
+"""
 
 
 class WorkerInfo(msgspec.Struct, frozen=True, kw_only=True):
@@ -300,10 +303,11 @@ class ConnectedWorkers:
             if connection.is_retired() and connection.stream_count == 0:
                 return
             response = await self._request_credentials(connection)
-            if not isinstance(response, WholeResponse) or response.status != _OK:
-                continue  # The connection is closing or full. Keep-alive detects dead ones.
+            request = None
+            if isinstance(response, WholeResponse) and response.status == _OK:
+                request = _exchange(peer, response.headers)
             try:
-                admit(_exchange(peer, response.headers))
+                admit(request)
             except (IssuerUnavailable, TooManyRequests):
                 continue  # The check itself failed, so the credentials may still be valid.
             except PerdureError as error:

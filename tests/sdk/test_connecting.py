@@ -144,6 +144,29 @@ def test_process_is_disconnected_when_its_key_is_revoked(
         node.stop()
 
 
+def test_worker_that_ignores_checks_stays_connected_until_its_key_is_revoked(tmp_path, monkeypatch):
+    monkeypatch.setattr(connections, "CONNECTED_CHECK_MS", 100)
+    checks = []
+
+    async def time_out(self, connection):
+        checks.append(connection)
+
+    monkeypatch.setattr(connections.ConnectedWorkers, "_request_credentials", time_out)
+    node = RunningNode(tmp_path / "data")
+    node.start()
+    try:
+        with connected(write_program(tmp_path), node.ingress_url, key=_make_key(node, "service")):
+            assert node.call("/Shop/version").json() == "v1"
+            workers = node.node.programs.processes.all
+            before = workers()
+            wait_for(lambda: len(checks), lambda count: count >= 10)
+            assert workers() == before
+            assert node.admin("DELETE", "/perdure/keys/service").status == 204
+            wait_for(workers, lambda connected: not connected)
+    finally:
+        node.stop()
+
+
 def _make_key(node: RunningNode, role: str) -> str:
     response = node.admin("POST", "/perdure/keys", {"name": role, "role": role})
     assert response.status == 201, response

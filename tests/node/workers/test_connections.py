@@ -42,8 +42,9 @@ def test_process_is_disconnected_when_its_credentials_are_refused(
     )
     checked = list[Exchange]()
 
-    def admit(exchange: Exchange) -> None:
-        checked.append(exchange)
+    def admit(exchange: Exchange | None) -> None:
+        if exchange is not None:  # a check can time out on a busy machine
+            checked.append(exchange)
         if len(checked) == 3:
             raise CredentialsRefused("this key was revoked")
 
