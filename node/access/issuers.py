@@ -113,11 +113,11 @@ class Issuers:
         self._changed = asyncio.Event()
 
     def replace(self, issuers: Mapping[str, Issuer]) -> None:
-        """Replaces the issuers and rules. An issuer with an unchanged URL keeps its cached keys."""
-        before = {source.issuer.url: source for source in self._sources}
+        """Replaces the issuers and rules. An issuer with unchanged URLs keeps its cached keys."""
+        before = {(each.issuer.url, each.issuer.jwks_url): each for each in self._sources}
         self._sources = [_Source(name, issuer) for name, issuer in issuers.items()]
         for source in self._sources:
-            former = before.get(source.issuer.url)
+            former = before.get((source.issuer.url, source.issuer.jwks_url))
             if former is not None:
                 source.keys, source.fetched_at = former.keys, former.fetched_at
         self._known.clear()

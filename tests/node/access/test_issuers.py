@@ -101,6 +101,20 @@ def test_remembered_token_expires() -> None:
     run(work)
 
 
+def test_cached_keys_are_dropped_when_the_key_set_url_changes():
+    async def work():
+        async with followed() as (issuers, server):
+            await until(has_tried(issuers))
+            token = server.token(groups="shop")
+            issuers.identify(token)
+            moved = Issuer(url=server.url, audience=AUDIENCE, jwks_url=f"{server.url}/other")
+            issuers.replace({"corp": moved})
+            with pytest.raises(IssuerUnavailable):
+                issuers.identify(token)
+
+    run(work)
+
+
 def test_changed_rules_hold_for_remembered_tokens() -> None:
     async def work() -> None:
         async with followed() as (issuers, server):
