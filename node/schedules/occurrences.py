@@ -271,7 +271,7 @@ def _cron_omission(text: str, zone: tzinfo) -> Omission:
 
 def _days(first: date, last: date, zone: tzinfo) -> tuple[int, int]:
     """Returns the first and last millisecond of an inclusive date range."""
-    after = last + timedelta(days=1)
+    after = last + timedelta(days=1) if last < date.max else last  # nothing runs that late
     start, end = (datetime(day.year, day.month, day.day, tzinfo=zone) for day in (first, after))
     return to_ms(start), to_ms(end) - 1
 

@@ -184,3 +184,10 @@ def test_unknown_zone_has_advice() -> None:
 def test_error_of_an_unknown_zone_names_the_one_that_is_meant(name: str, advice: str) -> None:
     with pytest.raises(ValueError, match=re.escape(f"use a name such as {advice}") + "$"):
         find_zone(name)
+
+
+@pytest.mark.parametrize("zone", ["UTC", "Pacific/Kiritimati", "Pacific/Honolulu"])
+def test_exclusions_can_use_the_earliest_and_latest_dates(zone):
+    omitted = ("0001-01-01/2026-01-02", "2026-01-04/9999-12-31")
+    times = Times(("@daily",), zone=zone, omitted=omitted)
+    assert after(times, "2026-01-01", 2) == ["01-03 00:00", "none"]
