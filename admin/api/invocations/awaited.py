@@ -13,8 +13,8 @@ import msgspec
 from msgspec import UNSET
 
 from perdure.admin.api.http.json_types import Count, Given, Time, format_time, given
-from perdure.core.hashing import idempotent_invocation_id, workflow_invocation_id
-from perdure.core.ids import InvocationId, format_awakeable_id, format_invocation_id
+from perdure.core.ids import IdError, InvocationId, format_awakeable_id, format_invocation_id
+from perdure.engine.invocations.journal_commands import attach_target
 from perdure.engine.invocations.notifications import CANCEL_SIGNAL
 from perdure.engine.tables.futures import Combinator, Future
 from perdure.engine.tables.invocations import Target
@@ -251,19 +251,10 @@ def target_of(message: Any) -> str:
 
 def attached_to(message: Any) -> str | None:
     """Returns the ID of the invocation targeted by an attach or get-output command."""
-    match message.WhichOneof("target"):
-        case "invocation_id":
-            return str(message.invocation_id)
-        case "workflow_target":
-            at = message.workflow_target
-            return format_invocation_id(workflow_invocation_id(at.workflow_name, at.workflow_key))
-        case "idempotent_request_target":
-            at = message.idempotent_request_target
-            key = at.service_key if at.HasField("service_key") else None
-            id = idempotent_invocation_id(at.service_name, key, at.handler_name, at.idempotency_key)
-            return format_invocation_id(id)
-        case _:
-            return None
+    try:
+        return format_invocation_id(attach_target(message))
+    except IdError:
+        return None
 
 
 def _awakeable(id: InvocationId, index: int) -> AwaitedStep:
