@@ -1,9 +1,12 @@
-"""Cluster membership: the ``cluster`` and ``nodes/<id>`` registers and their state transitions.
+"""Cluster membership: the cluster's and nodes' metadata, and their state transitions.
 
-Each transition takes the current value and either returns the new one or raises
-``MembershipRefused``. Node ids are consecutive, start at 1 and are never reused, and a removed
-node's register remains as a tombstone. A reader can therefore find all nodes by reading
-``nodes/1``, ``nodes/2`` and so on until one is missing.
+The metadata is stored in *registers* (entries in the metadata store) named ``cluster`` and
+``nodes/<id>``. Each transition takes the current value and either returns the new one, for the
+caller to store, or raises ``MembershipRefused``.
+
+Node ids are consecutive, start at 1 and are never reused, and a removed node's register remains as
+a tombstone. A reader can therefore find all nodes by reading ``nodes/1``, ``nodes/2`` and so on
+until one is missing.
 """
 
 from collections.abc import Collection, Mapping
@@ -273,10 +276,12 @@ def restore_dropped(node: NodeMeta, published: NodeMeta) -> NodeMeta | None:
 
 
 def resume(node: NodeMeta) -> NodeMeta:
-    """Puts a node's lost or disabled storage back into service. This is idempotent.
+    """Returns the node's metadata, updated to let lost or disabled storage be used again.
+
+    The storage becomes ``PROVISIONING`` until the node calls ``serve_storage``. This is idempotent.
 
     Raises:
-        MembershipRefused: the node still has the lost disk, or is being drained.
+        MembershipRefused: the node still has the lost disk, is being drained or was removed.
     """
     if node.storage is StorageState.READ_ONLY and not node.is_removed:
         raise MembershipRefused(
@@ -298,7 +303,9 @@ def mark_lost(node: NodeMeta) -> NodeMeta:
 
 
 def drain(nodes: Nodes, node: NodeId, replication: int) -> NodeMeta:
-    """Starts moving all partitions and log segments off a node. This is idempotent.
+    """Returns the node's metadata, marked as draining. This is idempotent.
+
+    Draining moves all partitions and log segments off the node (see ``advance_drain``).
 
     Raises:
         MembershipRefused: the node can't be drained, or the remaining nodes can't store

@@ -26,7 +26,10 @@ if TYPE_CHECKING:  # Protobuf is imported lazily, because a single node exchange
 
 
 class Message(msgspec.Struct, frozen=True):
-    """A one-way message. Subclasses set ``tag``."""
+    """Base class for messages between nodes. Each subclass sets a unique ``tag``.
+
+    A message is one-way unless it derives from ``Request``.
+    """
 
 
 R_co = TypeVar("R_co", covariant=True)
@@ -72,7 +75,7 @@ class Part(Message, frozen=True, tag=3):
 
 
 class Ping(Message, frozen=True, tag=4):
-    """A keep-alive."""
+    """A keep-alive message, which shows the peer that an idle session still works."""
 
     # Announces that the sender accepts compressed frames for the rest of the session.
     accepts_deflated: bool = False
@@ -115,7 +118,10 @@ class Received(msgspec.Struct, frozen=True):
 
 
 def encode(message: Message, *, request: int = 0, response_to: int = 0) -> list[bytes]:
-    """Encodes a message as one or more frames. Concatenated frames form a valid frame."""
+    """Encodes a message as one frame, or as several if it is too large for one.
+
+    Frames can be batched by concatenating them, because the result is itself a valid frame.
+    """
     frame = _contract().Frame()
     envelope = frame.envelopes.add()
     if request:
@@ -234,7 +240,7 @@ def _read(envelope: Any) -> Message | BadMessage:
 
 @cache
 def _contract() -> Any:
-    """Imports the protobuf bindings on first use, so that a single node never loads them."""
+    """Returns the protobuf bindings, imported lazily because a standalone server needs none."""
     from perdure.proto.cluster import session_pb2
 
     return session_pb2

@@ -94,9 +94,10 @@ class Plan(msgspec.Struct, kw_only=True):
 
 
 def select_nodes(nodes: Nodes, name: str) -> list[NodeId]:
-    """Resolves a host name, node name or node id to a list of nodes, trying each in that order.
+    """Returns the nodes that ``name`` refers to.
 
-    Returns an empty list if the matching nodes have been removed.
+    It is tried as a host name, then as a node name, and finally as a node id. The list is empty if
+    the matching nodes have been removed.
 
     Raises:
         NotFound: the cluster never had such a node or host.
@@ -269,7 +270,7 @@ def _wait_for_stop(seen: Situation, targets: Sequence[NodeId]) -> Iterator[str]:
 
 
 def _plan_voters(seen: Situation, voters: frozenset[NodeId], plan: Plan) -> None:
-    """Plans to make ``voters`` the metadata quorum, or to wait until a majority are running."""
+    """Adds the new ``voters`` to the plan, or a ``waiting`` entry if no majority is running."""
     if 2 * len(voters & seen.running) > len(voters):
         plan.voters = voters
     else:

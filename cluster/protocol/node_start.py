@@ -162,8 +162,8 @@ def _check_hosts_known(nodes: Nodes, profile: NodeProfile) -> None:
 def _plan_empty_disk(node: NodeId, known: NodeMeta, profile: NodeProfile) -> StartPlan:
     """Plans the startup of a known node with an empty disk.
 
-    If the old disk is marked lost, the new one replaces it immediately. If the old disk may still
-    hold records, the node reports data loss.
+    If the old disk is already marked lost, the new one replaces it immediately. If the old disk may
+    have held records, the plan marks it as lost and has the decision ``DATA_LOSS``.
     """
     started = _next_run(known, profile, profile.new_disk_uuid)
     decision = check_generation(None, known.generation, was_writable=known.has_log)

@@ -110,6 +110,8 @@ class NodesetRenewal:
         """Returns whether the partition's open segment is due to be replaced.
 
         A segment is replaced to get a better nodeset, or to reach the configured number of copies.
+        Results are cached. At most ``NODESET_RATINGS_MAX`` segments are evaluated after each
+        ``update``, and any others are reported as not due for now.
         """
         opened, known = meta.chain[-1], self._verdicts.get(partition)
         request = self._request(partition, meta)

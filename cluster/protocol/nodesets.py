@@ -93,12 +93,14 @@ def log_candidates(
 def choose_nodeset(
     request: NodesetRequest, candidates: Sequence[LogCandidate]
 ) -> QuorumRule | None:
-    """Chooses a new segment's quorum rule. Returns None if no nodeset could commit right now.
+    """Chooses a new segment's replicas, and the rule for which of them form a quorum.
+
+    Returns None if no nodeset could commit right now.
 
     The leader comes first. The other members are spread over hosts and zones, preferring nodes that
-    hold the tables so that followers can read locally. Any remaining slots are filled with log
-    servers that are down. Otherwise, a segment opened while one of three nodes is restarting would
-    have only two replicas, and would tolerate no failure even after the restart.
+    hold the tables so that followers can read locally. Any remaining places go to log servers that
+    are down. Without them, a segment opened while one of three nodes is restarting would have only
+    two replicas, and would tolerate no failure even after the restart.
     """
     copies = request.replication
     shapes = [(2 * copies - 1, copies)]

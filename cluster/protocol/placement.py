@@ -47,8 +47,9 @@ def place_replicas(
     and the others keep their order. A partition's ``pinned`` node is never replaced merely to
     balance load.
 
-    A lost node keeps its replicas if replacing them would put all copies in one zone, or two on one
-    host. Otherwise it would delete the only tables outside that zone when it returns.
+    As an exception, a lost node keeps its replicas if replacing it would put all copies in one
+    zone, or two on one host. A replaced node deletes its tables when it returns, and they could be
+    the only copy outside that zone.
     """
     usable = _without_replaceable(candidates, copies)
     return _ReplicaPlan(current, usable, copies, leader_zones, pinned or {}).place()
@@ -193,8 +194,8 @@ class _ReplicaPlan:
     def _fill(self, partition: int) -> None:
         """Adds nodes to a partition's replica set until it has the required number of copies.
 
-        The set is left short if only lost nodes remain on the hosts that it uses least. Filling it
-        would put more copies on one host than necessary.
+        Each new copy must go to one of the hosts with the fewest copies so far. If those hosts have
+        only lost nodes to offer, the set is left incomplete rather than crowding another host.
         """
         nodes = self._sets[partition]
         while len(nodes) < self._copies:

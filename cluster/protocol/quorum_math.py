@@ -50,9 +50,10 @@ class QuorumRule(msgspec.Struct, frozen=True):
         return not self.is_write_quorum([m.node for m in self.nodeset if m.node not in nodes])
 
     def is_count_enough(self) -> bool:
-        """Returns whether any ``replication`` replicas form a write quorum, whatever their zones.
+        """Returns whether every set of ``replication`` replicas is a write quorum.
 
-        This is the case if every replica is in a different zone, for example.
+        If so, callers can count acknowledgements and ignore zones. This is the case if every
+        replica is in a different zone, for example.
         """
         return all(map(self.is_write_quorum, combinations(self.nodes, self.replication)))
 
@@ -95,7 +96,7 @@ def rule_of(params: SegmentParams) -> QuorumRule:
 
 
 def check_nodeset_size(nodes: int, replication: int) -> None:
-    """Asserts that ``replication`` is a majority of ``nodes``, and doesn't exceed it."""
+    """Asserts that ``nodes / 2 < replication <= nodes``, so that write quorums always overlap."""
     invariant(
         1 <= replication <= nodes <= 2 * replication - 1,
         "a nodeset has between R and 2R - 1 replicas",
@@ -105,7 +106,10 @@ def check_nodeset_size(nodes: int, replication: int) -> None:
 
 
 def committed_tail(acked_tails: Iterable[int], replication: int) -> int:
-    """A faster ``QuorumRule.committed_tail`` for segments where any R replicas are a quorum."""
+    """Returns the offset below which at least ``replication`` replicas have every record.
+
+    This is faster than ``QuorumRule.committed_tail``, but ignores zones.
+    """
     ordered = sorted(acked_tails, reverse=True)
     return ordered[replication - 1] if len(ordered) >= replication else 0
 
@@ -137,7 +141,7 @@ class Confirmations:
         self._confirmed: set[NodeId] = set()
 
     def add(self, node: NodeId, is_confirmed: bool) -> None:
-        """Records a replica's response. Each replica responds once."""
+        """Records a replica's response. Call this at most once per replica."""
         if not is_confirmed:
             self._possible.discard(node)
         elif node in self._possible:
@@ -149,5 +153,5 @@ class Confirmations:
 
     @property
     def is_refuted(self) -> bool:
-        """True if a write quorum of confirmations can no longer be reached."""
+        """True if so many replicas have failed to confirm that the rest aren't a write quorum."""
         return not self._rule.is_write_quorum(self._possible)

@@ -16,7 +16,7 @@ from perdure.core.errors import MembershipRefused
 
 
 def find_lost(nodes: Nodes, names: Iterable[str], present: Collection[NodeId] = ()) -> Nodes:
-    """Resolves the node or host names that an operator has declared lost to the nodes to abandon.
+    """Returns the nodes to abandon, given the node or host names that an operator declared lost.
 
     To make recovery repeatable, this skips nodes that have already been abandoned. It also skips
     their replacements, which join under the same name as soon as the metadata is available again.

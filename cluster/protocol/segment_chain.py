@@ -181,7 +181,7 @@ def extend(
 
 
 def allow_unsafe_close(meta: PartitionMeta, close: UnsafeClose) -> PartitionMeta | None:
-    """Permits the next takeover to close the open segment unsafely.
+    """Returns ``meta`` with permission for the next leader to close the open segment unsafely.
 
     Returns None if the open segment isn't the one that the operator examined.
     """
@@ -252,7 +252,7 @@ def trim_prefix(meta: PartitionMeta, below_lsn: int) -> PartitionMeta:
 
 
 def open_segment(meta: PartitionMeta) -> SegmentMeta | None:
-    """Returns the last segment if it is open."""
+    """Returns the segment that is currently open for appends, or None if there is none."""
     if meta.chain and meta.chain[-1].tail_lsn is None:
         return meta.chain[-1]
     return None
@@ -283,7 +283,7 @@ def pin(meta: PartitionMeta, node: NodeId | None) -> PartitionMeta:
 
 
 def freeze(meta: PartitionMeta, is_frozen: bool) -> PartitionMeta:
-    """Sets whether the leader is exempt from rebalancing."""
+    """Returns ``meta`` with its leader frozen (exempt from rebalancing) or unfrozen."""
     policy = msgspec.structs.replace(meta.policy, is_frozen=is_frozen)
     return msgspec.structs.replace(meta, policy=policy)
 

@@ -1,8 +1,8 @@
 """Re-replication: decides which closed segments to copy to other disks, and records the result.
 
-A closed segment moves if it lists a lost or draining disk, or has fewer copies than the cluster
-requires. It moves to the replicas of the open segment, which reuses the leader's placement
-decision. Its records and bounds don't change (I-11).
+A closed segment moves if it has a replica on a lost or draining disk, or has fewer copies than the
+cluster requires. It is copied to the disks that the leader has already chosen for the open segment.
+Its records and bounds don't change (I-11).
 """
 
 from msgspec.structs import replace

@@ -34,7 +34,7 @@ class Seal(msgspec.Struct, frozen=True):
 
 
 class Repair(msgspec.Struct, frozen=True):
-    """Copy records ``[first_offset, first_offset + count)`` from ``source`` to ``target``."""
+    """A range of ``count`` consecutive records to copy from one replica to another."""
 
     first_offset: int
     count: int
@@ -49,7 +49,7 @@ class Copy(msgspec.Struct, frozen=True):
 
 
 class Wait(msgspec.Struct, frozen=True):
-    """Recovery can't continue until one of ``members`` responds; ``reason`` is logged."""
+    """Tells the caller to wait until one of ``members`` responds. ``reason`` is for logging."""
 
     reason: str
     members: tuple[Member, ...]
@@ -110,7 +110,7 @@ class RecoveryCore:
     # --- Events ---------------------------------------------------------------------------------
 
     def on_sealed(self, reply: SealOk) -> None:
-        """Handles a replica's confirmation that its seal is synced."""
+        """Handles a replica's confirmation that it has durably sealed the segment."""
         member = reply.member
         # A replacement disk knows nothing of earlier commits, so it must not count (I-22). Late
         # responses aren't needed either: the first seal quorum already covers every commit.
@@ -128,7 +128,7 @@ class RecoveryCore:
         self._unavailable.discard(repair.target)
 
     def on_unavailable(self, member: Member) -> None:
-        """Stops copying records from or to ``member`` until ``retry`` is called."""
+        """Leaves ``member`` out of further seal and copy steps, until a ``retry`` or a response."""
         self._unavailable.add(member)
 
     def retry(self) -> None:

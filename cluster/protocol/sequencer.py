@@ -105,7 +105,7 @@ class ReplicaSealed(msgspec.Struct, frozen=True):
 
 
 class ReplicaLost(msgspec.Struct, frozen=True):
-    """A replica no longer counts towards quorums.
+    """Reports that a replica no longer counts towards quorums.
 
     Its disk was replaced, is out of service or has lost records.
     """
@@ -246,7 +246,7 @@ class SequencerCore:
     # --- Proposals ------------------------------------------------------------------------------
 
     def propose(self, proposal: Proposal) -> int:
-        """Assigns the record its LSN and adds it to the current batch."""
+        """Adds a record to the current batch, and returns the LSN assigned to it."""
         offset = self.next_offset
         params = self.params
         if self.stopped is not None or offset >= _OFFSETS_MAX:
@@ -318,10 +318,10 @@ class SequencerCore:
         return store
 
     def outgoing(self, now: float, *, to_deferred: bool = False) -> list[tuple[NodeId, Store]]:
-        """Returns the ``Store`` messages to send to remote replicas, in order.
+        """Returns the next ``Store`` messages for remote replicas, and marks them as sent.
 
-        Deferred replicas are included if ``to_deferred`` is set or the backlog exceeds
-        ``DEFERRED_BYTES_MAX``.
+        The caller must send them in order. Deferred replicas are included if ``to_deferred`` is set
+        or the backlog exceeds ``DEFERRED_BYTES_MAX``.
         """
         to_deferred = to_deferred or self._retained_bytes > DEFERRED_BYTES_MAX
         sends: list[tuple[NodeId, Store]] = []

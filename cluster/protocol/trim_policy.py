@@ -42,7 +42,10 @@ DEAD_REPLICA_LAG_MS_MAX = 24 * 3_600_000
 
 
 class DurabilityMode(Enum):
-    """Where a record must be stored before it may be trimmed. The values match the settings."""
+    """Where a record must be stored before it may be trimmed from the log.
+
+    The values are the names used in the configuration.
+    """
 
     NONE = "none"
     REPLICAS = "replica-set-only"
@@ -123,7 +126,7 @@ def failure_domains(nodes: Nodes) -> dict[NodeId, str]:
 def required_domains(
     policy: TrimPolicy, nodes: Sequence[ReplicaDurability], *, has_zone_quorum: bool
 ) -> int:
-    """Returns the number of zones or hosts whose tables must cover a record before trimming.
+    """Returns how many zones or hosts must have a record in their tables before it is trimmed.
 
     ``nodes`` must also include the nodes that don't hold this partition's tables.
     """
@@ -208,10 +211,10 @@ class TrimCore:
         self._floors: deque[tuple[int, int]] = deque()
 
     def step(self, now_ms: int, durability: Durability) -> int | None:
-        """Returns the LSN up to which the log should now be trimmed (inclusive).
+        """Advances ``trimmed_lsn`` if more of the log may be trimmed, and returns its new value.
 
-        Returns None if there is nothing new to trim. Call this periodically, with ``now_ms`` from a
-        monotonic clock.
+        The caller should trim up to and including that LSN. Returns None if there is nothing new to
+        trim. Call this periodically, with ``now_ms`` from a monotonic clock.
         """
         invariant(
             self._last_step_ms is None or now_ms >= self._last_step_ms,

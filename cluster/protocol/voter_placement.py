@@ -73,7 +73,10 @@ class VoterPlanner:
         self._postponed_until |= dict.fromkeys(newcomers, now + VOTER_RETRY_MS)
 
     def decide(self, now: int, view: VoterView) -> frozenset[NodeId] | None:
-        """Returns the new set of metadata voters, or None if no change is due."""
+        """Updates the pending proposal from ``view``, and returns its voters once it has settled.
+
+        Returns None if no change is needed, or if the proposal is newer than ``VOTER_SETTLE_MS``.
+        """
         target = self._choose(now, view)
         if target is None:
             self._proposal = None

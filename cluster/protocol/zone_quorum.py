@@ -228,7 +228,10 @@ def check_zone_has_log(nodes: Nodes, partitions: Partitions, zone: str) -> None:
 
 
 def give_up(value: NodeMeta, now_ms: int = 0) -> NodeMeta:
-    """Returns a node's metadata, updated to remove it without draining and mark its disk lost."""
+    """Returns a node's metadata after a forced removal, which skips the drain.
+
+    The node's disk is marked as lost.
+    """
     return replace(
         lose_storage(value, value.storage_uuid),
         storage=StorageState.DISABLED,

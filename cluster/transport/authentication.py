@@ -54,7 +54,7 @@ class TlsFiles(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DerivedCertificates(msgspec.Struct, frozen=True, kw_only=True):
-    """A private key and certificates derived from the cluster secret, in PEM format."""
+    """A TLS key and certificates in PEM format, issued under the cluster secret's authority."""
 
     key: str
     # Encrypts the key, which has to pass through a temporary file for ``ssl`` to load it.

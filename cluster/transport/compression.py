@@ -34,7 +34,10 @@ class Compressor:
         self._budget_bytes = FABRIC_COMPRESSED_BYTES_PER_TICK
 
     def compress(self, frame: bytes) -> bytes:
-        """Returns the compressed frame, or the original if compression isn't worthwhile."""
+        """Compresses a frame, and charges the work to the budget.
+
+        Returns the frame unchanged if it is small, compresses poorly or exceeds the budget.
+        """
         if not FABRIC_COMPRESSED_BYTES_MIN <= len(frame) <= self._budget_bytes:
             return frame
         # Try a sample first, to avoid spending the budget on incompressible data.

@@ -218,7 +218,11 @@ class Handshaker:
             )
 
     def _count_rejection(self, rejection: Rejection) -> Rejection | None:
-        """Counts a rejection. Returns the updated ``Rejection`` if it should be logged now."""
+        """Counts a rejection, and decides whether the caller should log it now.
+
+        If so, this marks it as logged and returns it with its total count. It returns None during
+        the grace period, or if the same rejection was logged recently.
+        """
         now = self._loop.time()
         if len(self._rejections) >= FABRIC_REJECTED_PEERS_MAX:
             self._rejections.clear()

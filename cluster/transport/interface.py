@@ -204,7 +204,7 @@ class Transport(Protocol):
         """Opens a raw byte tunnel to a node, for the purpose described by ``request``.
 
         Returns the connection and any bytes already received on it. Raises the same errors as
-        ``request``.
+        ``Transport.request``.
         """
         ...
 
