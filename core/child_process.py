@@ -70,7 +70,10 @@ class Child:
         self.signal(signal.SIGKILL)  # a fork may not have created its group yet
 
     def poll(self) -> int | None:
-        """Returns the exit code, or None if the child is still running."""
+        """Returns the exit code, or None if the child is still running.
+
+        If the child has exited, this also reaps it and kills the rest of its process group.
+        """
         if self._reaping.acquire(blocking=False):
             try:
                 self._reap(os.WNOHANG)
@@ -142,10 +145,10 @@ def start_child(
     stderr: int | None = None,
     env: Mapping[str, str] | None = None,
 ) -> Child:
-    """Runs a command in a new session, where Ctrl-C doesn't reach it.
+    """Starts a command in a new session, where Ctrl-C doesn't reach it.
 
-    The command should call ``arm_lifeline`` first. ``env`` is added to this process's environment,
-    and the child inherits any hash seed that this process was given.
+    The command should call ``arm_lifeline`` first. The child inherits this process's environment
+    and any hash seed that this process was given, plus the variables in ``env``.
 
     Raises:
         OSError: The process can't be started. See ``is_shortage``.

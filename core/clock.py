@@ -26,7 +26,7 @@ class Clock(Protocol):
     """A source of wall and monotonic time."""
 
     def now_ms(self) -> int:
-        """Returns milliseconds since the Unix epoch. May jump forwards and backwards."""
+        """Returns milliseconds since the Unix epoch. This time may jump in either direction."""
         ...
 
     def monotonic(self) -> float:
@@ -38,7 +38,7 @@ class Clock(Protocol):
 
 
 class SystemClock:
-    """The clocks of the operating system."""
+    """The production ``Clock``, which reads the operating system's time."""
 
     def now_ms(self) -> int:
         return time.time_ns() // 1_000_000

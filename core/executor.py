@@ -26,7 +26,11 @@ class Executor(Protocol):
         done: Callable[[T], None],
         failed: Callable[[BaseException], None],
     ) -> None:
-        """Runs ``job``, then calls ``done`` or ``failed`` on the event loop."""
+        """Schedules ``job`` without waiting for it.
+
+        When it finishes, the event loop calls ``done`` with its result or ``failed`` with its
+        exception.
+        """
         ...
 
     def close(self) -> None:
@@ -74,8 +78,8 @@ class PoolExecutor:
     It is intended for jobs that wait for other systems, such as remote function calls. Running jobs
     don't prevent the process from exiting.
 
-    A thread calls ``on_idle``, which must not raise, after ``idle_s`` seconds without a job and
-    before it exits.
+    Each thread calls ``on_idle`` when it has had no job for ``idle_s`` seconds, and also when it
+    exits. The callback must not raise.
     """
 
     def __init__(
@@ -125,7 +129,7 @@ class PoolExecutor:
             self._thread_count += 1
 
     def close(self) -> None:
-        """Drops jobs that have not started, and doesn't wait for running ones."""
+        """Shuts down the pool, dropping queued jobs and not waiting for running ones."""
         with self._changed:
             self._is_closed = True
             self._jobs.clear()

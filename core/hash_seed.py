@@ -28,7 +28,10 @@ def to_environment(seed: HashSeed | None) -> dict[str, str]:
 
 
 def take_from_environment() -> None:
-    """Removes the parent process's seed from the environment, and saves it for ``supplied``."""
+    """Removes a seed passed by the parent process from this process's environment.
+
+    The seed remains available through ``supplied()``.
+    """
     global _supplied
     if os.environ.pop(_SUPPLIED, "") and (text := os.environ.pop(VARIABLE, "")).isdecimal():
         _supplied = HashSeed(int(text))

@@ -138,12 +138,15 @@ def parse_awakeable_id(text: str) -> tuple[InvocationId, int] | None:
 
 
 def format_queue_id(partition_key: int, name: bytes) -> str:
-    """Derives a queue's id, formatted as ``vq_1…`` (37 characters)."""
+    """Derives a queue's id from a hash of ``name``, formatted as ``vq_1…`` (37 characters)."""
     return f"vq_{_hashed(partition_key, name)}"
 
 
 def format_edit_id(partition_key: int, name: bytes) -> str:
-    """Derives a pending state change's id, formatted as ``mut_1…`` (38 characters)."""
+    """Derives the id of a pending state change from a hash of ``name``.
+
+    The id is formatted as ``mut_1…`` (38 characters).
+    """
     return f"mut_{_hashed(partition_key, name)}"
 
 

@@ -1,7 +1,8 @@
 """TCP keep-alive options, which detect dead peers and keep idle connections open.
 
-By default, the first probe is sent after two hours. Some NAT gateways and load balancers drop idle
-connections after 350 seconds, which would lose the response to a long call.
+The operating system's default is to send the first probe after two hours. These options send it
+much sooner, because some NAT gateways and load balancers drop idle connections after 350 seconds,
+which would lose the response to a long call.
 """
 
 import socket

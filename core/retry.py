@@ -51,7 +51,7 @@ class Backoff:
         self.delay_ms = initial_ms
 
     def next_delay_ms(self) -> int:
-        """Returns the current delay, and doubles it for the next call."""
+        """Returns the current delay, and doubles it for the next call, up to the maximum."""
         delay_ms = self.delay_ms
         self.delay_ms = min(2 * delay_ms, self._max_ms)
         return delay_ms

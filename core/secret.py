@@ -13,7 +13,8 @@ _CREDENTIALS = re.compile(r'(?<=//)[^/\s"]*@')
 class Secret(Generic[T]):
     """Wraps a password, key or header value, which is accessible only through ``reveal``.
 
-    JSON encoders reject this type, so it can't accidentally leak into a response or a register.
+    It prints as ``***``, and JSON encoders reject it, so it can't accidentally leak into a response
+    or the cluster's metadata.
     """
 
     __slots__ = ("_value",)

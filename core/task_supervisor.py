@@ -37,7 +37,10 @@ class Supervisor:
         return task
 
     def fail(self, failure: BaseException) -> None:
-        """Reports a fatal error that happened in a callback instead of a task."""
+        """Reports a fatal error to ``wait_failed``, unless one has already been reported.
+
+        Failed tasks are reported automatically. Call this for other errors, such as in callbacks.
+        """
         if self.failure is None:
             self.failure = failure
             self._failed.set()
@@ -75,8 +78,8 @@ def spawn_critical(work: Coroutine[None, None, None], name: str) -> asyncio.Task
 async def run_together(*works: Awaitable[T]) -> list[T]:
     """Runs awaitables concurrently, and returns their results in order.
 
-    The first failure cancels the others. Unlike with a task group, it isn't wrapped in an
-    ``ExceptionGroup``.
+    If one of them fails, the others are cancelled and its exception is raised as is, whereas a task
+    group would wrap it in an ``ExceptionGroup``.
     """
     tasks = [asyncio.ensure_future(work) for work in works]
     try:

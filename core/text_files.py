@@ -1,8 +1,9 @@
 """Reads the text files that users write: settings, schedules, keys, tokens and certificates.
 
-Editors and PowerShell add byte order marks, save as UTF-16 and end lines with CRLF. Every such file
-is read through this module, so that none of this changes its meaning. The message of a
-``ValueError`` completes the sentence "The file …".
+Editors and PowerShell may add a byte order mark, save as UTF-16 or end lines with CRLF. All
+user-written files are read through this module, so that these differences don't matter.
+
+``ValueError`` messages are worded to follow the file's name, as in "isn't valid UTF-16".
 """
 
 import codecs
@@ -20,7 +21,7 @@ _MARKS = (
 
 
 def read_text(path: Path, bytes_max: int = TEXT_FILE_BYTES_MAX) -> str:
-    r"""Reads a UTF-8, UTF-16 or UTF-32 text file, and converts its line endings to ``\\n``.
+    """Reads a UTF-8, UTF-16 or UTF-32 text file, and converts its line endings to LF.
 
     Raises:
         OSError: The file can't be read.
@@ -30,7 +31,7 @@ def read_text(path: Path, bytes_max: int = TEXT_FILE_BYTES_MAX) -> str:
 
 
 def read_utf8(path: Path, bytes_max: int = TEXT_FILE_BYTES_MAX) -> bytes:
-    """Like ``read_text``, but returns the bytes from ``to_utf8``, with line endings unchanged."""
+    """Reads a file and converts it with ``to_utf8``, leaving its line endings unchanged."""
     return to_utf8(read_bytes(path, bytes_max))
 
 
@@ -49,10 +50,10 @@ def read_bytes(path: Path, bytes_max: int = TEXT_FILE_BYTES_MAX) -> bytes:
 
 
 def decode_text(content: bytes) -> str:
-    """Decodes the content of a file, and converts its line endings to ``\\n``.
+    """Decodes the content of a file, and converts its line endings to LF.
 
     Raises:
-        ValueError: it isn't text in a supported encoding.
+        ValueError: The content isn't text in a supported encoding.
     """
     try:
         text = to_utf8(content).decode()
@@ -63,12 +64,13 @@ def decode_text(content: bytes) -> str:
 
 
 def to_utf8(content: bytes) -> bytes:
-    """Converts text with a byte order mark to UTF-8 without one.
+    """Converts text that starts with a byte order mark to UTF-8, and removes the mark.
 
-    Other content isn't validated, because the comments in a PEM file may use any encoding.
+    Content without a mark is returned unchanged. It isn't validated as UTF-8, because the comments
+    in a PEM file may use any encoding.
 
     Raises:
-        ValueError: The content is invalid UTF-16 or UTF-32, or lacks a required byte order mark.
+        ValueError: The content is invalid UTF-16 or UTF-32, or looks like UTF-16 without a mark.
     """
     for mark, encoding in _MARKS:
         if content.startswith(mark):

@@ -142,8 +142,8 @@ class WorkerProcess:
     def give(self, connection: socket.socket) -> bool:
         """Passes a connection to the worker. Returns False if it can't take one now.
 
-        On success, this object closes the connection, but only once the worker has received it.
-        macOS may shut down a socket whose only reference is in transit.
+        On success, the caller must not close the connection. This object closes it once the worker
+        has received it, because macOS may shut down a socket whose only reference is in transit.
         """
         try:
             socket.send_fds(self._channel, [CONNECTION], [connection.fileno()])
@@ -161,7 +161,7 @@ class WorkerProcess:
         return "\n".join([*lines, f"the worker exited ({describe_exit(self.child.exit_code)})"])
 
     async def _ping(self) -> None:
-        """Pings the worker periodically, and tracks how long a ping goes unanswered.
+        """Pings the worker periodically, and kills it if a ping goes unanswered for too long.
 
         The time is measured by counting sleep intervals. A clock would make the worker look frozen
         after both processes had been suspended.

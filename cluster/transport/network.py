@@ -39,7 +39,7 @@ class FrameStream(Protocol):
 
     @property
     def remote(self) -> str:
-        """Address of the other side, for log messages."""
+        """The peer's address, for log messages."""
         ...
 
     on_writable: Callable[[], None]
@@ -67,7 +67,10 @@ class FrameStream(Protocol):
         ...
 
     def close(self) -> None:
-        """Ends the stream for both sides: reads return None. Idempotent."""
+        """Ends the stream for both sides, after which ``read`` returns None.
+
+        It is safe to call this more than once.
+        """
         ...
 
 
@@ -134,5 +137,5 @@ class Network(Protocol):
         ...
 
     async def aclose(self) -> None:
-        """Stops listening and ends all streams. Idempotent."""
+        """Stops listening and ends all streams. It is safe to call this more than once."""
         ...

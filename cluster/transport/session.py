@@ -1,6 +1,6 @@
-"""Sessions: multiplexes requests, responses and one-way messages over a connection to a peer.
+"""A session multiplexes requests, responses and one-way messages over a connection to a peer.
 
-Opening connections, and deciding which peers may connect, is left to ``fabric.py``.
+``fabric.py`` opens the connections, and decides which peers may connect.
 """
 
 import asyncio
@@ -64,7 +64,10 @@ class PendingRequest(msgspec.Struct):
             self.timer.cancel()
 
     def answer(self, response: Message | PerdureError) -> None:
-        """Passes the response to the caller's callback."""
+        """Completes the request, and passes its response or error to ``on_response``.
+
+        An exception from the callback is logged rather than raised.
+        """
         self.end()
         try:
             self.on_response(response)
@@ -266,7 +269,10 @@ class Session:
             self.close("closed by this node")
 
     def send(self, message: Message) -> None:
-        """Queues a one-way message."""
+        """Queues a one-way message, or drops it if the session is closed.
+
+        If the send queue overflows, this closes the session.
+        """
         if self.is_open:
             self.outbox.put(encode(message), one_way=type(message))
             self._limit_queue()
@@ -329,7 +335,7 @@ class Session:
             pending.fail(reason)
 
     def fail_pending(self) -> None:
-        """Fails all pending requests once the session has closed."""
+        """Fails all pending requests. Call this after the session has closed."""
         requests, self._pending = self._pending, {}
         for request in requests.values():
             request.fail(

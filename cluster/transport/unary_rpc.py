@@ -54,7 +54,7 @@ class SingleCalls:
         self._listener = listener
 
     def on_exchange(self, exchange: Exchange) -> None:
-        """Handles a fully received request."""
+        """Dispatches a fully received HTTP request as either a unary call or a tunnel request."""
         if exchange.target.startswith(tunnels.PATH):
             self._open_pipe(exchange)
             return

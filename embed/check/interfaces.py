@@ -103,6 +103,9 @@ def _schema_for(old: Document, handler: Document) -> Document:
 
 
 def _arguments(handler: Document) -> list[str]:
-    """Returns a handler's argument names, if it was written with perdure's SDK."""
+    """Returns the argument names that perdure's SDK lists in a handler's metadata.
+
+    The result is ``[""]`` if none are listed, as with other SDKs.
+    """
     declared: str = handler.get("metadata", {}).get(METADATA, "")
     return declared.partition(":")[0].split(",")

@@ -88,7 +88,10 @@ def _call(command: ReplayedCommand) -> Any:
     results: list[Any] = []
 
     def encode(result: Any) -> bytes:
-        """Serializes the result, failing as in production if it doesn't match the return type."""
+        """Serializes the step's result, and saves the original value in ``results``.
+
+        As in production, this fails if the result doesn't match the step's return type.
+        """
         assert step._codec is not None, "the step was called"
         content: bytes = step._codec.record(result)[0]
         results.append(result)
