@@ -193,8 +193,7 @@ class AlreadyRunning(TerminalError, code=409):
 class Cancelled(TerminalError, code=409):
     """Raised in the caller when the invocation that it is waiting for has been cancelled.
 
-    The cancelled handler itself receives ``asyncio.CancelledError`` instead. The error's ``code``
-    is 409.
+    Its ``code`` is 409. The cancelled handler itself receives ``asyncio.CancelledError`` instead.
     """
 
 
@@ -339,7 +338,7 @@ class JournalMismatch(BaseException):
 
 
 class AttemptOver(BaseException):
-    """Raised in handler tasks that are still waiting when the attempt ends, to make them exit."""
+    """Raised in a handler's tasks to make them exit once the attempt has ended."""
 
 
 def identify_class(kind: type[BaseException]) -> str:
@@ -348,7 +347,7 @@ def identify_class(kind: type[BaseException]) -> str:
 
 
 def text_of(error: BaseException) -> str:
-    """Returns an error's message, even if its ``__str__`` raises an exception."""
+    """Returns ``str(error)``, or a placeholder if the error's ``__str__`` raises an exception."""
     try:
         return str(error)
     except Exception as wrong:  # bulkhead: __str__ is user code

@@ -15,7 +15,7 @@ Duration = float | timedelta
 
 
 def to_seconds(name: str, duration: object) -> float:
-    """Returns a duration in seconds.
+    """Converts a duration to seconds. ``name`` identifies the option in the error message.
 
     Raises:
         TypeError: The duration is neither a number nor a ``timedelta``.

@@ -57,7 +57,10 @@ class Fork:
         self.signal_group(signal.SIGKILL)
 
     async def start(self) -> bool:
-        """Waits for the process to be forked. Returns False if the fork server has died."""
+        """Waits for the process to be forked. Returns False if the fork server has died.
+
+        If the import or the fork fails, this raises the error that the fork server reports.
+        """
         match await self._receive():
             case Notice.FORKED, pid:
                 self.pid = pid
@@ -68,7 +71,10 @@ class Fork:
         return self.pid is not None
 
     async def wait(self) -> int | None:
-        """Waits for the exit code. Returns None if the fork server died before sending it."""
+        """Waits for the process to exit, and returns its exit code.
+
+        Returns None if the fork server died before it could report the code.
+        """
         notice = await self._receive()
         while notice is None and self._is_running():  # noqa: ASYNC110 - it isn't our child
             await asyncio.sleep(_POLL_S)
@@ -239,7 +245,10 @@ def _read(path: str) -> bytes:
 
 @atexit.register
 def stop_prepared() -> None:
-    """Stops all fork servers, and blocks until the idle ones have exited."""
+    """Tells all fork servers to exit once their forks have ended.
+
+    This blocks until the idle ones have exited, and kills any of those that take too long.
+    """
     with _lock:
         stopping = [*_prepared.values()]
         _prepared.clear()

@@ -182,7 +182,10 @@ class _Server:
                 _notify(notices, Notice.EXITED, child.exit_code)
 
     def _fork(self, request: _Request) -> bool:
-        """Forks, and returns True in the child and False in the parent."""
+        """Forks, and returns True in the child and False in the parent.
+
+        If the fork fails, this sends the error to the worker and returns False.
+        """
         try:
             child = fork_with_lifeline(request.lifeline)
         except OSError as error:

@@ -44,9 +44,10 @@ _slots = WeakKeyDictionary[asyncio.AbstractEventLoop, asyncio.Semaphore]()
 async def run_in_process(
     attempt: StepAttempt, step: "Step[..., Any]", call: partial[Any], run_async: _RunAsync
 ) -> Any:
-    """Runs the call in a new process and returns its result.
+    """Runs one attempt of a step in a new process, and returns its result.
 
-    This waits until the process and all its descendants have exited.
+    This waits for the process to exit, and kills it if it lingers after the step has ended. Django
+    tests run the step in the current process by default; see ``_run_in_test``.
     """
     function = step.function  # `call.func` may be a copy
     test_settings = None

@@ -137,7 +137,7 @@ class _Batch(NamedTuple):
 
 
 class StreamWriter:
-    """Writes messages to a stream, as returned by ``streams.open``.
+    """The writer that ``streams.open`` returns, for publishing messages from a step.
 
     Messages are batched and sent in the background. Leaving the ``async with`` block waits until
     they have all been stored, and so does the end of the step.
@@ -190,7 +190,7 @@ class StreamWriter:
             await self.__aexit__(None, None, None)
 
     async def send(self, message: Any) -> None:
-        """Publishes a message. It only waits if the server has fallen behind.
+        """Queues a message for publishing. This only waits if the server has fallen behind.
 
         Args:
             message: A JSON-serializable value.
@@ -286,7 +286,7 @@ class StreamWriter:
         return None if self._is_refused else self._find_channel()
 
     def _gather(self) -> None:
-        """Groups the new messages into batches."""
+        """Moves the buffered messages to the send queue, in numbered batches of limited size."""
         while self._new:
             count = size = 0
             for data in self._new:

@@ -89,7 +89,7 @@ class SyncSent(Generic[R]):
         self._sent = sent
 
     def id(self) -> str:
-        """Returns the invocation's ID, which starts with ``inv_``."""
+        """Waits for the server to report the invocation's ID (``inv_...``), and returns it."""
         return wait(self._sent.id())
 
     def result(self) -> R:
@@ -504,7 +504,7 @@ class Entries(Generic[T]):
 
 
 class MappingField(mappings.MappingField[T]):
-    """The descriptor for a mapping with blocking methods."""
+    """The descriptor that ``sync.mapping`` creates. On an object, it returns ``Entries``."""
 
     @overload  # type: ignore[override]
     def __get__(self, instance: None, owner: type[Any]) -> "MappingField[T]": ...
@@ -553,7 +553,7 @@ class Promise(PendingResult, Generic[T]):
 
 
 class PromiseField(promises.PromiseField[T]):
-    """The descriptor for a promise with blocking methods."""
+    """The descriptor that ``sync.promise`` creates. On a workflow, it returns a ``Promise``."""
 
     @overload  # type: ignore[override]
     def __get__(self, instance: None, owner: type[Any]) -> "PromiseField[T]": ...

@@ -580,9 +580,10 @@ class Client:
         return self._keys.make(service, SystemClock().now_ms())
 
     def _observe(self, service: str, key: str | None, response: WholeResponse) -> None:
-        """Notes from a response's headers whether the server accepts timestamped idempotency keys.
+        """Records whether a response shows that the server accepts timestamped idempotency keys.
 
-        This determines the format of the keys that the client generates for later calls.
+        This determines the format of the keys that the client generates for later calls. Calls with
+        a user-supplied key are ignored.
         """
         if key and is_automatic(key):
             self._keys.observe(service, response.headers, SystemClock().now_ms())
@@ -616,7 +617,7 @@ class Client:
 
 
 class ClientCall:
-    """A client with options for its calls, as returned by ``Client.using``."""
+    """Makes calls with the options that were passed to ``Client.using``."""
 
     def __init__(
         self,

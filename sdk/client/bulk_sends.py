@@ -74,7 +74,10 @@ class BulkSend:
         self.errors: dict[int, TerminalError] = {}
 
     async def run(self, sends: Iterable[KeyedArguments]) -> None:
-        """Sends the inputs, and records any rejections in ``errors``."""
+        """Sends the inputs in batches, and stores the outcomes in ``ids`` and ``errors``.
+
+        Errors that would affect every input, such as an unknown handler, are raised.
+        """
         batch, size = dict[int, Input](), 0
         try:
             for index, (key, args) in enumerate(sends):

@@ -1,6 +1,6 @@
 """A hook that redirects ``perdure.django`` clients to the pytest fixture's engine.
 
-It lives in the SDK because the Django integration and the fixture may not import each other.
+It lives in the SDK because the Django integration and the fixture must not import each other.
 """
 
 from datetime import datetime

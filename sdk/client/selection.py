@@ -203,9 +203,9 @@ class Selection:
                 unfinished[request] = key
 
     def _has_completed_in_range(self, row: "_Row") -> bool:
-        """Returns whether an invocation matches the filters on its completion time.
+        """Returns False if an invocation completed outside the requested time range.
 
-        The client has to check this itself, because older servers ignore these filters.
+        This detects older servers, which ignore the filters on completion time.
         """
         after, before = self._query.get("completed_after"), self._query.get("completed_before")
         at = row.completed_at

@@ -86,7 +86,10 @@ def prune_step_table(
 
 
 async def _prune(opener: Opener, admin: Client | SyncClient, seconds: int) -> int:
-    """Deletes old rows in short transactions, so that steps are never blocked for long."""
+    """Deletes finished invocations' rows that are at least ``seconds`` old, and returns the count.
+
+    It uses short transactions, so that steps are never blocked for long.
+    """
     deleted = kept = 0
     while ids := await opener.use(partial(_find_old, seconds=seconds, offset=kept)):
         await _check_token(admin)

@@ -46,7 +46,7 @@ A = TypeVar("A")
 
 
 class Runner(Protocol):
-    """Runs coroutines on an event loop, as ``asyncio.Runner`` does."""
+    """Runs a coroutine to completion and returns its result, as ``asyncio.Runner`` does."""
 
     def run(self, coro: Coroutine[Any, Any, T], /) -> T: ...
 
@@ -341,7 +341,7 @@ class SyncClient:
 
 
 class SyncCall:
-    """A blocking client with options for its calls, as returned by ``SyncClient.using``."""
+    """Makes blocking calls with the options that were passed to ``SyncClient.using``."""
 
     def __init__(self, options: ClientCall, runner: Runner) -> None:
         self._options = options

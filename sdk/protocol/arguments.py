@@ -93,10 +93,10 @@ class _Group:
         self._last_recorded = 0  # the number of the last command in `_recorded`
 
     def add(self, recorded: bytes, now: bytes, position: Position) -> MixUp | None:
-        """Adds a command, and returns the mix-up that it reveals, if any.
+        """Records a command's argument digests, and returns a ``MixUp`` if they reveal one.
 
-        ``recorded`` and ``now`` are the digests of its arguments in the journal and in this
-        attempt. Either is empty if it is unknown, and ``recorded`` is also empty for a new command.
+        ``recorded`` is the digest from the journal, and ``now`` is the digest in this attempt. An
+        unknown digest is passed as empty bytes, as is ``recorded`` for a new command.
         """
         if recorded:
             self._recorded.setdefault(recorded, position[0])
@@ -117,8 +117,8 @@ class _Group:
     def _may_be_chance(self, number: int) -> bool:
         """Returns whether the matching digests found so far could just be hash collisions.
 
-        ``number`` is the number of the current command. Given the ``expected`` number of
-        collisions, the probability of n of them is at most ``expected ** n / n!``.
+        ``number`` is the current command's position in the journal. If ``expected`` collisions
+        occur on average, the probability of seeing n of them is at most ``expected ** n / n!``.
         """
         # Few commands come right after the last difference, so one match among them is enough.
         if 0 < len(self._recorded) * (number - self._last_recorded) < _CHANCE_MAX * 2**self._bits:
@@ -182,7 +182,11 @@ class ArgumentComparison:
         return self._groups[key].add(*digests, position)
 
     def check_new(self, command: Command, fingerprint: bytes, position: Position) -> MixUp | None:
-        """Returns a mix-up if a new command has arguments that were recorded for an earlier one."""
+        """Checks a command that isn't in the journal yet, and remembers its argument digest.
+
+        Returns a ``MixUp`` if its arguments were recorded for an earlier command that has since
+        been replayed with different ones.
+        """
         if not self._groups or not commands.has_arguments(command):
             return None
         group = self._groups.get((commands.describe(command), position[2]))
@@ -194,7 +198,7 @@ class ArgumentComparison:
         return group.add(b"", _digest(content, commands.read_host(command)), position)
 
     def take_unreported(self) -> list[ArgumentDifference]:
-        """Returns the differences that were found since the last call."""
+        """Returns the differences that haven't been reported yet, and marks them as reported."""
         first, self._reported = self._reported, len(self.differences)
         return self.differences[first:]
 

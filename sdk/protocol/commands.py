@@ -357,7 +357,10 @@ def eager_get(key: str, content: bytes | None) -> Command:
 
 
 def read_eager_get(command: Command) -> bytes | None:
-    """Returns the value recorded by an eager state read, or None if the key had no value."""
+    """Returns the value recorded by an eager state read, or None if the key had no value.
+
+    An eager read stores its result in the command itself, instead of waiting for a completion.
+    """
     found = dict(wire.fields(command.payload))
     return wire.read_value(found[_VALUE]) if _VALUE in found else None
 

@@ -4,8 +4,9 @@ The arguments are flattened into an *outline*, a list of strings and numbers, wh
 Equal data has the same outline in every process and on every Python version. Only a bounded part
 of a large value is read, and only through the methods of built-in types, so no user code runs.
 
-Fingerprints are stored. Changing an outline makes every in-flight invocation log a warning, and
-hides its mix-ups. ``tests/sdk/test_fingerprints.py`` pins the results.
+Fingerprints are stored in journals, so the algorithm must stay stable. If it changed, in-flight
+invocations would warn about changed arguments, and mixed-up results (see ``arguments``) would go
+undetected. ``tests/sdk/test_fingerprints.py`` pins the expected values.
 """
 
 from collections import deque
@@ -192,10 +193,11 @@ def _read_dict(mapping: Any) -> tuple[Any, list[Any]]:
 
 
 def _sort(keys: list[Any]) -> list[int]:
-    """Sorts set members or dictionary keys, and returns the indexes of the first ``_ITEMS_MAX``.
+    """Returns the indexes of up to ``_ITEMS_MAX`` set members or dictionary keys, in sorted order.
 
-    The order is the same in every process, regardless of hash randomization. To bound the cost, the
-    result is empty if there are more keys than that, unless all are strings or all are integers.
+    The order is the same in every process, regardless of hash randomization. Sorting is expensive
+    unless the keys are all strings or all integers, so for other keys the result is empty if there
+    are more than ``_ITEMS_MAX``.
     """
     if {*map(type, keys)} not in ({str}, {int}):
         if len(keys) > _ITEMS_MAX:
