@@ -75,7 +75,7 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def delay(self, tries: int) -> float:
-        """Returns the delay in seconds after the given number of failed attempts."""
+        """Returns the backoff in seconds after ``tries`` failed attempts, without jitter."""
         delay = to_seconds("first", self.first) * self.factor ** min(tries - 1, 100)
         return min(delay, to_seconds("longest", self.longest))
 

@@ -57,7 +57,7 @@ _RERUN_ADVICE = (
 
 
 class Start(msgspec.Struct, frozen=True, gc=False):
-    """The server's first message in an attempt."""
+    """The server's first message in an attempt, with the invocation's ID, state and settings."""
 
     id: bytes
     name: str  # inv_...
@@ -139,7 +139,7 @@ class Journal:
     # --- From the server --------------------------------------------------------------------------
 
     def feed(self, data: bytes) -> None:
-        """Processes bytes from the server.
+        """Parses bytes from the server, and queues the recorded commands and notifications.
 
         Raises:
             InvalidMessage: The server doesn't follow the protocol.
@@ -200,7 +200,7 @@ class Journal:
 
     @property
     def last_command(self) -> int:
-        """The number of the last command. The input of the handler is number 0."""
+        """The index of the last command added or replayed. The handler's input has index 0."""
         return self._commands
 
     @property
@@ -214,7 +214,10 @@ class Journal:
         return self.last_signal
 
     def call_after(self, number: int, callback: Callable[[], None]) -> None:
-        """Schedules ``callback`` to run once the command with this number has been replayed."""
+        """Schedules ``callback`` to run once the command with this number has been replayed.
+
+        It replaces any callback that is still pending.
+        """
         self._awaited_command, self._on_command = number, callback
 
     def add(
@@ -291,10 +294,10 @@ class Journal:
         self._stop_mix_up(self.arguments.compare(recorded, command, fingerprint, position))
 
     def _stop_mix_up(self, mix_up: "MixUp | None") -> None:
-        """Raises ``JournalMismatch`` if arguments have moved from one command to another.
+        """Discards unsent output and raises ``JournalMismatch`` if ``mix_up`` is set.
 
-        Later calls raise the same error even if ``mix_up`` is None, so that the handler's other
-        tasks can't add more commands.
+        A mix-up means that arguments have moved from one command to another. Later calls raise the
+        same error even if ``mix_up`` is None, so that the handler's other tasks can't add commands.
         """
         if mix_up is not None and self.mismatch is None:
             self.take_output()  # unsent commands may be based on the wrong results
@@ -362,7 +365,7 @@ class Journal:
         return notification
 
     def propose(self, completion: int, result: bytes | Failure, *, is_awaited: bool = True) -> None:
-        """Sends a step's result for the server to record.
+        """Queues a message that asks the server to record a step's result.
 
         ``is_awaited`` requests an acknowledgement once the result is recorded. Before protocol
         version 7, the server acknowledges every result.

@@ -79,7 +79,7 @@ def encode_failure(failed: Failure) -> bytes:
 
 
 def error_text(field: int, value: str) -> bytes:
-    """Encodes an error text, truncating it if it is huge and escaping invalid Unicode."""
+    """Encodes a string field, truncating overlong text and escaping invalid Unicode."""
     if len(value) > ERROR_TEXT_CHARACTERS_MAX:
         value = f"{value[:ERROR_TEXT_CHARACTERS_MAX]} … ({len(value):,} characters)"
     return data(field, value.encode(errors="backslashreplace")) if value else b""

@@ -69,7 +69,7 @@ class _Watched(_AwaitTracker, DurableFuture[Any]):
 
 
 class _Guarded(PendingFuture, _Watched):
-    """A future that raises an error if a synchronous handler mistakes it for its result."""
+    """A future that raises an error if a synchronous handler uses it as a value."""
 
     is_work = False  # a step or call, rather than a value such as a signal
     is_discarded = False  # the handler treated it as a blocking call and didn't store it
@@ -141,7 +141,7 @@ def watch_value(future: DurableFuture[Any], name: str) -> None:
 
 
 def guard_future(future: DurableFuture[Any], subject: str, **attributes: object) -> None:
-    """Makes a new future raise an error if a synchronous handler mistakes it for its result.
+    """Makes a new future raise an error if a synchronous handler uses it as a value.
 
     ``subject`` names the step, call or value in the error message, and ``attributes`` are set on
     the future. In an async handler, this does nothing.
@@ -173,6 +173,8 @@ def watch_handle(future: object) -> None:
 
 async def check_unawaited(invocation: Any) -> None:
     """Waits for the steps and calls whose results a synchronous handler has discarded.
+
+    The wait is limited to ``UNAWAITED_WAIT_MS``.
 
     Raises:
         TerminalError: One of them has failed.
@@ -221,7 +223,11 @@ def note_waiting(result: object) -> None:
 
 
 def warn_of_unawaited(loop: DurableLoop, *, is_replay: bool) -> None:
-    """Warns about each result that the finished handler never awaited."""
+    """Issues a ``RuntimeWarning`` for futures and tasks that the finished handler never awaited.
+
+    Failed futures are logged separately, as are a synchronous handler's steps and calls. If
+    ``is_replay`` is true, this does nothing.
+    """
     for result, text in () if is_replay else loop.unawaited.values():
         if isinstance(result, WatchedTask) and result.done():
             continue  # the warning is only for tasks that will never finish

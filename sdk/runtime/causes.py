@@ -58,7 +58,10 @@ def without_results(
     *,
     is_replayed: bool,
 ) -> BaseException:
-    """Removes terminal errors from an exception group. Other exceptions are returned as is."""
+    """Returns an exception group without its terminal errors, as classified by ``find_result``.
+
+    ``error`` is returned unchanged if it isn't a group, or if all of its errors are terminal.
+    """
 
     def is_retryable(each: BaseException) -> bool:
         if isinstance(each, BaseExceptionGroup):

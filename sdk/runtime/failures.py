@@ -48,7 +48,7 @@ class CommandPlace(NamedTuple):
 
 
 def encode_fault(code: int, message: str, delay_ms: int | None = None) -> bytes:
-    """Encodes the protocol's error message, which fails the attempt, from a code and plain text.
+    """Builds the protocol message that fails an attempt with the given code and text.
 
     The server retries after ``delay_ms``, or according to its retry policy if that is None. For an
     exception in user code, use ``encode_error``.
@@ -63,7 +63,7 @@ def encode_error(
     delay_s: float | None = None,
     command: CommandPlace | None = None,
 ) -> bytes:
-    """Encodes the protocol's error message, which fails the attempt, from an exception.
+    """Builds the protocol message that fails an attempt with the given exception.
 
     The message includes the source location and the traceback. The server retries after ``delay_s``
     or the delay of a ``RetryLater``, and otherwise follows its retry policy. For a
@@ -113,8 +113,10 @@ def log_fault(
 
     The first failure with a given cause is logged as an error with a traceback, so that error
     trackers see it. A step may keep failing for days, so after that only the second, fourth, eighth
-    and so on are logged, as warnings. If ``is_passing`` is set, the error is known to be transient,
-    and even the first is only a warning.
+    and so on are logged, as warnings. Pauses and final failures (``is_last``) are always logged.
+
+    Set ``is_passing`` if the error is known to be transient. Even its first occurrence is then only
+    a warning, as it is for ``RetryLater``.
     """
     primary = find_fault(error)
     is_pause = isinstance(primary, PauseForPeople)

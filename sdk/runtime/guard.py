@@ -256,7 +256,10 @@ def _note_resources(folder: Any) -> None:
 
 
 def _describe_nondeterminism(function: Any, frame: FrameType) -> str:
-    """Returns a message if user code is reading a clock or a random number, and "" otherwise."""
+    """Returns an error message if user code is reading a clock or generating a random number.
+
+    Returns an empty string for any other call.
+    """
     kind = _kind_of(function, frame)
     if kind is None:
         return ""

@@ -205,7 +205,10 @@ class Invocation:
 
     @property
     def awaits_only_running_steps(self) -> bool:
-        """True if no timer, call, signal or recorded result could let the handler continue."""
+        """True if the handler is waiting for nothing but running steps.
+
+        No timer, call, signal or acknowledgement from the server could then wake it.
+        """
         futures = (future for waiting in self._signals.values() for future in waiting)
         has_others = len(self._results) > self.steps.running_count
         return not has_others and all(future.done() for future in futures)
@@ -220,7 +223,10 @@ class Invocation:
     # While the handler's thread is running, it owns the invocation, so these events are postponed.
 
     def feed(self, data: bytes) -> None:
-        """Processes bytes from the server."""
+        """Passes bytes from the server to the journal, and runs the handler as far as it can go.
+
+        The handler doesn't start until all recorded entries have arrived.
+        """
         if self.is_over:
             return
         if self.loop.is_paused:
@@ -298,7 +304,7 @@ class Invocation:
         self._flush()
 
     def end_step(self, completion: int, result: bytes | Failure) -> None:
-        """Records the result of a step."""
+        """Sends a step's result to the server, and starts any steps that were queued behind it."""
         if self.loop.is_paused:
             self._postponed.append(partial(self.end_step, completion, result))
             return
@@ -399,7 +405,7 @@ class Invocation:
             self._flush()
 
     def update_report(self) -> None:
-        """Schedules a new step report, but only if the server has one that needs updating."""
+        """Schedules a new step report, unless the last one sent was empty or none has been sent."""
         if self._reported is not NO_STEPS:
             self._report_later(0)
 
@@ -538,7 +544,10 @@ class Invocation:
         return live
 
     def add_to_history(self, source: int | str | None, content: bytes) -> None:
-        """Adds a value that the handler has received to ``history_hash``."""
+        """Mixes a value that the handler has received into ``history_hash``.
+
+        ``source`` identifies where it came from, such as a completion ID or a signal name.
+        """
         self.history_hash = hash((self.history_hash, source, content))
 
     def expect(self, completion: int, read: Read) -> "DurableFuture[Any]":
@@ -640,7 +649,11 @@ class Invocation:
             self._task.cancel()
 
     def take_cancel(self) -> bool:
-        """Consumes a queued cancellation without raising it. Returns False if there is none."""
+        """Consumes a queued cancel signal, and returns whether there was one.
+
+        If so, the invocation is marked as cancelled, but its handler isn't interrupted. Obsolete
+        signals from an earlier run are discarded.
+        """
         while self.journal.take_cancel():
             if not self._is_obsolete_cancel():
                 self._is_cancelled = True
@@ -680,7 +693,7 @@ class Invocation:
         self.cancel()
 
     def _is_obsolete_cancel(self) -> bool:
-        """Consumes one cancel signal, and returns whether it should be ignored.
+        """Counts one more cancel signal as seen, and returns whether it should be ignored.
 
         A rerun can inherit cancel signals from an earlier run. Such a signal is obsolete once the
         replay has passed the last command that could depend on it.
@@ -1025,6 +1038,7 @@ def current() -> Invocation:
 
     Raises:
         OutsideHandler: The caller isn't a handler.
+        AttemptOver: The handler's attempt has ended.
     """
     invocation = current_if_any()
     if invocation is None:
@@ -1033,7 +1047,11 @@ def current() -> Invocation:
 
 
 def current_if_any() -> Invocation | None:
-    """Returns the invocation of the calling handler, or None outside of a handler."""
+    """Returns the invocation of the calling handler, or None outside of a handler.
+
+    Raises:
+        AttemptOver: The handler's attempt has ended.
+    """
     loop = asyncio._get_running_loop()
     if not isinstance(loop, DurableLoop):
         return None

@@ -172,8 +172,8 @@ class LiveSteps:
     def stop_gracefully(self, done: Callable[[], None]) -> None:
         """Cancels all steps and waits for them to exit, then stops the attempt and calls ``done``.
 
-        The server retries a stopped attempt immediately, so with ``stop_all``, the retry can begin
-        while the old steps are still running.
+        Unlike ``stop_all``, this keeps the next attempt from overlapping with the old steps, since
+        the server retries a stopped attempt immediately.
         """
         for step in [*self.steps.values(), *self.unattended]:
             step.cancel()
@@ -183,7 +183,10 @@ class LiveSteps:
             self.stop_all(done)
 
     def on_stopped(self, step: LiveStep) -> None:
-        """Called when a cancelled step has ended or been abandoned."""
+        """Stops tracking a cancelled step that has ended or been abandoned.
+
+        If it was the last one, this runs the waiting callbacks and notifies the attempt.
+        """
         if step not in self.stopping:
             return
         self.stopping.remove(step)
@@ -279,7 +282,7 @@ def make_report(
 
 
 def _rank(step: LiveStep) -> tuple[bool, int, int]:
-    """Returns the sort key that decides which step a ``StepReport`` names.
+    """Returns a sort key for steps. A ``StepReport`` describes the step that sorts first.
 
     Executing steps come first, then those waiting for a retry, and then those waiting for a slot.
     """

@@ -22,8 +22,8 @@ observer: Callable[[logging.LogRecord], None] | None = None
 class ReplayFilter(logging.Filter):
     """Drops a handler's log records while it is replaying.
 
-    Formats may use ``%(invocation)s`` and ``%(invocation_labels)s``, which are empty outside of
-    handlers and steps.
+    It also sets attributes on each record, so that format strings can use ``%(invocation)s`` and
+    ``%(invocation_labels)s``. Both are empty outside of handlers and steps.
     """
 
     def filter(self, record: logging.LogRecord) -> bool:

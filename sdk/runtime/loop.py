@@ -120,7 +120,7 @@ class DurableFuture(NumberedFuture[T]):
         self.read: Callable[[Any], T] | None = None  # returns the value of a notification
 
     def settle(self, read: Callable[[Any], T], notification: object) -> None:
-        """Resolves the future with whatever ``read`` returns or raises for a notification."""
+        """Sets the future's result to ``read(notification)``, or its exception if that raises."""
         if self.done():
             return
         try:
@@ -141,10 +141,10 @@ class DurableFuture(NumberedFuture[T]):
         return True
 
     def close(self) -> None:
-        """Cancels the future.
+        """Cancels the future, as the equivalent of a coroutine's ``close``.
 
-        Steps and calls pass as coroutines, and a task group that has already finished calls
-        ``close`` on any coroutine that it is given.
+        These futures are registered as coroutines, and a task group that has already finished
+        closes any coroutine that it is given.
         """
         self.cancel()
 
@@ -403,7 +403,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
         return timer
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        """Called by asyncio when a timer is cancelled."""
+        """Stops waiting for a durable timer. asyncio calls this when the handle is cancelled."""
         if self._timers is not None:
             self._timers.forget_timer(handle)
 
@@ -453,7 +453,13 @@ class DurableLoop(asyncio.AbstractEventLoop):
     def run_in_executor(  # type: ignore[override]
         self, executor: Executor | None, func: Callable[..., T], *args: Any
     ) -> "asyncio.Future[T]":
-        """Runs a function in a ``HandlerExecutor``. Real threads aren't allowed in handlers."""
+        """Runs a function in a ``HandlerExecutor``, since handlers can't use real threads.
+
+        If ``executor`` is None, it is looked up in ``executors`` by the function's module.
+
+        Raises:
+            OutsideStep: No ``HandlerExecutor`` was given or found.
+        """
         function = _innermost(func, args)
         if executor is None:
             executor = executors.get(getattr(function, "__module__", ""))

@@ -125,13 +125,17 @@ class Payloads:
         return self.encode_json(content, "message") if self.covers_text else content
 
     def decode_messages(self, content: bytes) -> bytes:
-        """Decodes a JSON array of a stream's messages."""
+        """Decodes each token in a JSON array of stream messages, and returns the new array."""
         if self.codec is None or b'"[encoded ' not in content:
             return content
         return join_items([self.decode_json(each) or each for each in split_items(content) or ()])
 
     def encode_json(self, content: bytes, label: str) -> bytes:
-        """Encodes a value as a JSON string, for places in which the server requires JSON."""
+        """Passes a JSON value through the codec, and wraps the result in a JSON string token.
+
+        This is for places where the server requires JSON. If the codec leaves the value unchanged,
+        it isn't wrapped.
+        """
         encoded = self.encode(content)
         return content if encoded == content else b'"%b"' % make_token(label, encoded).encode()
 

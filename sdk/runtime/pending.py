@@ -35,8 +35,8 @@ def is_in_sync_handler() -> bool:
 class PendingHandle:
     """A mixin for handles such as ``sync.Pending``, with helpful errors if one is used as a value.
 
-    It only adds advice to errors that Python would raise anyway. Testing, comparing or printing a
-    handle still works, because code that asks for a handle knows that it isn't the result.
+    It only adds advice to errors that Python would raise anyway. Truth tests, ``==`` and printing
+    still work, because code that asks for a handle knows that it isn't the result.
     """
 
     _subject = "a step or call"
@@ -190,12 +190,15 @@ class _PendingCoroutine(PendingResult, Coroutine[Any, Any, Any]):
 
 
 def guard_coroutine(coroutine: Coroutine[Any, Any, Any], subject: str) -> Coroutine[Any, Any, Any]:
-    """Wraps a coroutine so that a synchronous handler can't mistake it for its result."""
+    """Wraps a coroutine so that using it as a value raises an error in a synchronous handler.
+
+    Anywhere else, the coroutine is returned unchanged.
+    """
     return _PendingCoroutine(coroutine, subject) if is_in_sync_handler() else coroutine
 
 
 def guarded(function: F) -> F:
-    """Wraps an async function so that sync handlers can't mistake its coroutine for a result."""
+    """Decorator that applies ``guard_coroutine`` to the coroutines of an async function."""
 
     @wraps(function)
     def call(*args: Any, **kwargs: Any) -> Any:

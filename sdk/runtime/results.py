@@ -15,7 +15,7 @@ from perdure.sdk.source_location import describe_function
 
 
 class _Source(Protocol):
-    """A step or handler."""
+    """The step or handler that produced a result, as needed for a mismatch message."""
 
     name: str
 

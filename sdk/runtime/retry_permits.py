@@ -67,7 +67,7 @@ class RetryPermits:
         self._loop.call_soon_threadsafe(self._update)  # a handler's thread can cancel steps
 
     def close(self) -> None:
-        """Releases all waiting steps without a permit, because the attempt has ended."""
+        """Makes all pending ``wait`` calls return False, because the attempt has ended."""
         self._invocation.journal.on_permit = None
         self._release_all(is_permitted=False)
 

@@ -22,7 +22,10 @@ class ContinueAsNew(BaseException):
 
 
 def find_continuation(error: BaseException | None) -> ContinueAsNew | None:
-    """Returns the ``ContinueAsNew`` in ``error``, if any, even if a ``TaskGroup`` wrapped it."""
+    """Returns ``error`` if it is a ``ContinueAsNew``, and otherwise None.
+
+    Exception groups, such as a ``TaskGroup``'s, are unwrapped first if they hold a single error.
+    """
     while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
         error = error.exceptions[0]
     return error if isinstance(error, ContinueAsNew) else None

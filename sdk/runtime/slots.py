@@ -109,8 +109,8 @@ class HandlerSlots:
     def free(self) -> int:
         """The number of additional attempts of this handler that the server may start here.
 
-        The number is negated if the worker is full, but still accepts attempts because the handler
-        hasn't run any steps so far. See ``SLOTS_PATH``.
+        A handler that has never run a step may not need a slot, so even a full worker accepts some
+        attempts of it. That case is indicated by negating the number. See ``SLOTS_PATH``.
         """
         free = min(self._total.free, self._service.free, FREE_SLOTS_MAX)
         with_threads = min(free, self.threads.free)
@@ -149,9 +149,10 @@ class HandlerSlots:
             self.release(self.reserved.pop(invocation), None)
 
     def request(self, in_thread: bool, invocation: bytes = b"") -> "asyncio.Future[None] | None":
-        """Acquires a slot, or returns a future that resolves once one has been acquired.
+        """Acquires a slot and returns None, or joins the queue if no slot is free.
 
-        The caller must call ``release`` in either case.
+        In the latter case, it returns a future that resolves once a slot has been acquired. Either
+        way, the caller must later pass the return value to ``release``.
         """
         self._has_steps = True
         if in_thread:

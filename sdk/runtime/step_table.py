@@ -85,7 +85,7 @@ class StepTable:
 
     @property
     def are_stopping(self) -> bool:
-        """True while a cancelled step is still running. All output is withheld until it ends."""
+        """True while a cancelled step is still running, which holds back the journal's output."""
         return self.live is not None and bool(self.live.stopping)
 
     @property
@@ -172,7 +172,10 @@ class StepTable:
             self.drop(completion)
 
     def end(self, completion: int, result: bytes | Failure) -> bool:
-        """Sends a step's result. Returns False if the handler is no longer waiting for it."""
+        """Queues a step's result for the server, and keeps a copy until it is acknowledged.
+
+        Returns False, and queues nothing, if the handler is no longer waiting for the step.
+        """
         step = self._running.pop(completion, None)
         if step is None or self._journal.is_ended:
             return False
@@ -211,7 +214,10 @@ class StepTable:
         return self._proposed.pop(completion, notification)
 
     def end_input(self) -> None:
-        """Records that the server will send no more results or acknowledgements."""
+        """Marks the server's input as ended, and closes the stream channel.
+
+        No more results or acknowledgements can arrive after this.
+        """
         self._journal.is_input_closed = True
         if self.permits is not None:
             self.permits.update_soon()

@@ -17,7 +17,7 @@ class Writer(Protocol):
     """A stream writer opened by a step."""
 
     async def close(self) -> None:
-        """Waits until all messages are stored."""
+        """Waits until all messages are stored, and then closes the writer."""
         ...
 
 

@@ -33,7 +33,7 @@ class ChannelUser(Protocol):
         ...
 
     def on_refused(self) -> None:
-        """Called when the server accepts nothing more from this writer on this channel."""
+        """Called when the server rejects this writer, which must then stop using the channel."""
         ...
 
     def on_channel_end(self) -> None:
@@ -44,7 +44,8 @@ class ChannelUser(Protocol):
 class StreamChannel:
     """Multiplexes stream writers over an attempt's connection.
 
-    All writers in the process share ``batcher``, so that their messages can share a write.
+    ``batcher`` is shared by all writers in the process, so that their messages can be combined into
+    a single write.
     """
 
     def __init__(self, write: Callable[[bytes], None], batcher: Batcher) -> None:
@@ -85,7 +86,7 @@ class StreamChannel:
         self._write(encode_frame(PUBLICATION, payload, REQUESTED_ACK if is_awaited else 0))
 
     def on_stored(self, payload: bytes) -> None:
-        """Handles a confirmation from the server."""
+        """Passes the server's confirmation or rejection of a batch to the writer that sent it."""
         stored = decode_stored(payload)
         user = self._users.get(stored.number)
         if user is None:
@@ -120,7 +121,7 @@ class AttemptStreams:
     def offer_channel(
         self, journal: Journal, write: Callable[[bytes], None], batcher: Batcher
     ) -> None:
-        """Allows steps to publish over the connection that carries this journal."""
+        """Makes the attempt's connection available for ``open_channel`` to use."""
         self._offer, self.loop = (journal, write, batcher), asyncio.get_running_loop()
 
     def open_channel(self) -> StreamChannel | None:
