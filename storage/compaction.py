@@ -16,7 +16,7 @@ Row = tuple[bytes, bytes]
 
 
 class Usage(NamedTuple):
-    """A store's space usage."""
+    """How large a store's file is, and how much of it holds live data."""
 
     file_bytes: int
     # The size of the pages that hold rows.
@@ -28,7 +28,7 @@ class Usage(NamedTuple):
 
     @property
     def reclaimable_bytes(self) -> int:
-        """Space that a compaction would return to the file system."""
+        """The number of bytes that a compaction would return to the file system."""
         return max(self.file_bytes - self.live_bytes, 0)
 
 
@@ -62,7 +62,7 @@ class Compaction(Protocol):
         ...
 
     def cancel(self, reason: str) -> None:
-        """Makes ``copy`` fail promptly if it hasn't finished. This is thread-safe."""
+        """Makes an unfinished ``copy`` or ``rewrite`` raise ``OSError``. This is thread-safe."""
         ...
 
     def switch(self) -> None:
@@ -100,7 +100,10 @@ class CompactableStore(Protocol):
         ...
 
     def refresh(self) -> None:
-        """Makes the last commit visible to reads, which move to the new file after a ``switch``."""
+        """Makes the last commit visible to reads.
+
+        After ``Compaction.switch``, this also redirects reads to the new file.
+        """
         ...
 
 

@@ -89,10 +89,10 @@ class Disk(Protocol):
         ...
 
     def allocate(self, name: str, size: int) -> None:
-        """Creates a file that reserves ``size`` bytes of the disk. Its content is undefined.
+        """Creates a file with ``size`` bytes of disk space allocated. Its content is undefined.
 
         Raises:
-            DiskFullError: there is not enough space. No part of the file remains.
+            DiskFullError: There isn't enough space. No partial file is left behind.
         """
         ...
 
@@ -293,7 +293,7 @@ class FolderLock:
 
 
 def make_durable_folder(path: Path) -> None:
-    """Creates a folder and its missing parents, and syncs each parent."""
+    """Creates a folder and any missing parents, and syncs the new directory entries to disk."""
     missing = [path] if not path.exists() else []
     while missing and not missing[-1].parent.exists():
         missing.append(missing[-1].parent)

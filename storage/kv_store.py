@@ -65,10 +65,10 @@ class Snapshot(Protocol):
     """
 
     def get(self, key: bytes) -> bytes | None:
-        """Returns the value of a key.
+        """Returns the value of a key, or None if the key doesn't exist.
 
         Raises:
-            PartitionUnavailable: the store was closed.
+            PartitionUnavailable: The store was closed.
         """
         ...
 
@@ -104,26 +104,26 @@ class KeyValueStore(Protocol):
     """An ordered map of bytes to bytes with atomic, durable commits."""
 
     def get(self, key: bytes) -> bytes | None:
-        """Returns the value of a key, as of the last ``refresh``."""
+        """Returns a key's value as of the last ``refresh``, or None if the key doesn't exist."""
         ...
 
     def peek(self, key: bytes, read: Callable[[memoryview], T]) -> T | None:
-        """Passes a key's value to ``read`` without copying it, and returns the result.
+        """Calls ``read`` on a key's value and returns the result, or None if the key is missing.
 
-        The view is valid only during that call. Unlike ``get``, this may see a commit that
-        ``refresh`` hasn't made visible yet.
+        ``read`` receives a view instead of a copy, and must not use it after returning. Unlike
+        ``get``, this may see a commit that ``refresh`` hasn't made visible yet.
         """
         ...
 
     def scan(self, lower: bytes, upper: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yields entries with keys in ``[lower, upper)``, ascending.
+        """Yields the (key, value) pairs in ``[lower, upper)``, in ascending order.
 
         Calling ``refresh`` invalidates the iterator.
         """
         ...
 
     def keys_back(self, lower: bytes, upper: bytes) -> Iterator[bytes]:
-        """Yields the keys in ``[lower, upper)``, descending.
+        """Yields the keys in ``[lower, upper)``, in descending order.
 
         Calling ``refresh`` invalidates the iterator.
         """
@@ -153,8 +153,8 @@ class KeyValueStore(Protocol):
     def refresh(self) -> None:
         """Makes the last commit visible to ``get`` and ``scan``.
 
-        Don't call this during a commit, because it may reopen the file. It never does so while a
-        compaction is in progress, so the restriction doesn't apply then.
+        This may reopen the file, so it must not overlap with a commit. Overlapping is safe during a
+        compaction, when the file is never reopened.
         """
         ...
 
@@ -169,9 +169,10 @@ class KeyValueStore(Protocol):
         ...
 
     def grow(self) -> bool:
-        """Doubles the memory map after ``MapFull``. No commit or scan may be running.
+        """Doubles the size of the memory map, so that a commit can be retried after ``MapFull``.
 
-        Returns False if a backup or compaction is in progress, in which case the caller should
+        Don't call this during a commit or scan. It cancels any compaction in progress. Returns
+        False if a backup or compaction is still using the map, in which case the caller should
         retry later.
         """
         ...
@@ -356,8 +357,9 @@ class LmdbStore:
     def start_over(self, remove_file: Callable[[], None]) -> bool:
         """Replaces a damaged store with an empty one. Don't call this during a commit.
 
-        ``remove_file`` is called to dispose of the old file once it is closed. Returns False, and
-        keeps the file, if a snapshot, backup or compaction is still using it.
+        Any compaction in progress is cancelled. ``remove_file`` is called to dispose of the old
+        file once it is closed. Returns False, and keeps the file, if a snapshot, backup or
+        compaction is still using it.
         """
         if (compaction := self._compaction) is not None:
             compaction.cancel("the tables are damaged")
@@ -490,11 +492,11 @@ class LmdbSnapshot:
             self._peers.discard(self)
 
     def begin(self) -> None:
-        """Opens a transaction on the last commit. The caller holds the lock."""
+        """Opens a read transaction on the last commit. The caller must hold the shared lock."""
         self._reader = RowReader(self.env)
 
     def release(self) -> None:
-        """Ends the transaction. The caller holds the lock."""
+        """Ends the read transaction. The caller must hold the shared lock."""
         if self._reader is not None:
             self._reader.close()
             self._reader = None
@@ -527,7 +529,7 @@ class LmdbBackup:
 
     @property
     def reader(self) -> RowReader:
-        """The reader for the pinned commit. Raises ``OSError`` after ``release``."""
+        """The reader for the commit being backed up. Raises ``OSError`` after ``release``."""
         if self._reader is None:
             raise OSError("the copy was cancelled because the tables were closed")
         return self._reader

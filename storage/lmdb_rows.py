@@ -86,7 +86,10 @@ class RowReader:
         return None if packed is None else read(memoryview(packed))
 
     def scan(self, lower: bytes, upper: bytes | None = None) -> Generator[Row]:
-        """Yields the rows in ``[lower, upper)`` in ascending order. ``upper`` is optional."""
+        """Yields the rows in ``[lower, upper)`` in ascending order.
+
+        If ``upper`` is None, the scan continues to the last row.
+        """
         with self.txn.cursor() as cursor:
             has_entry = cursor.set_range(lower)
             while has_entry:

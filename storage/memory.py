@@ -243,4 +243,4 @@ class MemoryStorage:
         return MemoryStore(self._tables.setdefault(partition, MemoryTables()))
 
     def close(self) -> None:
-        """Does nothing, so that a restarted node finds its data."""
+        """Does nothing. The data is kept, so that a node can be restarted on this storage."""

@@ -83,13 +83,13 @@ class ObjectStore(Protocol):
         ...
 
     def delete(self, key: str) -> None:
-        """Deletes an object, if there is one."""
+        """Deletes an object. Does nothing if it doesn't exist."""
         ...
 
     def list(self, prefix: str) -> Iterator[ListedObject]:
-        """Yields objects whose keys begin with ``prefix``, sorted by key.
+        """Yields the objects whose keys begin with ``prefix``, sorted by key.
 
-        The latest writes may be missing.
+        Unlike ``get``, a listing may not reflect the most recent writes.
         """
         ...
 

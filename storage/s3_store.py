@@ -62,7 +62,10 @@ T = TypeVar("T")
 
 
 class _Missing(ConditionFailed):
-    """Raised if the object doesn't exist, which also fails a ``Match`` condition."""
+    """Raised if S3 reports that an object doesn't exist.
+
+    This is a ``ConditionFailed`` because a missing object can't satisfy a ``Match`` condition.
+    """
 
 
 class S3Options(msgspec.Struct, frozen=True, kw_only=True):
@@ -77,7 +80,7 @@ class S3Options(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class S3Store:
-    """An ``ObjectStore`` under a prefix of an S3 bucket."""
+    """An ``ObjectStore`` that keeps its objects in an S3 bucket, under an optional key prefix."""
 
     def __init__(self, options: S3Options) -> None:
         self._options = options

@@ -132,7 +132,7 @@ class WalStatistics(msgspec.Struct, frozen=True):
 
 
 def file_name(seq: int) -> str:
-    """Returns the path of a log file."""
+    """Returns the path of log file number ``seq``, relative to the data directory."""
     return f"{FOLDER}/{seq:016d}.log"
 
 
@@ -256,10 +256,10 @@ class Wal:
         self._checkpoint_file_seq = self._checkpoint_written
 
     def mark_frame(self) -> Frame:
-        """Returns a MARK frame with the id of the last synced group.
+        """Returns a MARK frame that contains the id of the last synced group.
 
-        It proves to recovery that the group was complete, so corruption in it isn't mistaken for a
-        torn tail.
+        Once written, the frame proves that the group was complete. Recovery then reports any damage
+        to the group as corruption, instead of mistaking it for an interrupted write.
         """
         name = self._synced_group.to_bytes(4, "little")
         return Frame(FrameType.MARK, 0, 0, 0, 0, 0, 0, 0, (name,))
@@ -329,13 +329,12 @@ class Wal:
     def ensure_spare(self) -> None:
         """Preallocates the next log file (the spare) and the reserve file, if they are missing.
 
-        The reserve file only takes up space, so that there is something to free when the disk fills
-        up.
+        The reserve file is a placeholder that is deleted when the disk fills up. The freed space
+        lets the tables be flushed, which in turn allows log files to be recycled.
 
         Raises:
-            DiskFullError: the last file is nearly full and there is no space for a spare, or there
-                is still no space for overwrites. The reserve has been deleted so that tables can
-                still be flushed, which in turn allows log files to be recycled.
+            DiskFullError: The last file is nearly full and there is no space for a spare, or an
+                earlier write failed for lack of space and the disk is still too full.
         """
         with self._files_lock:
             if self._lacks_blocks and not self._has_capacity(0):
@@ -530,8 +529,8 @@ class Wal:
 def free_space_for_start(disk: Disk) -> None:
     """Frees disk space so that a node can start, if less than ``DISK_RESERVE_BYTES`` is available.
 
-    This deletes the write-ahead log's reserve, spare and index files, so no records are lost. The
-    log must not be open.
+    This deletes the write-ahead log's reserve, spare and index files, none of which hold records
+    that are still needed. The log must not be open.
     """
     if disk.free_bytes() >= DISK_RESERVE_BYTES or not disk.exists(FOLDER):
         return
@@ -587,7 +586,7 @@ def log_damaged(seq: int, position: int, reason: str) -> LogDamaged:
 
 
 def list_file_seqs(disk: Disk) -> Iterator[int]:
-    """Yields the sequence numbers of the log files, ascending."""
+    """Yields the sequence numbers of the log files in ascending order."""
     for name in disk.list_folder(FOLDER):
         stem, dot, kind = name.partition(".")
         if dot and kind == "log" and stem.isdigit():

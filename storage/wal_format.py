@@ -102,7 +102,10 @@ class FrameHeader(msgspec.Struct, frozen=True):
 
 
 class FileHeader(msgspec.Struct, frozen=True, kw_only=True):
-    """Content of the first sector of a log file."""
+    """The header that occupies the first sector of a log file.
+
+    It identifies the file and its owner, and links the file's first frame to the previous file.
+    """
 
     format: int = WAL_FORMAT_VERSION
     file_seq: int

@@ -85,9 +85,11 @@ class FrameIndex(msgspec.Struct):
 def scan_frames(
     handle: File, nonce: int, start: int, end: int, size: int
 ) -> Iterator[tuple[int, FrameHeader]]:
-    """Yields the position and header of intact frames that begin in ``[start, end)``.
+    """Yields the position and header of each frame that begins in ``[start, end)``.
 
-    ``size`` is the end of the used part of the file.
+    ``size`` is the length of the used part of the file. Frame bodies aren't verified. A header that
+    is corrupt or has the wrong nonce is treated as padding, or ends the scan if it is on a sector
+    boundary.
     """
     position = start
     window, window_at = b"", 0

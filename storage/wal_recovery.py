@@ -229,7 +229,7 @@ class _LogScan:
         )
 
     def rewrite_last_group(self) -> None:
-        """Writes and syncs the last group again, because its sync may have failed."""
+        """Rewrites and syncs the last group, which may exist only in the page cache."""
         file = self.files[-1].file
         if self._last_group is not None:
             start, end = self._last_group

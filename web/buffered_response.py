@@ -74,7 +74,10 @@ class _Collector:
         self._body = bytearray()
 
     def watch(self, timeout: Timeout) -> None:
-        """Fails the request if it makes no progress for the duration of the timeout."""
+        """Starts a timer that fails the request if it makes no progress between two checks.
+
+        The checks are ``timeout.seconds`` apart, so detecting a stall can take up to twice as long.
+        """
         was_queued = self.stream.is_queued
 
         def progress() -> tuple[int, int, int]:

@@ -92,7 +92,7 @@ class ClientConnection(asyncio.Protocol):
         return len(self._streams)
 
     def unsent_bytes(self) -> int:
-        """Returns the number of bytes buffered by flow control and the transport."""
+        """Returns the number of outgoing bytes held back by flow control or by the transport."""
         buffered = self._transport.get_write_buffer_size() if self._transport is not None else 0
         return buffered + sum(map(self.codec.pending_bytes, self._streams))
 
@@ -100,7 +100,10 @@ class ClientConnection(asyncio.Protocol):
         return self.is_responsive and not self.is_retired() and self.codec.can_open()
 
     def has_capacity(self) -> bool:
-        """Returns whether there is room for another stream, even if a ping is overdue."""
+        """Returns whether there is room for another stream.
+
+        Unlike ``can_open``, this ignores whether the peer is responding to pings.
+        """
         return not self.is_retired() and self.codec.can_open()
 
     def is_retired(self) -> bool:
@@ -241,7 +244,7 @@ class ClientConnection(asyncio.Protocol):
 
     @property
     def is_reading(self) -> bool:
-        """False while reading is paused for backpressure, which also delays ping responses."""
+        """True unless reading is paused for backpressure, when even ping responses go unread."""
         return not self._is_read_paused
 
     def ping(self) -> None:

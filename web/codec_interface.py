@@ -151,7 +151,10 @@ Event = (
 
 
 class ClientCodec(Protocol):
-    """The client side of one connection. The codec assigns the stream ids."""
+    """Serializes requests and parses responses for one connection, without performing I/O.
+
+    The codec assigns the stream ids.
+    """
 
     http_version: str
     # The maximum number of concurrent streams, which an HTTP/2 server advertises.
@@ -223,7 +226,7 @@ class ClientCodec(Protocol):
 
 
 class ServerCodec(Protocol):
-    """The server side of one connection."""
+    """Parses requests and serializes responses for one connection, without performing I/O."""
 
     http_version: str
 

@@ -25,7 +25,7 @@ _MODULES = {
 
 
 class _CodecModule(Protocol):
-    """The interface of a codec module."""
+    """A module that provides ``Client`` and ``Server`` codecs for one HTTP version."""
 
     Client: Callable[[bool], ClientCodec]
     Server: Callable[..., ServerCodec]

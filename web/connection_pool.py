@@ -126,7 +126,10 @@ class HttpClient:
         return sum((pool.statistics() for pool in self._pools.values()), ClientStatistics())
 
     def close(self) -> None:
-        """Closes every connection, and fails all open and queued streams."""
+        """Closes all connections, and fails their open and queued streams.
+
+        In-process requests aren't affected.
+        """
         for pool in self._pools.values():
             pool.close()
 

@@ -20,10 +20,11 @@ _CHECKS = 10  # The number of checks per deadline period.
 
 
 class DeliveryDeadline:
-    """Ensures that data on a connection arrives within ``limit_ms`` or not at all.
+    """Calls ``on_timeout`` if sent data is outstanding and no TCP ACK arrives for ``limit_ms``.
 
-    Two round trips are added to the limit to allow for distant peers. ``on_timeout`` must close the
-    transport.
+    ``on_timeout`` must close the transport, which discards the data so that it can't arrive late.
+    Two round trips are added to the limit to allow for distant peers. The timeout relies on TCP
+    statistics, so it works only on Linux.
     """
 
     def __init__(
@@ -54,9 +55,10 @@ class DeliveryDeadline:
             self._arm()
 
     def on_close(self) -> None:
-        """Prepares the socket for a graceful close, so that the last bytes written are delivered.
+        """Allows a graceful close if the peer has acknowledged all the data sent so far.
 
-        If earlier data is still unacknowledged, closing the socket still resets the connection.
+        Call this before the final write, so that those bytes are still delivered. If any data is
+        unacknowledged, closing the socket resets the connection instead.
         """
         if ack_silence(self._transport) is None:
             deliver_on_close(self._transport)

@@ -20,6 +20,8 @@ def find_backend(alias: str | None, *, may_be_removed: bool = False) -> "Backend
     ``may_be_removed``, an unknown alias also falls back to the only perdure backend, because a
     stored message can outlive the settings that it was written with.
 
+    If a test's settings have replaced the backend, this returns a new one with default options.
+
     Raises:
         ImproperlyConfigured: There is no such backend.
     """

@@ -1,4 +1,4 @@
-"""Sends the tasks enqueued in a transaction using bulk requests.
+"""Uses bulk requests to send the tasks that were enqueued during a transaction.
 
 Only consecutive tasks are grouped into a request. Queues start tasks in the order they arrive, so
 regrouping them would change the order in which they run.

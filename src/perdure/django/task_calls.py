@@ -72,7 +72,7 @@ def arun_task(
     task: TaskLike[P, R], /, *args: P.args, **kwargs: P.kwargs
 ) -> Coroutine[object, None, R]: ...
 def arun_task(task: Any, /, *args: Any, **kwargs: Any) -> Any:
-    """Runs a Django task from an async handler. Await the result. See ``run_task``.
+    """Like ``run_task``, but for async handlers. Returns an awaitable for the task's result.
 
         texts = await asyncio.gather(*(arun_task(read_page, page) for page in pages))
 
