@@ -99,7 +99,7 @@ class Exchange:
 
     @property
     def remote(self) -> str:
-        """The client's address, for log messages."""
+        """The peer's address as ``host:port``, for log messages. It is empty if unknown."""
         return address_of(self.get_extra_info("peername"))
 
     def header(self, name: bytes) -> bytes | None:
@@ -132,7 +132,7 @@ class Exchange:
         self.is_held = True
 
     def resume(self) -> None:
-        """Releases a held request to the application as soon as its body is complete."""
+        """Undoes ``hold``, so that the application gets the request once its body is complete."""
         self.is_held = False
         if self.on_resume is not None and not self.is_finished:
             self.on_resume()
@@ -142,7 +142,7 @@ class Exchange:
         return self._connection.get_extra_info(name)
 
     def consumed(self, size: int) -> None:
-        """Reports ``size`` bytes of a streamed body as processed."""
+        """Marks ``size`` bytes of a streamed request body as processed, so more can be read."""
         self._connection.consumed(size)
 
     def respond(self, status: int, headers: Headers, body: bytes = b"") -> None:
@@ -163,8 +163,9 @@ class Exchange:
     def is_writable(self) -> bool:
         """True while the client is keeping up with the response.
 
-        Writing is allowed regardless, but the data is buffered and counts towards the server's
-        memory limit.
+        If you read this while it is false, ``on_writable`` is called once the client catches up.
+        You can still write in the meantime, but the data is buffered and counts towards the
+        server's memory limit.
         """
         return self._connection.is_writable(self._stream)
 

@@ -150,7 +150,7 @@ class _Http2:
         return []
 
     def _is_http2(self, data: bytes) -> bool:
-        """Returns False if the peer's first frame isn't SETTINGS.
+        """Collects the peer's first bytes, and returns False if its first frame isn't SETTINGS.
 
         Without this check, h2 would read arbitrary bytes as a frame length and wait for that much
         data.

@@ -83,7 +83,7 @@ class _Flow:
         self._is_blocked = False
 
     def is_writable(self, _: object = None) -> bool:
-        """Returns whether the sender should write more.
+        """Returns whether the sender may write more. If not, ``on_writable`` is called later.
 
         The unused argument lets both sides expose this directly as their ``is_writable`` method.
         """

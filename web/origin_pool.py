@@ -60,7 +60,7 @@ class PoolContext(msgspec.Struct, frozen=True):
 
 
 class Pool:
-    """Manages the connections to one origin, and queues streams until one is available."""
+    """Manages the connections to one origin, and queues streams until a connection has room."""
 
     def __init__(self, origin: Origin, context: PoolContext) -> None:
         self.origin = origin
@@ -91,10 +91,9 @@ class Pool:
             self._add_connections()
 
     def on_capacity(self, connection: ClientConnection) -> None:
-        """Called when a connection may have room for more streams. Opens any that are queued.
+        """Opens queued streams. This is called whenever a connection may have room for more.
 
-        If the connection no longer accepts new streams, it is closed once its last one has
-        finished.
+        A connection that no longer accepts new streams is closed once it has no open streams left.
         """
         if connection.is_closed:
             return
@@ -109,7 +108,10 @@ class Pool:
             self._open_waiting()
 
     def on_closed(self, connection: ClientConnection) -> None:
-        """Removes a lost connection, and replaces it if streams are queued."""
+        """Removes a closed connection, and finds or opens another for any queued streams.
+
+        If the connection was never used, this is handled as a failure to connect instead.
+        """
         if connection in self._connections:
             self._connections.discard(connection)
             self._closed_statistics += _statistics_of(connection, lost=1)

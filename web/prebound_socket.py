@@ -9,7 +9,7 @@ BACKLOG = 1024
 
 
 class HeldPort:
-    """A listening port whose connections wait in the kernel's backlog until ``serve``."""
+    """A listening port that leaves clients in the kernel's backlog until ``serve`` is called."""
 
     def __init__(self) -> None:
         self._make_protocol: Callable[[], asyncio.BaseProtocol]

@@ -62,8 +62,8 @@ class Relay:
     def _poll(self) -> None:
         """Aborts connections whose data may have gone stale while this process was paused.
 
-        If the process was suspended or blocked since the previous call, every pair with unread data
-        from its node is aborted.
+        A gap of more than ``RELAY_PAUSE_MS_MAX`` since the previous call counts as a pause. Only
+        connections with unread data from the other node are affected.
         """
         if self._was_paused():
             for pair in list(self._pairs):

@@ -17,7 +17,7 @@ CONNECTED_DOMAIN = ".connected.invalid"
 
 
 class Origin(msgspec.Struct, frozen=True):
-    """The server to connect to."""
+    """A server's scheme, host, port and HTTP version. Each origin has its own connection pool."""
 
     scheme: str
     host: str
@@ -157,9 +157,9 @@ class RequestStream:
                 self._connection.reset(self)
 
     def is_writable(self) -> bool:
-        """Returns whether the caller should write more now.
+        """Returns whether there is buffer space for more of the request body.
 
-        If not, ``on_writable`` is called later.
+        If this returns False, the listener's ``on_writable`` is called once there is space again.
         """
         if self._connection is None:
             self._is_blocked = self.buffered_bytes >= STREAM_PENDING_BYTES_HIGH
@@ -167,7 +167,7 @@ class RequestStream:
         return self._connection.is_writable(self)
 
     def consumed(self, size: int) -> None:
-        """Reports ``size`` bytes of the response body as processed."""
+        """Marks ``size`` bytes of the response body as processed, so that more can be read."""
         if self._connection is not None and not self._is_closed:
             self.unconsumed -= size
             self._connection.consumed(size)

@@ -111,7 +111,7 @@ class ArrivingPool(Pool):
         self._count_workers(is_lost=is_lost)
 
     def _drop_silent(self, worker_id: str) -> None:
-        """Drops a worker's unresponsive connections, unless they receive data soon.
+        """Gives a worker's unresponsive connections ``OVERDUE_PING_MS`` to respond or be dropped.
 
         This is called when the worker opens a new connection, which proves that its event loop is
         running. Connections that still don't answer pings must be broken, even if a proxy is
@@ -146,10 +146,13 @@ class ArrivingPool(Pool):
         self._preferred = min(ranks, default=(False, False))
 
     def _choose_connection(self) -> ClientConnection | None:
-        """Picks the least busy worker, and returns its oldest connection with spare capacity.
+        """Picks a worker, and returns its oldest connection with spare capacity, or None.
 
-        Spreading a worker's streams over its connections would use about 12% more CPU time. If
-        there are many workers, each call compares only the next few in the rotation.
+        Regular workers are preferred to fallback workers, then those in this zone, and then the
+        least busy. If there are many workers, each call compares only the next few in the rotation.
+
+        Filling one connection at a time is cheaper: spreading a worker's streams over all of its
+        connections would use about 12% more CPU time.
         """
         best, lowest = None, ((True, True), 0)
         compared = passed = 0

@@ -129,7 +129,7 @@ class HttpServer:
         self._begin_checks()
 
     async def adopt(self, connected: socket.socket) -> None:
-        """Serves a connection that another process has accepted."""
+        """Serves a connection that has already been accepted, for example by another process."""
         self._begin_checks()
         loop = asyncio.get_running_loop()
         try:
@@ -208,7 +208,7 @@ class HttpServer:
             incoming.exchange.reject(503, "the server is receiving too much data: try again later")
 
     def stop_accepting(self) -> None:
-        """Closes the listening socket, but keeps serving existing connections.
+        """Starts closing the listening socket, but keeps serving existing connections.
 
         Connections in the kernel's backlog are accepted and served too. They would otherwise be
         reset, and their clients couldn't tell whether a request had been processed.
@@ -223,8 +223,9 @@ class HttpServer:
         """Stops listening and winds down connections, so clients can move to another server.
 
         Requests in progress are allowed to finish. Recently used HTTP/1.1 connections stay open for
-        up to ``idle_seconds``, in case a request is in flight. If a client has yet to send its
-        first request, which it wouldn't retry, the wait is at least ``LAST_REQUEST_MS``.
+        up to ``idle_seconds``, in case a request is in flight. Clients don't retry the first
+        request on a connection, so if any connection is still unused, ``idle_seconds`` is raised to
+        at least ``LAST_REQUEST_MS``.
         """
         self.stop_accepting()
         self.is_retiring = True

@@ -253,7 +253,7 @@ class ServerConnection(asyncio.Protocol):
         return transport
 
     def consumed(self, size: int) -> None:
-        """Reports bytes of a streamed request body as processed."""
+        """Marks ``size`` bytes of a streamed request body as processed, so more can be read."""
         self._unconsumed_bytes -= size
         if self._is_read_paused:
             self._update_reading()
@@ -271,7 +271,11 @@ class ServerConnection(asyncio.Protocol):
             self._schedule_flush()
 
     def is_writable(self, stream: int) -> bool:
-        """Returns whether the client is keeping up with a streamed response."""
+        """Returns whether the client is keeping up with a streamed response.
+
+        If it isn't, this arranges for the exchange's ``on_writable`` to be called once it catches
+        up.
+        """
         if stream not in self.streaming or self._codec is None:
             return False
         size = self._unsent.size + self._unflushed_bytes
@@ -565,13 +569,16 @@ class _UnsentBytes:
         self.size += size
 
     def measure(self, codec: ServerCodec, transport: asyncio.WriteTransport) -> None:
-        """Updates the count from the actual buffer sizes."""
+        """Updates ``size`` and the server-wide total from the codec's and transport's buffers."""
         size = transport.get_write_buffer_size() + codec.unsent_bytes()
         if size != self.size:
             self.add(size - self.size)
 
     def stalled_for(self, transport: asyncio.WriteTransport, now: float) -> float:
-        """Returns the number of seconds for which buffered output has made no progress."""
+        """Returns the number of seconds since the buffered output last made progress.
+
+        Progress is detected by comparing with the previous call, so call this periodically.
+        """
         buffered = transport.get_write_buffer_size()
         sent = (self.written - buffered, self.size - buffered)
         if not self.size or sent != self._sent:

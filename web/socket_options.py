@@ -94,10 +94,11 @@ def ack_silence(transport: asyncio.Transport) -> tuple[float, float] | None:
 
 
 def is_host_alive(transport: asyncio.Transport, since_s: float) -> bool:
-    """Returns whether the peer's kernel is sending ACKs, even if its process is blocked.
+    """Returns whether the peer's kernel is still acknowledging data, even if its process is stuck.
 
-    ``since_s`` is the number of seconds since data was sent. Returns False on platforms that don't
-    report acknowledgements.
+    This is true if all sent data has been acknowledged, or if an ACK arrived in the last
+    ``since_s`` seconds. It is always true for a Unix socket. For TCP, it is always false on
+    platforms that don't report acknowledgements.
     """
     sock = socket_of(transport)
     if sock is not None and sock.family == _AF_UNIX:

@@ -131,11 +131,11 @@ class TlsProtocol(asyncio.Protocol):
         self._flush()
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
-        """Replaces the protocol that receives the decrypted data, as after an HTTP upgrade."""
+        """Replaces the protocol that receives decrypted data, for example after an upgrade."""
         self._protocol = cast(asyncio.Protocol, protocol)
 
     def end(self) -> None:
-        """Sends close_notify, and discards any further input."""
+        """Sends the TLS ``close_notify`` alert, and discards any further input."""
         self._is_ended = True
         if self.session is not None:
             with suppress(ssl.SSLError):  # Don't wait for the client's close_notify.

@@ -144,9 +144,12 @@ def read_stamps(paths: Iterable[Path]) -> tuple[FileStamp, ...]:
 
 @contextmanager
 def _open_pem(path: Path, section: str) -> Iterator[Path]:
-    """Validates a PEM file, and yields a path that OpenSSL can read.
+    """Yields a path from which OpenSSL can read a PEM file.
 
     A file that isn't plain UTF-8 is converted to a temporary copy.
+
+    Raises:
+        InvalidConfiguration: The file is unreadable, or lacks the PEM section named ``section``.
     """
     with explaining_failures(path):
         original = read_bytes(path)
@@ -166,7 +169,8 @@ def _open_pem(path: Path, section: str) -> Iterator[Path]:
 def _temporary_copy(content: bytes) -> Iterator[Path]:
     """Yields the path of a private temporary file that contains ``content``.
 
-    On Linux, the file exists only in memory, which keeps private keys off the disk.
+    Where ``os.memfd_create`` is available, the file exists only in memory, which keeps private keys
+    off the disk.
     """
     from tempfile import TemporaryDirectory, TemporaryFile
 

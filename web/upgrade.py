@@ -127,7 +127,10 @@ class SingleRequest(asyncio.Protocol):
         self._body = b""
 
     async def send(self, transport: asyncio.Transport) -> Answer:
-        """Sends the request, and then closes the connection unless it was upgraded."""
+        """Sends the request over ``transport``, and returns the response.
+
+        The connection is closed afterwards, unless it was upgraded.
+        """
         if transport.is_closing():
             raise ConnectionResetError("the server has closed the connection")
         try:
@@ -229,10 +232,11 @@ def _follow_link(path: str) -> tuple[str, int | None]:
 
 
 async def _connect_unix(path: str, link_owner: int | None) -> asyncio.Transport:
-    """Connects to a Unix socket.
+    """Connects to a Unix socket, optionally verifying which user is listening on it.
 
-    A symlink may point into a temporary directory, where any user can replace a deleted socket. If
-    ``link_owner`` is given, the listening process must therefore belong to that user.
+    If ``link_owner`` is given and the listening process has a different user id, this raises
+    ``PermissionError``. The check protects sockets in a shared temporary directory, where any user
+    could replace one that has been deleted.
     """
     transport, _ = await asyncio.get_running_loop().create_unix_connection(asyncio.Protocol, path)
     if link_owner is not None and link_owner != peer_user(transport.get_extra_info("socket")):

@@ -425,7 +425,7 @@ class Server(_Http2):
             events.append(End(stream))
 
     def _reject_head(self, events: list[Event]) -> bool:
-        """Responds with 431 if oversized headers caused a parse error. Returns whether it did.
+        """Responds with 431 and returns True if a parse error was caused by oversized headers.
 
         zttp can still send after such an error, but can no longer receive. Complete requests
         therefore still get their responses, and incomplete ones are refused.
