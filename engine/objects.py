@@ -81,7 +81,7 @@ def patch_state(context: ApplyContext, command: PatchState) -> None:
 
 
 def apply_mutation(context: ApplyContext, group: bytes, mutation: WaitingMutation) -> None:
-    """Replaces an object's state, unless it has changed since the operator read it."""
+    """Replaces an object's state, unless the mutation expects a different version of that state."""
     if mutation.version is not None:
         known = state_version([(e.key, e.value) for e in state_entries(context.store, group)])
         if known != mutation.version:
@@ -100,9 +100,9 @@ def state_version(entries: list[tuple[bytes, bytes]]) -> str:
 
 
 def get_promise(context: ApplyContext, group: bytes, name: str, sink: CallerSink) -> Result | None:
-    """Returns a promise's result, or None if the promise is pending.
+    """Returns a promise's result, or registers ``sink`` to receive it later and returns None.
 
-    In the latter case, ``sink`` is registered to receive the result later.
+    The promise is created if it doesn't exist yet.
     """
     suffix = text_suffix(name)
     promise = context.store.promises.get(group, suffix)

@@ -208,10 +208,10 @@ def end_run(context: ApplyContext, command: Complete) -> None:
 
 
 def request_run_results(context: ApplyContext, address: InvocationId) -> list[RequestResult]:
-    """Builds messages that ask for the results of a schedule's active runs again.
+    """Builds messages that re-request the results of a schedule's active runs.
 
-    This is needed after data loss, when a result may never arrive otherwise. A run that was itself
-    lost counts as failed.
+    After data loss, these results might otherwise never arrive. A run that was itself lost counts
+    as failed.
     """
     key = schedule_key(split_schedule_address(address))
     row = context.store.schedules.get(key)
@@ -300,7 +300,7 @@ class Runs:
         self._set_times(until_ms, 0, 0 if row.paused_at_ms else max(now_ms, 1), "")
 
     def set_plan(self, plan: SchedulePlan) -> None:
-        """Stores a plan's next run time, and records the times that have already run.
+        """Stores a plan's next run time, and marks the plan's runs as having happened.
 
         If the schedule has been paused in the meantime, it gets no next run time.
         """
@@ -311,10 +311,11 @@ class Runs:
         self._row = msgspec.structs.replace(self._row, ran=ran)
 
     def _spans(self, plan: SchedulePlan) -> tuple[tuple[int, int], ...]:
-        """Returns ``Schedule.ran``, the time ranges already executed, with a plan's runs added.
+        """Returns the time ranges whose runs have happened, including the runs in ``plan``.
 
-        If there are too many ranges, the earliest is dropped. Ranges are never dropped merely for
-        being old, because a clock that is ahead would make recent ones look old.
+        This is the new value of ``Schedule.ran``. If there are too many ranges, the earliest is
+        dropped. Ranges are never dropped merely for being old, because a clock that is ahead would
+        make recent ones look old.
         """
         spans, until_ms = list(self._row.ran), self._row.planned_until_ms
         times = [run.planned_ms for run in plan.runs if run.call is not None or run.reason]
@@ -434,7 +435,10 @@ class Runs:
         return RunStatus.QUEUED, ""
 
     def _is_backfilling(self) -> bool:
-        """Returns whether a backfill is running, during which new runs are queued."""
+        """Returns whether any active run is part of a backfill.
+
+        During a backfill, the ``SKIP`` policy queues new runs instead of skipping them.
+        """
         runs = (self._table.get(self._key, run_suffix(each)) for each in self._running)
         return any(run is not None and run.cause == RunCause.BACKFILL for run in runs)
 
@@ -484,10 +488,10 @@ class Runs:
         self._context.send(call.id, call)
 
     def _note_unique_key(self, planned_ms: int, call: Invoke) -> bytes:
-        """Returns a call's unique key, or empty bytes if it has none.
+        """Marks the runs that a call replaces as ``CANCELING``, and returns the call's unique key.
 
-        If the call replaces the key's holder, earlier runs with that key are marked as
-        ``CANCELING``.
+        Only a call with the ``replace`` policy replaces earlier runs with the same key. Returns
+        empty bytes if the call has no unique key.
         """
         options, version = call.coalescing, self._context.store.apply_version
         if options is None or not options.on_conflict or version < TRIGGER_OPTIONS:
@@ -502,7 +506,10 @@ class Runs:
 
     @cached_property
     def _running_by_key(self) -> dict[bytes, list[int]]:
-        """The active runs by unique key, cached so that a backfill reads them only once."""
+        """The planned times of the active runs, grouped by unique key.
+
+        This is cached so that a backfill reads the runs only once.
+        """
         times: dict[bytes, list[int]] = {}
         for planned_ms in self._running:
             if (run := self._table.get(self._key, run_suffix(planned_ms))) is not None:

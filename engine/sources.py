@@ -82,10 +82,10 @@ def ingest(context: ApplyContext, command: Ingest) -> Ingested:
 
 
 def _count_samples(command: Ingest, era: int) -> int:
-    """Returns how many calls in a batch will report their completion for backpressure.
+    """Returns the number of calls in a batch that were sampled for backpressure.
 
-    Calls that were prepared before the count was last reset have an older ``era``, and are
-    excluded.
+    Calls prepared before the source partition's sample count was last reset have an older ``era``,
+    and are excluded.
     """
     return sum(call.sink is not None and call.sink.completion_id == era for call in command.calls)
 

@@ -186,7 +186,11 @@ class StateMachine:
         return outcome, context.actions
 
     def _is_next(self, context: ApplyContext, origin: Origin) -> bool:
-        """Acknowledges a message from another partition, and returns False if it's a duplicate."""
+        """Records and acknowledges a message from another partition, and returns whether it's new.
+
+        Raises:
+            InvariantViolation: An earlier message from that partition is missing.
+        """
         counter = inbound_counter(origin.partition)
         last = self._store.sequences.get(counter) or 0
         # Duplicates are acknowledged too, because the first acknowledgement may have been lost.

@@ -120,10 +120,10 @@ def delete_journal(removal: Removal) -> None:
 
 
 def begin_outcome_index(store: PartitionStore) -> None:
-    """Records which invocations may be missing from the newly enabled ``outcomes`` index.
+    """Records the creation time up to which the newly enabled ``outcomes`` index is incomplete.
 
-    This stores the latest creation time of any invocation that has already completed. These
-    invocations aren't added to the index, because a single log record would have to read them all.
+    Invocations that have already completed aren't added to the index, because a single log record
+    would have to read them all.
     """
     # The current time isn't a safe upper bound, because the clock may have been set back.
     completed = store.statuses.keys_back(bytes((Status.COMPLETED,)), bytes((Status.COMPLETED + 1,)))

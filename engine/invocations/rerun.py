@@ -38,7 +38,7 @@ def rerun(context: ApplyContext, command: Rerun) -> Accepted | OperatorResult:
     """Starts a rerun, or returns the reason why it can't start.
 
     ``COMPLETED`` means that the invocation has already been retried, or that the run to be
-    interrupted has already ended.
+    interrupted has already ended. Repeating a request whose rerun got a new id has no effect.
     """
     row = context.store.invocations.get(command.id)
     if row is None:

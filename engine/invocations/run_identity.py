@@ -1,6 +1,7 @@
 """Assigns each run its own random seed and awakeable numbers.
 
-Retained commands keep their original values, so that they replay deterministically.
+The commands that a rerun retains from the old journal keep their original seeds and numbers, so
+that they replay deterministically.
 """
 
 import msgspec

@@ -38,7 +38,10 @@ def inherited(
     new_id: InvocationId,
     pin: Pin | None,
 ) -> dict[str, Any]:
-    """Returns the initial fields of a ``Handover``, before the transition modifies them."""
+    """Returns the ``Handover`` constructor arguments common to reruns and ``continue_as_new``.
+
+    These are initial values, mostly taken from the old run. The transition may modify them.
+    """
     return {
         "context": context,
         "id": target,
@@ -76,7 +79,10 @@ def begin_run(handover: ContinueHandover | RerunHandover) -> None:
 
 
 def _write_entries(handover: ContinueHandover | RerunHandover) -> Spec:
-    """Writes the new run's journal, and returns its final spec."""
+    """Writes the new run's journal, and returns its final spec.
+
+    A rerun also resumes waiting for any retained commands that have no result yet.
+    """
     context, target, entries = handover.context, handover.new_id, handover.entries
     is_unfinished = not isinstance(handover.row, Completed)
     commands = sum(is_command(entry.type) for entry in entries)

@@ -231,6 +231,9 @@ def _set_latest(
 
 
 def _latest_key(invocation: InvocationId, unique_key: bytes) -> InvocationId:
-    """Returns the key in ``joined`` for the latest invocation with a unique key."""
+    """Returns the key of the ``joined`` row that stores a unique key's latest invocation.
+
+    ``invocation`` only supplies the partition key.
+    """
     digest = blake2b(unique_key, digest_size=INVOCATION_ID_BYTES - PARTITION_KEY_BYTES).digest()
     return InvocationId(invocation[:PARTITION_KEY_BYTES] + digest)

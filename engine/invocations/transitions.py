@@ -53,9 +53,10 @@ _UNSTARTED = (Status.SCHEDULED, Status.INBOXED)
 
 
 class If(NamedTuple, Generic[T]):
-    """A cell that runs only if an attribute of the transition is truthy.
+    """A transition table cell that calls ``action`` only if ``attribute`` is truthy.
 
-    Most invocations use few resources, and this spares them the function calls for the rest.
+    ``attribute`` is a dotted path on the action's argument, such as ``spec.unique``. Most
+    invocations use few resources, so the check saves many function calls.
     """
 
     attribute: str

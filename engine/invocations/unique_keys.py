@@ -100,7 +100,11 @@ def _resolve_conflict(
 def _repeat(
     context: ApplyContext, command: Invoke, options: CoalescingOptions, shared: InvocationId
 ) -> Existing:
-    """Responds to a duplicate call without affecting the key's holder."""
+    """Handles a duplicate of a call that has already created or joined the invocation ``shared``.
+
+    The caller receives that invocation's result, or waits for it. The key's holder is never
+    replaced.
+    """
     row = context.store.invocations.get(shared)
     # Before apply version 7, an invocation that is replaced before it starts leaves no row.
     existing = (

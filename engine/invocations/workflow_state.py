@@ -83,12 +83,16 @@ def drop_unless_retained(end: Termination) -> None:
 
 
 def delete(removal: Removal) -> None:
-    """Deletes a workflow's state and promises."""
+    """Deletes a removed workflow's state and promises, unless a newer workflow has its key."""
     drop_workflow(removal.context, removal.id, removal.spec)
 
 
 def drop_workflow(context: ApplyContext, target: InvocationId, spec: Spec) -> None:
-    """Deletes a workflow's state and promises. Does nothing for other kinds of invocation."""
+    """Deletes a workflow's state and promises, unless a newer workflow has taken over its key.
+
+    Values saved for rollback are deleted in either case. Does nothing if the invocation isn't a
+    workflow.
+    """
     if spec.target.kind == HandlerKind.WORKFLOW_RUN:
         if not is_superseded(context.store, target, spec):
             objects.drop_object(context.store, context.object_of(spec))
@@ -136,9 +140,10 @@ def roll_back_state(
 def roll_back_promises(
     context: ApplyContext, group: bytes, journal: list[Entry], cut: int, continued_lsn: int
 ) -> None:
-    """Deletes the result of each promise first used at or after journal index ``cut``.
+    """Deletes the result of each promise that only entries from index ``cut`` onwards depend on.
 
-    Results from before the workflow continued as new belong to its earlier runs, and are kept.
+    An earlier peek that found no result doesn't count as a dependency. Results from before the
+    workflow continued as new belong to its earlier runs, and are kept.
     """
     is_kept: dict[str, bool] = {}
     for index, entry in enumerate(journal):

@@ -91,10 +91,10 @@ def is_reserved(store: PartitionStore, spec: Spec) -> bool:
 
 
 def adopt(store: PartitionStore, key_id: InvocationId) -> None:
-    """Registers a workflow that was started before key reuse was enabled as its key's latest use.
+    """Registers a completed workflow that predates key reuse as the latest use of its key.
 
-    Such a workflow has no ``Use`` rows, so they are created here. Does nothing unless the workflow
-    has completed.
+    A workflow started before reuse was enabled has no ``Use`` rows, so they are created here. Does
+    nothing if the key has no such workflow, or if it hasn't completed.
     """
     latest = resolve_key(store, key_id)
     if latest == key_id and isinstance(store.invocations.get(key_id), Completed):

@@ -1,10 +1,13 @@
 """Hierarchical round-robin scheduling, which decides which invocation in a pool starts next.
 
-Pools form a tree (see ``engine/tables/pools.py``). Each node has FIFO *lines* of its children,
-separated by priority. A branch has an entry, or *turn*, in its parent's line if and only if it has
-a free slot and something ready to start. To choose an invocation, the scheduler descends from the
-root, takes the first branch at each level and moves it to the back of the line. Full branches are
-never visited, so each operation takes a few lookups regardless of how many invocations are waiting.
+Pools form a tree whose leaves are queues of invocations (see ``engine/tables/pools.py``). A node's
+children are its *branches*. They wait in the node's FIFOs, or *lines*, which are separated by
+priority. A branch has an entry, or *turn*, in its parent's line only while it has a free slot and
+something ready to start.
+
+To choose an invocation, the scheduler descends from the root, takes the first branch at each level
+and moves it to the back of the line. Full branches are never visited, so each operation takes a few
+lookups regardless of how many invocations are waiting.
 
 Rule changes and rate limits can make the lines stale. Turns are therefore validated when they are
 used, and ``refresh`` adds any that are missing.
@@ -82,8 +85,8 @@ class PoolTree:
     def take_slot(self, pools: tuple[bytes, ...], queue: bytes, is_new: bool) -> bool:
         """Tries to acquire a slot in each of the pools, and returns whether it succeeded.
 
-        This fails if a pool is at its limit or other invocations are queued ahead. An exclusive
-        call that hasn't started also requires its object to be unlocked.
+        No slots are acquired if any pool is at its limit or on hold, or if other invocations are
+        queued ahead. An exclusive call that hasn't started also requires its object to be unlocked.
         """
         if not self._has_slot(pools, queue, is_new, may_overtake=False):
             return False
@@ -230,8 +233,8 @@ class PoolTree:
     def refresh(self, key: bytes) -> None:
         """Updates the scheduler's view of a pool or queue after its state has changed.
 
-        The branch ``key`` is added to those of its parent's FIFOs for which it can now start work,
-        and removed from the others. Any change is propagated up to the root.
+        The parent has a FIFO for each priority and kind of work. The branch ``key`` joins each FIFO
+        for which it has work ready, and leaves the others. Any change is propagated up to the root.
         """
         while (parent := parent_of(key)) is not None:
             row = self._store.pools.get(key) or EMPTY
@@ -336,7 +339,8 @@ class PoolTree:
     def _walk(self, root: bytes) -> tuple[list[bytes], FifoRange] | None:
         """Finds the next queue to serve, or returns None if nothing can start.
 
-        Returns the keys on the path from the root to the queue, and the FIFO within that queue.
+        Returns the keys on the path from the root to the queue, and the FIFO within that queue. Any
+        stale branches found along the way are refreshed.
         """
         store = self._store
         while (row := store.pools.get(root)) is not None:
@@ -362,10 +366,10 @@ class PoolTree:
         return None
 
     def _startable(self, key: bytes, row: Pool) -> tuple[int, ...]:
-        """Returns which of its parent's FIFOs a branch should be queued in.
+        """Returns the numbers of the parent's FIFOs in which a branch should be queued.
 
-        Each FIFO number identifies a priority level and a kind of work that the branch could start
-        now.
+        Each number identifies a priority and a kind of work that the branch could start now. If the
+        branch is blocked by its rate limit, it is also marked as needing a wake-up.
         """
         if not row.lines or row.held_until_ms:
             return ()
@@ -391,9 +395,10 @@ class PoolTree:
         return numbers
 
     def _choose_priority(self, root: bytes, row: Pool, numbers: tuple[int, ...]) -> int:
-        """Picks the priority to serve next, from those with work in the FIFOs ``numbers``.
+        """Picks the priority to serve next. ``numbers`` lists the FIFOs that have work ready.
 
-        This is normally the highest, but periodically a lower one is picked to prevent starvation.
+        The highest priority normally wins, but a lower one is picked periodically to prevent
+        starvation.
         """
         if len(numbers) == 1:
             return numbers[0] & PRIORITY_LOWEST
@@ -423,7 +428,7 @@ class PoolTree:
     # --- Turns and lines --------------------------------------------------------------------------
 
     def _rotate_branch(self, key: bytes, priority: int) -> None:
-        """Moves a branch that was just served to the back of its parent's FIFOs for a priority.
+        """Moves a branch that was just served behind its siblings of the same priority.
 
         The branch stays in front if its weight allows it to start another invocation. It is removed
         from any FIFO for which it has nothing left to start.
@@ -534,7 +539,7 @@ class PoolTree:
         return _with_line(row, FifoRange(number, head, line.tail, line.count - 1))
 
     def _first(self, key: bytes, line: FifoRange) -> bytes:
-        """Returns the first value in a FIFO. Its ``head`` position is always occupied."""
+        """Returns the first value in a non-empty FIFO, which is always at position ``head``."""
         value = self._store.pool_turns.get(turn_key(key, line.number, line.head))
         invariant(value is not None, "the head of a line has a value", key=key)
         assert value is not None
@@ -546,7 +551,7 @@ def _has_capacity(row: Pool, rule: Rule) -> bool:
 
 
 def _is_resuming(number: int) -> bool:
-    """Returns whether a branch's FIFO is for resuming invocations, which skip rate limits."""
+    """Returns whether FIFO ``number`` is for resumed invocations, which bypass rate limits."""
     return STARTED <= number < RUNNING
 
 
@@ -556,7 +561,7 @@ def _is_free(store: PartitionStore, lock: bytes | None) -> bool:
 
 
 def _held(row: Pool) -> tuple[int, ...]:
-    """Returns which of its parent's FIFOs a branch is currently queued in. See ``_startable``."""
+    """Returns the numbers of the parent's FIFOs in which a branch is currently queued."""
     if not row.turns:
         return (PRIORITY_DEFAULT,) if row.turn else ()
     numbers = [number for number, _ in row.turns]

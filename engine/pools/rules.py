@@ -47,7 +47,7 @@ def has_rate_limit(ruleset: RuleTable, pool: str) -> bool:
 
 
 def find_rule(rules: Mapping[str, Rule], pool: str) -> tuple[str, Rule] | None:
-    """Returns the most specific pattern and rule that match a pool, or None."""
+    """Returns ``(pattern, rule)`` for the most specific enabled rule matching a pool, or None."""
     # ``product`` varies the last segment fastest, which yields patterns in order of precedence.
     choices = ((part,) if part.startswith("@") else (part, "*") for part in pool.split("/"))
     for parts in product(*choices):

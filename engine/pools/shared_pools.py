@@ -87,7 +87,10 @@ def request_next_slot(
 
 
 def confirm_call(context: ApplyContext, target: InvocationId, spec: Spec) -> None:
-    """Reports a client's call as accepted. Call this once no shared pool can reject it."""
+    """Reports a client's call as accepted. Call this once no shared pool can reject it.
+
+    If the call starts a reusable workflow, the workflow also takes over the key that it reserved.
+    """
     begin_if_pending(context, target, spec)
     context.actions.append(CallDecided(target, None))
 
@@ -112,7 +115,7 @@ def prevent_rejection(context: ApplyContext, target: InvocationId) -> None:
 
 
 def new_number(store: PartitionStore) -> int:
-    """Allocates a ticket number, which matches a pool's responses to an invocation's requests."""
+    """Allocates a ticket number, which is used to match a pool's responses to slot requests."""
     number = last_number(store) + 1
     store.sequences.put(POOL_TICKET_COUNTER, number)
     return number

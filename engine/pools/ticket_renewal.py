@@ -31,10 +31,10 @@ Any other value of ``reason`` is the number of a partition that lost records.
 
 
 def report_members(context: ApplyContext, lost: int) -> None:
-    """Registers this partition's invocations with remote shared pools again after data loss.
+    """Re-registers this partition's invocations with remote shared pools after data loss.
 
-    ``lost`` is the partition that lost records. If that is this partition, the pools in all other
-    partitions are updated.
+    ``lost`` is the partition that lost records, and normally only its pools are updated. If the
+    loss was in this partition, the pools in all other partitions are updated instead.
 
     The invocations get new tickets, because responses to the old ones may still arrive. Limits can
     be exceeded until all registrations have been delivered.
@@ -83,7 +83,10 @@ def _partitions_to_inform(context: ApplyContext, lost: int) -> list[int]:
 
 
 def _renew(context: ApplyContext, lower: bytes, reason: int, last: int) -> None:
-    """Renews a batch of tickets numbered up to ``last``. Newer tickets are already valid."""
+    """Renews a batch of tickets, starting at key ``lower``, and sets a timer if more may remain.
+
+    Tickets numbered above ``last`` are skipped, because they were issued after the renewal began.
+    """
     store = context.store
     rows = store.pool_tickets.scan(lower, POOLS_PER_RECORD_MAX)
     for key, ticket in rows:

@@ -44,9 +44,10 @@ def next_break(
 
 
 def note_loss(context: ApplyContext, stream: Stream) -> Stream:
-    """Returns the stream with a break added at its end, for the first write after data loss.
+    """Returns a copy of the stream with a break at its end, to mark that data may have been lost.
 
-    Readers may have seen content that was lost, and new content will reuse its positions.
+    Call this before the first write after data loss. Readers may have seen the lost content, and
+    new content will reuse its positions.
     """
     stream_break = next_break(context, stream.breaks, stream.tail)
     breaks = (*stream.breaks, stream_break)[-STREAM_BREAKS_MAX:]
@@ -87,7 +88,11 @@ def knows_writers(store: PartitionStore) -> bool:
 
 
 def claim_chunk(context: ApplyContext, stream: Stream, append: StreamAppend) -> Stream:
-    """Assigns a chunk to the current attempt, and removes what earlier attempts wrote to it."""
+    """Assigns a chunk to the attempt that made ``append``, and returns the updated stream row.
+
+    What earlier attempts wrote to the chunk is removed, unless the append continues the same
+    writer's output (it has the same non-empty ``edition``).
+    """
     writers = context.store.stream_writers
     group, suffix = stream_group(stream.spec.number), chunk_suffix(append.chunk)
     known = writers.get(group, suffix)

@@ -60,7 +60,8 @@ OpenStream = Callable[[ApplyContext, StreamAppend], Stream | StreamResult]
 def create(context: ApplyContext, command: CreateStream) -> StreamOutcome:
     """Creates a stream, unless it already exists.
 
-    A fork stays in the ``FORKING`` state until the source stream's partition has accepted it.
+    A stream left by an earlier invocation with the same id is replaced. A fork stays in the
+    ``FORKING`` state until the source stream's partition has accepted it.
     """
     store = context.store
     key = stream_key(command.name)

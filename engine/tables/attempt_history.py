@@ -54,7 +54,7 @@ class EndedAttempt(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class AttemptHistory(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The first and the most recent attempts of a step or handler."""
+    """A step's or handler's first attempt, followed by a limited number of its latest attempts."""
 
     # The step's name. In a handler's history, this is the step whose failure ended the latest
     # attempt, if any.

@@ -59,7 +59,7 @@ class Mark(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
 
 
 class KeyClaim(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
-    """Reserves an idempotency key for the first call that used it together with a unique key.
+    """Maps an idempotency key to the first call that used it, for calls that have a unique key.
 
     Such calls are routed by their unique key, so two calls with the same idempotency key could
     otherwise run in different partitions (see ``invocations/key_claims.py``).

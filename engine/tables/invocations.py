@@ -25,7 +25,7 @@ from perdure.proto.runs import Run
 
 
 class HandlerKind(IntEnum):
-    """Type of a handler, which determines its access to state and the order of its calls."""
+    """A handler's type, which determines its access to state and how its calls are ordered."""
 
     SERVICE = 0
     EXCLUSIVE = 1
@@ -103,7 +103,10 @@ class Lineage(msgspec.Struct, frozen=True, array_like=True, gc=False):
     ancestors: tuple["Lineage", ...] = ()
 
     def reruns(self) -> tuple["Lineage", ...]:
-        """Returns the reruns among this run and its callers, nearest first, up to a fixed limit."""
+        """Returns a lineage for each rerun in the call chain, from this run up through its callers.
+
+        The result is truncated to ``_RERUNS_MAX`` entries.
+        """
         own = (Lineage(self.origin, self.accepted_lsn),) if self.accepted_lsn else ()
         return (*own, *self.ancestors)[:_RERUNS_MAX]
 
@@ -163,10 +166,11 @@ class FlowControl(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     Attributes:
         scope: The scope, or "" if there is none.
-        limit_key: Either "", or one or two segments, such as ``a/b``.
+        limit_key: One or two segments, such as ``a/b``, or "" if there is none.
         lateness: The priority minus the default priority. Storing the difference makes 0 the usual
             value, as in rows from apply version 3, which lack this field and ``pools``.
-        pools: Shared pools, such as ``@openai/acme``, in the order in which slots are acquired.
+        pools: Shared pools, such as ``@openai/acme``. ``shared_pools.entry_order`` determines the
+            order in which their slots are acquired.
     """
 
     scope: str
@@ -310,7 +314,7 @@ class CodeMove(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Progress(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The state that changes as an invocation runs, such as its journal counters and pin."""
+    """The state that changes as an invocation runs, such as its journal length and deployment."""
 
     # The number of journal entries of all types.
     journal_length: int
@@ -406,7 +410,7 @@ class Completed(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
 
 
 class Queued(msgspec.Struct, frozen=True, array_like=True, tag=6, gc=False):
-    """An invocation that has already started, and is waiting for a slot so that it can resume."""
+    """An invocation that has already started, and is waiting for a slot or a delayed retry."""
 
     spec: Spec
     progress: Progress
@@ -487,7 +491,7 @@ def modified_at_ms(row: Invocation) -> int:
 
 
 def result_bytes(result: Result) -> int:
-    """Returns the approximate size in bytes of a result's value, or its message and stack trace."""
+    """Estimates the size in bytes of a return value, or of a failure's message and stack trace."""
     if isinstance(result, Success):
         return len(result.value)
     return len(result.message) + len(result.stacktrace)
@@ -545,7 +549,7 @@ def origin_of(invocation: InvocationId, spec: Spec) -> InvocationId:
 
 
 def target_key(target: Target, created_at_ms: int, invocation: InvocationId) -> bytes:
-    """Returns an invocation's key in ``targets``, which sorts by target, then by time.
+    """Returns an invocation's key in ``targets``, which sorts by service, object key and time.
 
     A plain service is indexed like an object with an empty key.
     """

@@ -119,7 +119,7 @@ class JournalTable:
         self._roots.clear(invocation)
 
     def _retain(self, prefix: bytes, id: bytes, chunks: dict[bytes, bytes]) -> None:
-        """Increments a chunk's reference count, storing any new chunks recursively."""
+        """Increments a chunk's reference count. A new chunk is stored, and retains its children."""
         key = prefix + id
         count = self._counts.get(key) or 0
         self._counts.put(key, count + 1)

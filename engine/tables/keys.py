@@ -85,7 +85,7 @@ def group_length(key: bytes) -> int:
 
 
 def service_prefix(service: str) -> bytes:
-    """Returns the key prefix shared by all of a service's objects."""
+    """Returns the key prefix shared by all of a service's unscoped objects."""
     encoded = _escape(service)
     capacity = GROUP_BYTES_MAX - len(_HASHED) - _HASH_BYTES
     # If a group is cut right after the terminator, ``object_group`` strips the terminator.
@@ -143,8 +143,8 @@ def sequence_suffix(sequence: int) -> bytes:
 def invocation_key(invocation_id: InvocationId | bytes) -> bytes:
     """Converts an invocation id to a table key by moving its UUID in front of its partition key.
 
-    The UUIDs of new invocations start with a timestamp, so new rows are stored next to each other.
-    DESIGN.md explains why that matters.
+    The UUIDs of new invocations start with a timestamp, so new rows are stored next to each other
+    and a flush changes fewer pages (see DESIGN.md).
     """
     return invocation_id[PARTITION_KEY_BYTES:] + invocation_id[:PARTITION_KEY_BYTES]
 

@@ -22,7 +22,7 @@ from perdure.engine.tables.invocations import Result
 
 
 class Lock(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """An object's lock, which is held by an exclusive invocation."""
+    """A virtual object's lock, which records its holder and the range of waiters in the inbox."""
 
     holder: InvocationId
     acquired_at_ms: int
