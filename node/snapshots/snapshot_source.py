@@ -105,7 +105,7 @@ class SnapshotSource:
         self._free_bytes = free_bytes
 
     async def rows(self, partition: int, lsn_min: int) -> AsyncGenerator[list[Row], None]:
-        """Yields the rows of a snapshot at ``lsn_min`` or later, in key order.
+        """Downloads a snapshot at ``lsn_min`` or later, and yields batches of rows in key order.
 
         Raises:
             SnapshotNotFound: No snapshot is recent enough.
@@ -195,7 +195,7 @@ class SnapshotSource:
 
 
 def _ignore(_: object) -> None:
-    """Ignores the outcome of deleting files."""
+    """A no-op callback for background deletions, whose results and errors are ignored."""
 
 
 def _log_damaged(partition: int, snapshot: Retained, failure: PerdureError) -> None:

@@ -47,7 +47,7 @@ class StoreSelfTest:
         self._written = 0
 
     async def find_fault(self) -> str | None:
-        """Returns a description of the store's defect, or None if it passes.
+        """Runs the test, and returns a description of the store's defect, or None if it passes.
 
         Raises:
             ObjectStoreUnavailable, ObjectStoreRefused: The test couldn't be run.
@@ -114,7 +114,10 @@ class StoreSelfTest:
         )
 
     async def _put(self, condition: Condition) -> str | Exception:
-        """Writes unique content. Returns the new ETag, or the exception if the write failed."""
+        """Conditionally writes a unique value to the test object, and returns the new ETag.
+
+        If the condition fails or the error is transient, the exception is returned, not raised.
+        """
         self._written += 1
         content = b"content %d" % self._written
         try:

@@ -56,7 +56,7 @@ class Takeover(msgspec.Struct, frozen=True):
 
 
 class Survey(msgspec.Struct, frozen=True):
-    """A destination's generations, newest first, and its newest set."""
+    """A summary of a snapshot destination: its generations (newest first) and its newest set."""
 
     generations: list[Generation]
     newest: SnapshotSet | None
@@ -70,7 +70,7 @@ class Survey(msgspec.Struct, frozen=True):
         return Head(generation.fingerprint, generation.number, name)
 
     def newer_than(self, document: SnapshotSet) -> SnapshotSet | None:
-        """Returns the newest set if it is newer than ``document``, otherwise None."""
+        """Returns the latest snapshot set if it is newer than the set ``document``, or None."""
         newest = self.newest
         if newest is None or newest.name == document.name:
             return None
@@ -80,7 +80,7 @@ class Survey(msgspec.Struct, frozen=True):
 
 
 def survey(destination: ObjectStore) -> Survey:
-    """Reads a destination's generations and its newest set."""
+    """Reads a destination's generations and its newest snapshot set."""
     generations = read_generations(destination)
     sets = (document for _, document in list_all_sets(destination, generations))
     return Survey(generations, next(sets, None))

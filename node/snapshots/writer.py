@@ -108,9 +108,9 @@ class SnapshotWriter:
         self._loaded_epochs.clear()
 
     async def copy(self, held: Sequence[HeldPartition]) -> dict[int, TableImage]:
-        """Returns copies of the tables that have changed since their last snapshot.
+        """Copies the tables of each partition that has changed since its last snapshot.
 
-        All held tables are released, even after an error.
+        Returns the local copies by partition. All held tables are released, even after an error.
         """
         images: dict[int, TableImage] = {}
         waiting = list(held)
@@ -158,7 +158,10 @@ class SnapshotWriter:
         return members
 
     async def delete_evicted(self) -> None:
-        """Deletes superseded snapshots after a grace period, then prunes unused packs."""
+        """Deletes superseded snapshots whose grace period is over.
+
+        Pack files that are no longer used are pruned too, at most once every ``SNAPSHOT_PRUNE_MS``.
+        """
         # Failures are retried on the next call. After a restart, ``collect`` deletes the rest.
         with suppress(ObjectStoreUnavailable):
             await self._delete_snapshots()
@@ -239,8 +242,9 @@ class SnapshotWriter:
     def _accept_other(self, item: HeldPartition, latest: Latest) -> Retained:
         """Returns the snapshot that another node published first, to use in place of our upload.
 
-        Raises an error if that snapshot has a different LSN, or if this is meant to be the only
-        node.
+        Raises:
+            SnapshotForeign: This is supposed to be the only node.
+            SnapshotsUnavailable: The other node's snapshot has a different LSN.
         """
         newest = latest.retained[0]
         if self.ports.is_single_node:

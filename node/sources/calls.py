@@ -192,8 +192,8 @@ def park(
 ) -> ParkedRecord | None:
     """Returns the dead-letter row for a record that can't be converted to a call.
 
-    If the source retains the record (``is_kept``), a large record's value is omitted. Otherwise,
-    the record must be stored in full, and the result is None if it is too large.
+    If the source retains the record (``is_kept``), a large record's value and headers are omitted.
+    Otherwise, the record must be stored in full, and the result is None if it is too large.
     """
     size = len(record.key or b"") + len(record.value or b"")
     size += sum(len(name) + len(text) for name, text in record.headers)

@@ -23,10 +23,10 @@ def open_source(id: str, subscription: Subscription, connection: Connection) -> 
 
 
 def check_scheme(source: str) -> None:
-    """Checks that this node can read from a source.
+    """Checks that this node has a connector for a source URL's scheme, without connecting.
 
     Raises:
-        SubscriptionInvalid: the URL scheme is not supported.
+        SubscriptionInvalid: the URL is malformed, or its scheme is not supported.
         NotImplementedHere: the connector's library is not installed.
     """
     from perdure.node.sources import kafka, postgres

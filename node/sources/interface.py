@@ -15,7 +15,7 @@ from perdure.engine.tables.ruleset import Connection, Subscription
 
 
 class SourceRecord(msgspec.Struct, frozen=True):
-    """A record read from a source."""
+    """A Kafka message or outbox row, in the form that all connectors return."""
 
     # The invocation ID is derived from this, so it must never repeat within a source partition,
     # even if the source is recreated.

@@ -112,7 +112,7 @@ class KafkaClient:
     # --- Metadata and offsets ---------------------------------------------------------------------
 
     async def parts(self) -> tuple[str, ...]:
-        """Returns the topic's partition numbers.
+        """Fetches the topic's partition numbers and updates ``topic_id``, connecting if needed.
 
         If the topic has been deleted and recreated, all open readers fail and must be reopened.
         """
@@ -216,7 +216,13 @@ class KafkaClient:
     # --- Reading ----------------------------------------------------------------------------------
 
     async def open(self, source_partition: str, position: bytes) -> "KafkaPartition":
-        """Starts reading a partition, skipping any records that have expired on the broker."""
+        """Starts reading a partition, skipping any records that have expired on the broker.
+
+        If the topic has been recreated, reading starts from the beginning.
+
+        Raises:
+            PositionLost: the position is past the end of the partition.
+        """
         await self.parts()  # the topic may have been recreated
         topic_id, offset = decode_position(position)
         first, last = await self._ends(source_partition)
@@ -268,7 +274,7 @@ class KafkaClient:
             self._unassign(number)
 
     def pause(self, number: int) -> None:
-        """Stops fetching from a partition, until ``resume``."""
+        """Queues a job that pauses fetching from a partition until ``resume`` is called."""
         self._jobs.append(lambda: self._consumer.pause([self._partition(str(number))]))
 
     def resume(self, number: int) -> None:
@@ -356,7 +362,7 @@ class KafkaClient:
             self._consumer.commit(offsets=offsets, asynchronous=True)
 
     async def close(self) -> None:
-        """Commits the final offsets and closes the connection."""
+        """Commits the offsets of any readers that are still open, and closes the connection."""
         if self._is_closed:
             return
         self._commit()
@@ -369,7 +375,7 @@ class KafkaClient:
         self._thread.close()
 
     def _close(self) -> None:
-        """Commits the last offsets and closes the consumer, on the consumer's thread."""
+        """Runs the remaining jobs and closes the consumer. Must run on the consumer's thread."""
         while self._jobs:
             self._jobs.popleft()()
         self._consumer.close()
@@ -446,7 +452,10 @@ class KafkaPartition:
         return SourceRecord(id, message.key(), value, tuple(headers), max(time_ms, 0))
 
     def add(self, message: "Message") -> None:
-        """Buffers a fetched message, and pauses fetching if the buffer is full."""
+        """Buffers a fetched message, and pauses fetching if the buffer is full.
+
+        If the message carries an error other than end-of-partition, the reader fails instead.
+        """
         error = message.error()
         if error is not None and error.name() != "_PARTITION_EOF":
             self.fail(error.str())

@@ -108,7 +108,10 @@ class PartitionConsumer:
         self._count_max = SOURCE_RECORDS_PER_BATCH_MAX
 
     async def run(self) -> None:
-        """Consumes records until cancelled, or until an error requires an operator."""
+        """Consumes records, retrying with backoff after errors.
+
+        Runs until it is cancelled, the subscription changes, or an error requires an operator.
+        """
         backoff = Backoff(SOURCE_RETRY_MS_INITIAL, SOURCE_RETRY_MS_MAX)
         while True:
             begun_at = self._ports.clock.monotonic()
@@ -217,7 +220,10 @@ class PartitionConsumer:
             await self._capacity_freed.wait()
 
     async def _take(self, batch: SourceBatch, callee: Callee) -> None:
-        """Converts a batch of records to calls, and proposes them to the log."""
+        """Converts a batch of records to calls, and proposes them to the log.
+
+        A record that can't be converted is either parked or stops the source partition.
+        """
         calls: list[Invoke] = []
         parked: list[ParkedRecord] = []
         now_ms, era = self._ports.clock.now_ms(), self._row().era

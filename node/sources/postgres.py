@@ -87,7 +87,7 @@ def check_installed() -> None:
 
 
 def encode_position(rows: Iterable[RowId]) -> bytes:
-    """Encodes an outbox's read position, which lists delivered rows that may not be deleted yet.
+    """Encodes an outbox's read position: the delivered rows that might still be in the table.
 
     The format is a comma-separated list of ``<id>@<created_us>``, or ``-`` if there are no rows.
     """
@@ -128,7 +128,7 @@ class PostgresClient:
         return _NOTHING
 
     async def open(self, source_partition: str, position: bytes) -> "Outbox":
-        """Connects, and deletes the rows that have already been delivered."""
+        """Opens an outbox reader, first deleting the delivered rows listed in ``position``."""
         outbox = Outbox(self._table, self._handler, decode_position(position), self._closing)
         is_open = False
         try:
@@ -197,7 +197,9 @@ class Outbox:
         self._counted_at = 0.0
 
     async def connect(self, properties: dict[str, str]) -> None:
-        """Opens two connections: one for queries and one for notifications.
+        """Connects to the database, and deletes the rows that have already been delivered.
+
+        This opens two connections: one for queries and one for notifications.
 
         Raises:
             SourceUnavailable: the database is unreachable or rejects the connection.

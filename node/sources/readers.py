@@ -91,7 +91,7 @@ class SourceReaders:
         return SourceLeaderTask(self, ports)
 
     def begin(self, partition: int, term: "SourceLeaderTask") -> None:
-        """Starts reading the source partitions assigned to a partition that this node now leads."""
+        """Starts reading the sources assigned to ``partition``, which this node now leads."""
         self._terms[partition] = term
         self.update_soon()
 

@@ -149,7 +149,7 @@ class _WriterState:
                 callback(not self._is_rejected)
 
     def when_stored(self, on_stored: OnStored) -> None:
-        """Calls ``on_stored`` once all pending publications have completed."""
+        """Calls ``on_stored`` once no appends are pending, passing False if any has failed."""
         if self.waiting:
             self._on_stored.append(on_stored)
         else:

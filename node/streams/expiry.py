@@ -124,7 +124,10 @@ class StreamLifetimes:
         self._schedule()
 
     def _find_all(self, lower: bytes, term: int) -> None:
-        """Scans for expiring streams, yielding to the event loop after each batch."""
+        """Schedules the expiry of all streams from key ``lower`` onwards.
+
+        The scan yields to the event loop after each batch, and stops if ``term`` has ended.
+        """
         if term != self._term:
             return
         rows = self._store.streams.scan(lower, _SCAN_COUNT)

@@ -19,8 +19,8 @@ def read_items(
 ) -> tuple[bytes, int]:
     """Returns content from the range ``[position, end)``, and the position to read next.
 
-    The content is limited to ``bytes_max`` bytes, except that it always includes at least one
-    message.
+    The content is limited to about ``bytes_max`` bytes. In a JSON stream, the messages of the first
+    item are returned even if they exceed that limit.
     """
     if position >= end:
         return b"", position

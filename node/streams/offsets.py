@@ -18,7 +18,9 @@ def format_offset(at: StreamRewrite) -> str:
 
 
 def parse_offset(text: str) -> StreamRewrite | None:
-    """Parses an offset. Returns None for ``now``, which means the end of the stream.
+    """Parses an offset, where ``-1`` is the start of the stream and ``now`` is its end.
+
+    Returns None for ``now``.
 
     Raises:
         BadRequest: the offset is malformed.

@@ -113,7 +113,7 @@ class PartitionStreams:
     # --- Called by the leader -------------------------------------------------------------------
 
     def start(self) -> None:
-        """Starts expiring streams and notifying subscriptions once this node becomes the leader."""
+        """Starts stream expiry and subscription notifications when this node becomes the leader."""
         self._lifetimes.start()
         self.followers.start()
 
@@ -130,7 +130,7 @@ class PartitionStreams:
                 respond(error)
 
     def act(self, action: StreamChanged | ForkDecided) -> None:
-        """Handles the state machine's report that streams changed or a fork succeeded or failed.
+        """Handles a stream change or a fork decision reported by the state machine.
 
         A change wakes the streams' readers and notifies their subscriptions. A fork's result is
         sent to the clients that requested the fork.
@@ -308,7 +308,10 @@ class PartitionStreams:
         owner: InvocationId,
         respond: Respond,
     ) -> None:
-        """Appends to an invocation's stream on behalf of the attempt that holds the token."""
+        """Appends to an invocation's stream on behalf of the attempt that holds the token.
+
+        Writes from built-in services don't need a token.
+        """
         number = stream.attempt if stream is not None else 0
         if not request.is_internal:
             attempt = self._attempt(request.name, request.token)

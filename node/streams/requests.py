@@ -27,7 +27,7 @@ class Create(msgspec.Struct, frozen=True, array_like=True, tag=0):
 
 
 class Write(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """Appends to a stream or closes it. See ``StreamAppend`` for the remaining fields."""
+    """Appends to a stream or closes it. Most fields are documented in ``StreamAppend``."""
 
     name: str
     content_type: str

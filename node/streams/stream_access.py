@@ -282,7 +282,7 @@ class StreamAccess:
         return response
 
     async def _query_leader(self, partition: PartitionId, request: Request) -> StreamResponse:
-        """Sends a request to the local or remote leader, waiting for one if necessary."""
+        """Sends a request to the partition's leader, waiting for a leader if there is none yet."""
 
         async def call_local(local: LocalPartition) -> StreamResponse:
             done: asyncio.Future[StreamResponse] = self._loop.create_future()
@@ -306,10 +306,10 @@ class StreamAccess:
         )
 
     async def _join(self, request: Read, response: StreamResponse) -> StreamResponse:
-        """Completes a read that starts in content that a fork inherits from other streams.
+        """Completes a read from a fork by fetching inherited content from its source streams.
 
-        The leader's ``response`` only says where that content is stored. This fetches it, and then
-        continues with the fork's own content.
+        The leader's ``response`` only says where that content is stored. Once the inherited content
+        is exhausted, the read continues with the fork's own content.
         """
         partition = partition_of(stream_partition_key(request.name), self._count)
         begin, rewound, capacity = response.begin, response.rewound, request.bytes_max

@@ -27,7 +27,7 @@ class Followed(msgspec.Struct, frozen=True, omit_defaults=True):
         return path if path in self.streams or self.has_match(path) else None
 
     def has_match(self, path: str) -> bool:
-        """Returns whether a relative path matches the pattern."""
+        """Returns whether a relative path matches the pattern and isn't the ``excluded`` stream."""
         return bool(self.pattern) and path != self.excluded and matches(self.pattern, path)
 
     @property

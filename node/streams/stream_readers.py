@@ -377,7 +377,10 @@ class StreamReaders:
         return StreamResponse(StreamResult.DONE, JSON, is_closed=True, is_end=True, outcome=outcome)
 
     def _find(self, key: bytes) -> Stream | None:
-        """Looks up a stream, ignoring one left over from an earlier invocation with the same id."""
+        """Looks up a stream, ignoring one left over from an earlier invocation with the same id.
+
+        If the stream has expired, this proposes its deletion and returns None.
+        """
         stream = self._lifetimes.find(key)
         if stream is None or not stream.outcome:
             return stream

@@ -49,9 +49,9 @@ class SubscriptionBacklogs:
         self._found.get(partition, {}).pop(key, None)
 
     def statistics(self, leads: Callable[[PartitionId], bool], now_ms: int) -> BacklogStatistics:
-        """Returns the combined backlog of the subscriptions on this node.
+        """Returns the combined backlog of the subscriptions in the partitions this node leads.
 
-        Entries are first discarded for any partition for which ``leads`` returns False.
+        This also discards the entries of all other partitions, as determined by ``leads``.
         """
         for partition in [each for each in self._found if not leads(each)]:
             del self._found[partition]

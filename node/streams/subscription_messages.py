@@ -11,7 +11,7 @@ from perdure.node.streams.subscription_state import SubscriptionSpec
 
 
 class HttpResponse(msgspec.Struct):
-    """A response that the ingress forwards unchanged. A JSON null means that there is no body."""
+    """An HTTP response for the ingress to forward. If ``body`` is JSON null, no body is sent."""
 
     status: int
     body: msgspec.Raw = msgspec.Raw(b"null")

@@ -24,7 +24,10 @@ def subscription_name(key: str) -> str:
 
 
 def root_of(name: str) -> str:
-    """Returns the prefix of the streams a subscription can follow: ``chat/`` for ``chat/log``."""
+    """Returns the prefix of the streams that a subscription can follow.
+
+    For example, the subscription ``chat/log`` can follow the streams under ``chat/``.
+    """
     return name[: name.rfind("/") + 1]
 
 
@@ -34,7 +37,10 @@ def id_of(key: str) -> str:
 
 
 def without_path(url: str) -> str:
-    """Redacts the path of a consumer's URL, because it often contains a secret."""
+    """Redacts the path of a webhook URL, because it often contains a secret.
+
+    Handler URLs are returned unchanged.
+    """
     if url.startswith(HANDLER_PREFIX) or not url:
         return url
     return "/".join([*url.split("/")[:3], "…"])

@@ -196,7 +196,10 @@ class SubscriptionService:
     # --- Called by clients ------------------------------------------------------------------------
 
     async def _put(self, call: Call) -> Reply:
-        """Creates a subscription whose cursors start at the current end of each stream."""
+        """Creates a subscription whose cursors start at the current end of each stream.
+
+        If the subscription already exists, responds with 200, or with 409 if its settings differ.
+        """
         ports = self._opened()
         given = msgspec.json.decode(call.input, type=Creation)
         known = SubscriptionState.read(call.state)
@@ -329,7 +332,10 @@ class SubscriptionService:
         return json_response(200, {"ok": True, "next_wake": has_next})
 
     async def _retry(self, key: str, state: SubscriptionState, _: Retry) -> HttpResponse:
-        """Wakes the consumer immediately, skipping the backoff after a failure."""
+        """Wakes the consumer immediately, skipping the backoff after a failure.
+
+        Responds with 409 if a consumer still holds the lease or there is no new content.
+        """
         wake = state.subscription.wake
         if wake is not None and wake.ends_at_ms > self._opened().clock.now_ms():
             until = format_time(wake.ends_at_ms)
@@ -415,7 +421,7 @@ class SubscriptionService:
     async def _query_changes(
         self, key: str, state: SubscriptionState, *, is_new: bool = False
     ) -> None:
-        """Polls the partitions for changes to the followed streams.
+        """Polls the partitions for changes to the followed streams, and records them in ``state``.
 
         If ``is_new`` is set, existing content is skipped rather than treated as pending.
         """
