@@ -89,16 +89,13 @@ class WalSizes(msgspec.Struct, frozen=True, kw_only=True):
 class WalFile:
     """One file of the write-ahead log, with an index of its records."""
 
-    __slots__ = ("end", "file", "index", "nonce", "seq", "size")
+    __slots__ = ("file", "index", "nonce", "seq", "size")
 
     def __init__(self, seq: int, nonce: int, size: int, file: File) -> None:
         self.seq = seq
         self.nonce = nonce
         self.size = size
         self.file = file
-        # The end of the last group, or 0 while the file is still being appended to. The remains of
-        # a group that was never synced may follow it.
-        self.end = 0
         self.index = FrameIndex()
 
     @property
@@ -202,8 +199,6 @@ class Wal:
         frame_seq = tail.frame_seq
         prev_crc = tail.prev_crc
         last = len(frames) - 1
-        position = tail.position
-        has_checkpoint = False
         for number, frame in enumerate(frames):
             header, prev_crc = encode_frame_header(
                 frame,
@@ -216,9 +211,6 @@ class Wal:
             frame_seq += 1
             parts.append(header)
             parts.extend(frame.body)
-            file.index.add(frame, position)
-            position += sizes[number]
-            has_checkpoint |= frame.type == FrameType.CHECKPOINT
         parts.append(padding(size))
         failpoint("wal.before_write")
         try:
@@ -227,9 +219,14 @@ class Wal:
             self._lacks_blocks = True
             self._release_reserve()
             raise
-        if has_checkpoint:
-            self._checkpoint_written = file.seq
-            self.wants_checkpoint = False
+        # Index only after the write, because a retry may put the frames at other positions.
+        position = tail.position
+        for frame, frame_size in zip(frames, sizes, strict=True):
+            file.index.add(frame, position)
+            position += frame_size
+            if frame.type == FrameType.CHECKPOINT:
+                self._checkpoint_written = file.seq
+                self.wants_checkpoint = False
         self._groups += 1
         self._frames += len(frames)
         self._bytes += size
@@ -397,15 +394,12 @@ class Wal:
             LogDamaged: a frame is corrupt.
         """
         search = RecordSearch(key, lower, upper, bytes_max)
-        tail = self._tail.position
         with self._read_lock:
             for file in self._files:
                 if search.is_full:
                     break
                 if file.index.extents.get(key, 0) > lower:
-                    position = search.search_file(
-                        file.index, file.file, file.nonce, file.end or tail
-                    )
+                    position = search.search_file(file.index, file.file, file.nonce)
                     if position is not None:
                         raise log_damaged(file.seq, position, _CHANGED)
         return search.found()
@@ -440,7 +434,7 @@ class Wal:
                 handle.close()
                 self._spares.append((name, size))
                 raise
-            old.end, self._waiting_bytes = self._tail.position, 0
+            self._waiting_bytes = 0
             self._files.append(file)
             try:
                 self._disk.replace(index_name(old.seq), encode_index(old))

@@ -17,7 +17,9 @@ import msgspec
 
 from perdure.storage.disk import File
 from perdure.storage.wal_format import (
+    FLAG_GROUP_END,
     FRAME_HEADER_BYTES,
+    SECTOR_BYTES,
     Frame,
     FrameHeader,
     FrameType,
@@ -45,9 +47,12 @@ class FrameIndex(msgspec.Struct):
     repairs: dict[SegmentKey, list[tuple[int, int]]] = msgspec.field(
         default_factory=dict[SegmentKey, list[tuple[int, int]]]
     )
+    # The position of the last frame. The remains of an interrupted write may follow that frame.
+    last_position: int = 0
 
     def add(self, frame: Frame | FrameHeader, position: int) -> None:
-        """Indexes the frame at ``position``. Frames must be added in file order."""
+        """Indexes a frame that was written at ``position``. Frames must be added in file order."""
+        self.last_position = position
         if frame.type == FrameType.STORE:
             key = (frame.partition, frame.segment)
             end = frame.first_offset + frame.record_count
@@ -74,40 +79,36 @@ class FrameIndex(msgspec.Struct):
         if entries is None:
             return
         known = len(entries)  # the writer may append concurrently
+        end = self.last_position + 1
         first = bisect_right(entries, lower << _POSITION_BITS | _POSITION_MASK, 0, known) - 1
         for number in range(max(first, 0), known):
             start = entries[number] & _POSITION_MASK
-            following = entries[number + 1] & _POSITION_MASK if number + 1 < known else None
-            end = start + SPACING_BYTES
-            yield start, end if following is None else min(end, following)
+            following = entries[number + 1] & _POSITION_MASK if number + 1 < known else end
+            yield start, min(start + SPACING_BYTES, following)
 
 
 def scan_frames(
-    handle: File, nonce: int, start: int, end: int, size: int
-) -> Iterator[tuple[int, FrameHeader]]:
+    handle: File, nonce: int, start: int, end: int
+) -> Iterator[tuple[int, FrameHeader | None]]:
     """Yields the position and header of each frame that begins in ``[start, end)``.
 
-    ``size`` is the length of the used part of the file. Frame bodies aren't verified. A header that
-    is corrupt or has the wrong nonce is treated as padding, or ends the scan if it is on a sector
-    boundary.
+    A corrupt header is yielded as None, and ends the scan. Frame bodies aren't verified.
     """
     position = start
-    window, window_at = b"", 0
-    while position < end and position + FRAME_HEADER_BYTES <= size:
+    window, window_at = b"", start
+    while position < end:
         offset = position - window_at
-        if offset < 0 or offset + FRAME_HEADER_BYTES > len(window):
-            window = handle.read(min(_WINDOW_BYTES, size - position), position)
+        if offset + FRAME_HEADER_BYTES > len(window):
+            window = handle.read(min(_WINDOW_BYTES, end - position + FRAME_HEADER_BYTES), position)
             window_at, offset = position, 0
         header = decode_frame_header(window, offset)
         if header is None or header.nonce != nonce:
-            # Skip the padding after a group. The next group starts on a sector boundary.
-            following = position + -position % 512
-            if following == position:
-                return
-            position = following
-            continue
+            yield position, None
+            return
         yield position, header
         position += FRAME_HEADER_BYTES + header.body_length
+        if header.flags & FLAG_GROUP_END:
+            position += -position % SECTOR_BYTES  # the next group starts on a sector boundary
 
 
 def read_body(handle: File, position: int, header: FrameHeader) -> bytes | None:
@@ -157,7 +158,7 @@ class RecordSearch:
     def is_full(self) -> bool:
         return self._expected >= self._upper or (self._bytes_left <= 0 and bool(self._records))
 
-    def search_file(self, index: FrameIndex, handle: File, nonce: int, size: int) -> int | None:
+    def search_file(self, index: FrameIndex, handle: File, nonce: int) -> int | None:
         """Collects matching records from the next log file.
 
         Returns the position of a corrupt frame, or None if no corruption was found. STORE frames
@@ -165,7 +166,10 @@ class RecordSearch:
         """
         repairs = sorted(index.repairs.get(self._key, ()))
         for start, end in index.ranges(self._key, self._lower):
-            for position, header in scan_frames(handle, nonce, start, end, size):
+            for position, header in scan_frames(handle, nonce, start, end):
+                # Skipping it would tell log repair that this node never stored these records.
+                if header is None:
+                    return position
                 if header.type != FrameType.STORE or not self._is_wanted(header):
                     continue
                 self._add_repairs(repairs, handle)

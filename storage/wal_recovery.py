@@ -203,7 +203,6 @@ class _LogScan:
         while (end := self._read_group(file, reader)) is not None:
             self._last_group = (self._position, end)
             self._position = end
-        file.end = self._position
 
     def finish(self) -> WalTail:
         """Returns the end of the log, and sets ``torn_at`` if a torn tail follows it.
@@ -211,7 +210,6 @@ class _LogScan:
         Raises ``LogDamaged`` if there is an intact later group, which indicates corruption.
         """
         file = self.files[-1]
-        file.end = 0  # the file isn't full
         later = _find_later_group(file, self._position, self._group_id)
         if later is not None:
             raise log_damaged(

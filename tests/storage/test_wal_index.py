@@ -12,8 +12,9 @@ from tests.storage.sample_logs import IDENTITY
 
 from perdure.core.errors import LogDamaged
 from perdure.storage import wal_index
+from perdure.storage.disk import DiskFullError
 from perdure.storage.wal import Wal, WalSizes, file_name
-from perdure.storage.wal_format import Frame, FrameType, Record, encode_record
+from perdure.storage.wal_format import FRAME_HEADER_BYTES, Frame, FrameType, Record, encode_record
 from perdure.storage.wal_recovery import open_wal
 
 SIZES = WalSizes(first_file=8 * 1024, file=8 * 1024, free_min=0, reserve=1024)
@@ -147,6 +148,35 @@ def test_read_records_reports_damaged_file() -> None:
     written.wal._files[0].file.write([bytes(content)], 0)
     with pytest.raises(LogDamaged, match=name):
         written.wal.read_records(KEYS[0], 0, 4, 1000)
+
+
+@pytest.mark.parametrize("offset", range(4))
+def test_corrupt_frame_header_is_not_mistaken_for_a_missing_record(offset):
+    disk = SimDisk(random.Random(1))
+    wal = _open(disk)
+    for first in (0, 2):
+        wal.append([_frame(FrameType.STORE, KEYS[0], first + each, 1) for each in range(2)])
+    wal.sync()
+    position = disk.read_file(file_name(1)).index(_record(KEYS[0], offset)) - FRAME_HEADER_BYTES
+    wal._files[0].file.write([bytes(FRAME_HEADER_BYTES)], position)
+    with pytest.raises(LogDamaged, match=f"at byte {position}"):
+        wal.read_records(KEYS[0], 0, 4, 1000)
+
+
+def test_write_that_fails_on_a_full_disk_leaves_nothing_in_the_index(monkeypatch):
+    def fail(*args):
+        raise DiskFullError
+
+    wal = _open(SimDisk(random.Random(1)))
+    frames = [_frame(FrameType.STORE, KEYS[0], 0, 1), _frame(FrameType.REPAIR, KEYS[1], 0, 1)]
+    with monkeypatch.context() as patch:
+        patch.setattr(type(wal._files[0].file), "write", fail)
+        with pytest.raises(DiskFullError):
+            wal.append(frames)
+    wal.append([_checkpoint(), *frames])  # the retry puts the frames at other positions
+    wal.sync()
+    for key in KEYS[:2]:
+        assert wal.read_records(key, 0, 1, 1000).records == [_record(key, 0)]
 
 
 def test_read_missing_records() -> None:
