@@ -115,9 +115,9 @@ def key_range(service: str, prefix: str) -> tuple[bytes, bytes]:
 
     A long prefix is truncated, so the range may include keys that don't match.
     """
-    lower = service_prefix(service) + _escape(prefix)[: -len(_TERMINATOR)]
+    lower = _escape(service) + _escape(prefix)[: -len(_TERMINATOR)]
     capacity = GROUP_BYTES_MAX - len(_HASHED) - _HASH_BYTES
-    lower = lower if len(lower) <= capacity else lower[:capacity].rstrip(b"\x00")
+    lower = lower if len(lower) + 2 <= capacity else lower[:capacity].rstrip(b"\x00")
     return lower, after_prefix(lower)
 
 

@@ -54,3 +54,10 @@ def test_keys_are_found_in_order_whatever_was_flushed(flushed: int) -> None:
     assert found("a") == ["a", "a/b", "ab"]
     assert found("z" * 300) == ["z" * 400]
     assert found("c") == []
+
+
+def test_key_range_includes_matching_objects_for_any_length_of_service_name():
+    for length in range(200, 260):
+        lower, upper = key_range("S" * length, "ab")
+        for key in ("ab", "abc", "ab" * 100):
+            assert lower <= object_group("S" * length, key) < upper, (length, key)
