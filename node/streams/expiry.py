@@ -35,7 +35,7 @@ class StreamLifetimes:
         self._read_at: dict[bytes, int] = {}
         # A min-heap. Entries may be stale, so each deadline is recomputed when it comes due.
         self._deadlines: list[tuple[int, bytes]] = []
-        self._known: set[bytes] = set()
+        self._scheduled: dict[bytes, int] = {}  # each stream's current entry in the heap
         self._timer = Timer()
         self._term = 0
         self._started_ms = 0
@@ -50,7 +50,7 @@ class StreamLifetimes:
         self._term += 1
         self._timer.cancel()
         self._deadlines.clear()
-        self._known.clear()
+        self._scheduled.clear()
         self._read_at.clear()
 
     def find(self, key: bytes) -> Stream | None:
@@ -78,17 +78,15 @@ class StreamLifetimes:
         return used + spec.lifetime_ms
 
     def watch(self, key: bytes, stream: Stream) -> None:
-        """Schedules the expiry of a new or changed stream, unless it is already scheduled."""
-        if key in self._known:
-            return
+        """Schedules the expiry of a new or changed stream, unless it will be checked in time."""
         deadline = self.deadline(key, stream)
-        if deadline:
+        if deadline and (key not in self._scheduled or deadline < self._scheduled[key]):
             self._push(deadline, key)
             if self._deadlines[0][1] == key:
                 self._schedule()
 
     def _push(self, deadline: int, key: bytes) -> None:
-        self._known.add(key)
+        self._scheduled[key] = deadline
         heappush(self._deadlines, (deadline, key))
 
     def _end(self, stream: Stream) -> None:
@@ -105,8 +103,10 @@ class StreamLifetimes:
         for _ in range(_SCAN_COUNT):
             if not self._deadlines or self._deadlines[0][0] > now:
                 break
-            key = heappop(self._deadlines)[1]
-            self._known.discard(key)
+            due, key = heappop(self._deadlines)
+            if self._scheduled.get(key) != due:  # an earlier deadline replaced this one
+                continue
+            del self._scheduled[key]
             stream = self._store.streams.get(key)
             if stream is None or stream.state == StreamState.DELETED:
                 self._read_at.pop(key, None)

@@ -341,11 +341,16 @@ class StreamReaders:
         if request.after:
             lower = max(prefix, self._store.streams.after(stream_key(request.after)))
         summaries: list[StreamSummary] = []
-        for key, stream in self._store.streams.scan(lower, request.limit):
-            if not key.startswith(prefix):
+        # Keep reading past hidden streams, because a short page means that there are no more.
+        while len(summaries) < request.limit:
+            rows = self._store.streams.scan(lower, request.limit - len(summaries))
+            rows = [(key, stream) for key, stream in rows if key.startswith(prefix)]
+            if not rows:
                 break
-            if stream.state in (StreamState.OPEN, StreamState.CLOSED):
-                summaries.append(self._summarize(key, stream))
+            for key, stream in rows:
+                if stream.state in (StreamState.OPEN, StreamState.CLOSED):
+                    summaries.append(self._summarize(key, stream))
+            lower = self._store.streams.after(rows[-1][0])
         return summaries
 
     def _summarize(self, key: bytes, stream: Stream) -> StreamSummary:
