@@ -241,7 +241,8 @@ class StreamWriter:
         self._unsent.extendleft(reversed(self._sent))
         self._sent.clear()
         if self._unsent:
-            self._push_soon()
+            # A flush may be waiting for a confirmation that the old channel will never deliver.
+            asyncio.get_running_loop().call_soon(lambda: self._push(is_last=True))
 
     # --- Private --------------------------------------------------------------------------------
 

@@ -3,11 +3,12 @@
 import asyncio
 
 from perdure.core.batcher import Batcher
-from perdure.proto.frames import HEADER_BYTES
-from perdure.proto.stream_frames import Writer, decode_publication
+from perdure.proto.frames import HEADER_BYTES, REQUESTED_ACK, encode_frame
+from perdure.proto.stream_frames import PUBLICATION, Writer, decode_publication
 from perdure.sdk.api.streams import StreamWriter
 from perdure.sdk.protocol.journal import Journal
 from perdure.sdk.runtime.step_table import StepTable
+from perdure.sdk.runtime.stream_channel import StreamChannel
 
 
 class Publishing:
@@ -35,5 +36,24 @@ def test_messages_leave_before_the_result_of_their_step() -> None:
         assert steps.end(1, b"")
         sent = [decode_publication(frame[HEADER_BYTES:]).messages for frame in frames]
         assert sent == [b"0", b"1", b"2,3,4"]
+
+    asyncio.run(scenario())
+
+
+def test_flush_requests_its_confirmation_again_from_the_next_attempt():
+    async def scenario():
+        frames = asyncio.Queue()
+        channels = [StreamChannel(frames.put_nowait, Batcher(0)) for _ in range(2)]
+        writer = StreamWriter(Writer("w"), lambda: "", lambda: channels[0])
+        await writer.send(1)
+        flushing = asyncio.create_task(writer.flush())
+        await asyncio.sleep(0)
+        while not frames.empty():
+            frames.get_nowait()
+        channels.pop(0).end()
+        resent = await frames.get()
+        assert resent == encode_frame(PUBLICATION, resent[HEADER_BYTES:], REQUESTED_ACK)
+        writer.on_stored(decode_publication(resent[HEADER_BYTES:]).sequence)
+        await flushing
 
     asyncio.run(scenario())
