@@ -30,7 +30,8 @@ class ReplayFilter(logging.Filter):
         record.invocation = invocation_id.get()
         record.invocation_labels = str(current_labels.get() or "")
         loop = asyncio._get_running_loop()
-        if not isinstance(loop, DurableLoop):
+        # There is no invocation while an async generator that outlived its handler is closing.
+        if not isinstance(loop, DurableLoop) or loop.invocation is None:
             return True
         return loop.invocation.runs_steps and not loop.invocation.journal.is_replaying
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import logging
 import rlcompleter
 from collections.abc import AsyncIterator, Callable
 from typing import Any
@@ -24,6 +25,7 @@ from perdure import (
 )
 from perdure.proto import service_pb2 as pb
 from perdure.sdk.api.handlers import Handler
+from perdure.sdk.runtime.logs import ReplayFilter
 from perdure.sdk.serialization.error_codec import from_failure, to_failure
 
 
@@ -239,7 +241,8 @@ def test_wrong_id_of_an_awakeable_is_the_callers_mistake() -> None:
     assert failure.code == 400 and "'sign_1...' is not an awakeable ID" in failure.message
 
 
-def test_generator_that_outlives_its_handler_is_closed() -> None:
+def test_generator_that_outlives_its_handler_is_closed(caplog, monkeypatch) -> None:
+    monkeypatch.setattr(caplog.handler, "filters", [ReplayFilter()])
     events = list[str]()
     kept = list[object]()
 
@@ -247,6 +250,7 @@ def test_generator_that_outlives_its_handler_is_closed() -> None:
         try:
             yield 1
         finally:
+            logging.getLogger("shop").warning("closing")
             events.append("closed")
 
     @make
