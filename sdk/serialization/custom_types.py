@@ -142,7 +142,7 @@ def _describe_custom(hint: Any) -> dict[str, Any]:
 def _inlined(schema: dict[str, Any]) -> dict[str, Any]:
     """Inlines a schema's top-level ``$ref``, because some tools don't follow it.
 
-    The schema is returned unchanged if the referenced definition refers to itself.
+    The schema is returned unchanged if the type is recursive, directly or through other types.
     """
     reference = schema.get("$ref", "")
     definitions = schema.get("$defs", {})
@@ -151,6 +151,6 @@ def _inlined(schema: dict[str, Any]) -> dict[str, Any]:
         return schema
     rest = {key: value for key, value in definitions.items() if key != name}
     found = dict(definitions[name])
-    if f'"#/$defs/{name}"' in msgspec.json.encode(found).decode():
+    if f'"#/$defs/{name}"' in msgspec.json.encode(definitions).decode():
         return schema  # a recursive type can't be inlined
     return {**found, "$defs": rest} if rest else found

@@ -230,3 +230,17 @@ def test_default_that_json_lacks_gives_no_warning() -> None:
     made = make_dataclass("Made", [("path", Path), ("mark", bytes, b"\xff")])
     schema = codec_for(made).schema()
     assert schema is not None and schema["required"] == ["path"]
+
+
+@dataclass
+class Club:
+    lead: "Member | None"
+
+
+@dataclass
+class Member:
+    club: Club | None
+
+
+def test_schema_of_mutually_recursive_types_defines_both():
+    assert set(codec_for(Club).schema()["$defs"]) == {"Club", "Member"}
