@@ -279,9 +279,15 @@ def _copy_sequence(value: Any, known: Known) -> Any:
 def _copy_tuple(value: Any, known: Known) -> Any:
     """Copies a tuple, or returns the same one if none of its items needs copying."""
     parts = [_copy(each, known) for each in value]
-    is_same = all(map(is_, parts, value))
-    made = value if is_same else tuple(parts) if type(value) is tuple else type(value)(*parts)
-    known[id(value)] = made
+    if all(map(is_, parts, value)):
+        known[id(value)] = value
+        return value
+    try:  # bypass a subclass's constructor, whose parameters are unknown
+        made = known[id(value)] = tuple.__new__(type(value), parts)
+    except TypeError:  # struct sequences such as ``grp.struct_group`` don't allow that
+        made = known[id(value)] = type(value)(parts)
+    if hasattr(value, "__dict__"):
+        vars(made).update(_copy(vars(value), known))
     return made
 
 

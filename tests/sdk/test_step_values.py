@@ -1,8 +1,9 @@
 """What goes into a step and comes out of it: copies, and values that can be recorded."""
 
 import asyncio
+import grp
 import re
-from collections import ChainMap, UserDict, deque
+from collections import ChainMap, UserDict, deque, namedtuple
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from threading import Lock
@@ -19,6 +20,7 @@ from perdure import Object, Retry, Service, handler, mapping, state, step
 from perdure.core.limits import MESSAGE_BYTES_MAX
 from perdure.sdk.api.handlers import Handler
 from perdure.sdk.runtime import guard
+from perdure.sdk.serialization.copies import copy_value
 
 
 @dataclass
@@ -395,3 +397,25 @@ def test_result_that_would_come_back_as_another_is_not_recorded(
     text = str(found.value)
     assert re.search(said, text) and "step load (test_step_values.py:" in text
     assert f"test_step_values.py:{main.function.__code__.co_firstlineno + 2} in main" in text
+
+
+class Row(tuple):
+    def __new__(cls, cells, table):
+        row = super().__new__(cls, cells)
+        row.table = table
+        return row
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        Row([[1, 2]], "orders"),
+        namedtuple("Pair", "key items")("a", [1]),
+        grp.struct_group(("staff", "x", 50, ["ada"])),
+    ],
+)
+def test_tuple_subclasses_are_copied_whatever_their_constructor_takes(value):
+    copied = copy_value(value)
+    assert (type(copied), copied) == (type(value), value)
+    assert copied[-1] is not value[-1]
+    assert getattr(copied, "table", None) == getattr(value, "table", None)
