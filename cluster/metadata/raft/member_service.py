@@ -134,8 +134,10 @@ class MemberService:
             case Read():
                 return await self._read(request)
             case Write(client, number, _, is_first, key, expected, value, timeout_ms):
+                current = state.registers.get(key)
+                growth = len(value) - (len(current.value) if current is not None else 0)
                 # A retry can't be rejected here, because the first attempt may have succeeded.
-                if is_first and state.bytes_held + len(value) > METADATA_BYTES_MAX:
+                if is_first and growth > 0 and state.bytes_held + growth > METADATA_BYTES_MAX:
                     rejected = CommandRejected("the metadata has reached its size limit")
                     return Done(state.applied_count, Applied(client, number, rejected))
                 cas = Cas(client, number, self._since(request), key, expected, value)

@@ -390,6 +390,7 @@ def test_writes_beyond_the_size_limit_are_refused(monkeypatch: pytest.MonkeyPatc
         with pytest.raises(MetadataTooLarge, match="size limit"):
             await client.cas("b", None, bytes(200))
         assert await client.cas("b", None, bytes(50)) == Versioned(1, bytes(50))
+        assert await client.cas("a", 1, bytes(800)) == Versioned(2, bytes(800))  # this frees space
 
     run_scenario(9, scenario)
 
