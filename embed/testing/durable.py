@@ -547,6 +547,11 @@ class Durable:
         for ended in self._engine.unretained.keys() - {run.id for run in self._open_runs}:
             del self._engine.unretained[ended]  # a workflow's next run has the same ID
         if isinstance(handler, str):
+            if kwargs or len(args) > 1:
+                raise TypeError(
+                    f"{handler} is called by its path, so it takes at most one positional "
+                    "argument: pass the whole request body as one value"
+                )
             invocation = await call_by_name(self._engine.ingress, handler, args)
             decode: Callable[[bytes], Any] = _decode_json
         else:

@@ -255,6 +255,14 @@ def test_services_of_other_sdks_run_in_virtual_time(durable: Durable) -> None:
     assert timedelta(days=21) <= durable.now - began < timedelta(days=22)
 
 
+def test_handler_named_by_its_path_takes_one_positional_argument(durable):
+    durable.serve(restate.app([greeter]))
+    with pytest.raises(TypeError, match="one positional argument"):
+        durable.run("Greeter/greet", name="Ada")
+    with pytest.raises(TypeError, match="one positional argument"):
+        durable.run("Greeter/greet", "Ada", "Lovelace")
+
+
 def test_async_steps_run_on_the_loop_of_the_test(durable_async: AsyncDurable) -> None:
     async def work() -> None:
         durable_async.serve(trips, Stock)
