@@ -226,9 +226,11 @@ class Embedded(Client):
         """Waits for the engine to fail, then calls ``on_failure`` and shuts the engine down."""
         self.failure = await self.wait_failed()
         self._is_running = False
-        if self.on_failure is not None:
-            self.on_failure(self.failure)
-        await self._engine.abandon()
+        try:
+            if self.on_failure is not None:
+                self.on_failure(self.failure)
+        finally:
+            await self._engine.abandon()
 
     def _configure(
         self, folder: str | PathLike[str] | None, ingress: str | None, admin: str | None

@@ -247,6 +247,21 @@ def test_calls_fail_when_the_engine_has_failed(tmp_path: Path) -> None:
     asyncio.run(work())
 
 
+def test_failed_engine_shuts_down_even_if_on_failure_raises(tmp_path):
+    def on_failure(error):
+        raise ValueError("the callback has a bug too")
+
+    async def work():
+        async with Embedded(tmp_path, shop, Stock, on_failure=on_failure) as engine:
+            waiting = asyncio.create_task(engine.call(nap, 60.0))
+            await asyncio.sleep(0)
+            engine._engine.supervisor.fail(RuntimeError("a bug"))
+            with pytest.raises(Unreachable):
+                await asyncio.wait_for(waiting, 20)
+
+    asyncio.run(work())
+
+
 _PROGRAM = """
 import asyncio, sys
 from perdure import Embedded, Service, step
