@@ -158,7 +158,8 @@ def _examine(
     yield from cluster.check_disk_reserve(client, url)
     yield from api_keys.check_api_keys(client, clock)
     client.close()
-    yield from cluster.check_clocks(document, clock)
+    read_clock = partial(cluster.read_node_clock, make_tls=partial(trusting, ca_file))
+    yield from cluster.check_clocks(document, clock, read_clock)
 
 
 def _read_cluster(client: AdminClient, local: Path | None) -> tuple[AdminClient, Document]:

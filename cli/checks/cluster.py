@@ -1,6 +1,7 @@
 """Checks a running cluster for reported problems, low disk space and clock skew."""
 
 import http.client
+import ssl
 from collections.abc import Callable, Iterator, Mapping
 from email.utils import parsedate_to_datetime
 from typing import cast
@@ -67,10 +68,9 @@ def check_disk_reserve(client: AdminClient, url: str) -> Iterator[Finding]:
 
 
 def check_clocks(
-    document: Document, clock: Clock, request_time: Callable[[str], int | None] | None = None
+    document: Document, clock: Clock, request_time: Callable[[str], int | None]
 ) -> Iterator[Finding]:
     """Checks for clock skew between this machine and each node whose admin port is reachable."""
-    request_time = request_time or _request_time
     for row in _rows(document, "nodes"):
         url = cast(dict[str, str], row.get("addresses") or {}).get("admin")
         if not url or row.get("state") == "dead":
@@ -93,17 +93,19 @@ def check_clocks(
             yield ok("clocks", "the node's clock is in sync with this machine's", where)
 
 
-def _request_time(url: str) -> int | None:
+def read_node_clock(url: str, make_tls: Callable[[], ssl.SSLContext]) -> int | None:
     """Reads a node's clock from the ``Date`` header of an admin API response.
 
     Returns Unix time in milliseconds, or None if the node doesn't respond.
     """
     parts = urlsplit(url)
     try:
-        make = (
-            http.client.HTTPSConnection if parts.scheme == "https" else (http.client.HTTPConnection)
+        address = parts.hostname or "", parts.port
+        connection = (
+            http.client.HTTPSConnection(*address, timeout=_TIMEOUT_S, context=make_tls())
+            if parts.scheme == "https"
+            else http.client.HTTPConnection(*address, timeout=_TIMEOUT_S)
         )
-        connection = make(parts.hostname or "", parts.port, timeout=_TIMEOUT_S)
         try:
             connection.request("GET", "/version")
             date = connection.getresponse().getheader("date")

@@ -18,6 +18,7 @@ from tests.ports import free_ports
 
 from perdure.cli import exit_codes
 from perdure.cli.admin_client import AdminClient
+from perdure.cli.checks.cluster import read_node_clock
 from perdure.cli.tls_trust import trusting, trusting_only
 from perdure.cli.up import welcome
 from perdure.core.errors import NodeUnreachable
@@ -104,6 +105,7 @@ def node(terminal: Terminal, tmp_path: Path) -> Iterator[tuple[str, Any]]:
     context = certificate_of_server(Path(made["certificate"]), Path(made["key"])).get()
     with serving(context) as server:
         server.documents["GET", "/services"] = (200, {"services": []})
+        server.documents["GET", "/version"] = (200, {})
         yield server.url, made
 
 
@@ -134,6 +136,12 @@ def test_reason_of_a_failed_handshake_is_named(
         "services", "list", "--admin-url", node[0], "--ca-file", other["authority"]
     )
     assert done.code == exit_codes.UNREACHABLE and "isn't trusted" in done.err
+
+
+def test_doctor_reads_clocks_through_a_private_authority(node):
+    url, made = node
+    assert read_node_clock(url, partial(trusting, Path(made["authority"]))) is not None
+    assert read_node_clock(url, partial(trusting, None)) is None
 
 
 def test_doctor_trusts_the_certificate_of_the_settings(
