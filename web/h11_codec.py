@@ -41,11 +41,15 @@ class Client:
 
     def open(self, method: bytes, target: bytes, authority: bytes, headers: Headers) -> int:
         check_fields(headers)
-        self._stream += 1
         fields = [(b"host", authority), *headers]
         if method not in BODILESS and not has_length(headers):
             fields.append((b"transfer-encoding", b"chunked"))
-        self._send(h11.Request(method=method, target=target, headers=fields))
+        try:
+            request = h11.Request(method=method, target=target, headers=fields)
+        except h11.LocalProtocolError as error:
+            raise ValueError(str(error)) from error
+        self._stream += 1
+        self._send(request)
         return self._stream
 
     def send(self, stream: int, data: bytes) -> None:

@@ -138,6 +138,13 @@ def test_header_injection_is_refused_by_both_sides(client: str, server: str, ver
     assert bytes(pair.responses[stream].body) == b"still works"
 
 
+@pytest.mark.parametrize("codec", ["zttp", "hyper"])
+def test_invalid_http1_target_raises_value_error(codec):
+    pair = codec_pair(codec, codec, "HTTP/1.1")
+    with pytest.raises(ValueError, match=r"\w"):
+        pair.client.open(b"GET", b"/a b", b"a", [])
+
+
 @over_all
 def test_reset_stream_ends_on_the_other_side(client: str, server: str, version: str) -> None:
     pair = codec_pair(client, server, version)
