@@ -60,6 +60,7 @@ from perdure.engine.tables.invocations import (
     Invoked,
     Paused,
     Pin,
+    Queued,
     Scheduled,
     Spec,
     Started,
@@ -547,11 +548,11 @@ def _pin_to_resume_with(context: Context, target: InvocationId, deployment: str)
             raise NotFound(f"there is no invocation {text}")
         case Completed():
             raise _rejection(target, "resume", OperatorResult.COMPLETED)
-        case Invoked() | Suspended() | Paused():
+        case Invoked() | Queued() | Suspended() | Paused():
             pin = row.progress.pin
             if pin is None and deployment == LATEST:
                 return None  # an unpinned invocation already uses the latest deployment
-            if isinstance(row, Invoked):
+            if isinstance(row, Invoked | Queued):
                 raise Conflict(
                     f"{text} is running or retrying: pause it first to change its deployment"
                 )

@@ -269,3 +269,18 @@ def test_malformed_rules_are_refused(server: RunningNode) -> None:
         {"pattern": "a", "rate": "fast"},
     ):
         assert server.admin("PUT", "/perdure/limits", rule).status == 422
+
+
+def test_invocation_that_waits_for_a_slot_must_be_paused_to_change_deployment(server):
+    target = server.send("/restate/scope/repin/send/Probe/nap", 3600)
+    server.wait_status(target, "suspended")
+    server.admin("PUT", "/perdure/limits", {"pattern": "repin", "concurrency": 0})
+    resume = f"/invocations/{target}/resume"
+    assert server.admin("PATCH", resume).status == 200
+    server.wait_status(target, "ready")
+    refused = server.admin("PATCH", f"{resume}?deployment=latest")
+    assert refused.status == 409 and "pause it first" in refused.json()["message"]
+    server.admin("PATCH", f"/invocations/{target}/pause")
+    assert server.admin("PATCH", f"{resume}?deployment=latest").status == 200
+    server.admin("PATCH", f"/invocations/{target}/kill")
+    assert server.admin("DELETE", "/perdure/limits?pattern=repin").status < 300
