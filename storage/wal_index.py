@@ -15,11 +15,11 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
+from perdure.core.limits import SECTOR_BYTES
 from perdure.storage.disk import File
 from perdure.storage.wal_format import (
     FLAG_GROUP_END,
     FRAME_HEADER_BYTES,
-    SECTOR_BYTES,
     Frame,
     FrameHeader,
     FrameType,
