@@ -41,7 +41,7 @@ from perdure.core.task_supervisor import Supervisor
 
 log = logger("fabric")
 
-# Each side of a session sends at least one message per tick.
+# Each side of a session sends at least one message every two ticks.
 FABRIC_TICK_MS = 1_000
 # The bounds of the reconnection backoff.
 FABRIC_RETRY_MS_INITIAL = 50

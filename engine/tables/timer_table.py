@@ -1,4 +1,4 @@
-"""The timers of a partition, other than expiries, in queues that are ordered by time.
+"""Stores a partition's timers in time-ordered queues. Retention expiries are stored separately.
 
 | table | key | row |
 | --- | --- | --- |
