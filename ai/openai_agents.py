@@ -120,7 +120,10 @@ class DurableModel(Model):
         self._name = f"model {name}" if name else "model"
 
     def get_default_model_settings(self) -> ModelSettings | None:
-        """Returns the wrapped model's settings, with the SDK's retries disabled in a handler."""
+        """Returns the wrapped model's default settings.
+
+        Inside a handler, the Agents SDK's own retries are disabled.
+        """
         settings = self._model.get_default_model_settings()
         if not is_in_handler():
             return settings

@@ -279,13 +279,13 @@ def describe_exit(code: int) -> str:
 
 
 class Lifeline:
-    """The pipes that tie a child's lifetime to this process.
+    """Pipes that make the kernel kill a child's process group when this process exits.
 
     The caller must pass ``theirs`` to the child and then close it.
 
-    If parent and child are killed together, the child's end may close before the kernel can signal
-    the group. This process therefore also holds both ends of a second pipe, and whichever end
-    closes first triggers the signal.
+    Closing one end of a pipe sends the signal only while the other end is open. If parent and child
+    are killed together, the child's end may close first. This process therefore also holds both
+    ends of a second pipe, and whichever end closes first sends the signal.
     """
 
     def __init__(self) -> None:

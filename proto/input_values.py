@@ -37,7 +37,7 @@ _SCANNED_ITEMS_MAX = 100  # each item that is skipped in a large array needs a f
 
 
 class Default(NamedTuple):
-    """The value to use for a template's JSON Pointer if a call omits the argument."""
+    """A handler argument's default, used if a template refers to an argument that was omitted."""
 
     pointer: str
     text: str

@@ -12,5 +12,5 @@ TRACEBACK = "perdure-step-traceback"
 
 
 def class_name(classes: str) -> str:
-    """Extracts the exception's class name, without its module, from a ``CLASSES`` value."""
+    """Returns the first class name in a space-separated list of ``module:name`` entries."""
     return classes.partition(" ")[0].partition(":")[2]

@@ -1,4 +1,4 @@
-"""The worker endpoints with which the server handles frozen and crashing worker processes.
+"""Worker endpoints that the server calls when a worker process hangs or crashes.
 
 An *isolated worker* is an extra process that runs a single invocation suspected of causing crashes.
 Only supervised workers provide these endpoints. Other workers respond with 404.

@@ -51,7 +51,7 @@ class AdminSocket:
         """Creates the socket file and returns the bound socket.
 
         Raises:
-            OSError: the socket can't be created in the node's folder or in a runtime directory.
+            OSError: The socket can't be created in the node's folder or in a runtime directory.
         """
         self._remove_old()
         self._other_path, self._inode = None, 0

@@ -101,7 +101,7 @@ class HttpListeners:
         """Binds a port early, so that connections queue up until ``open`` is called.
 
         Raises:
-            AddressInUse: another process is listening on the address.
+            AddressInUse: Another process is listening on the address.
         """
         from perdure.web.prebound_socket import HeldPort
 
@@ -132,8 +132,8 @@ class HttpListeners:
         """Listens on ``address`` and returns the advertised URL.
 
         Raises:
-            AddressInUse: another process is listening on the address.
-            InvalidConfiguration: the certificate can't be used.
+            AddressInUse: Another process is listening on the address.
+            InvalidConfiguration: The certificate can't be used.
         """
         if self._tls is None and (certificate := open_certificate(self._tls_config)) is not None:
             from perdure.web.tls import ServerTls
@@ -276,7 +276,7 @@ def open_certificate(tls: TlsConfig) -> "CurrentContext | None":
     """Loads the TLS certificate for the HTTP listeners, or returns None if TLS isn't configured.
 
     Raises:
-        InvalidConfiguration: a setting is missing, or a file can't be used.
+        InvalidConfiguration: A setting is missing, or a file can't be used.
     """
     if tls.certificate_file is not None and tls.key_file is not None:
         from perdure.web.tls_files import certificate_of_server

@@ -27,8 +27,8 @@ def machine_configs(config: Config, count: int) -> list[Config]:
     Nothing is written to disk.
 
     Raises:
-        InvalidConfiguration: the derived names or ports are invalid, or ``count`` omits a process
-            that hasn't been drained.
+        InvalidConfiguration: A derived name or port is invalid, or ``count`` was lowered before
+            the surplus processes were drained.
     """
     _check_omitted(config, count)
     if count == 1:

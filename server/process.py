@@ -62,7 +62,7 @@ def run(
         handlers: A program whose workers should run alongside the node.
 
     Raises:
-        PerdureError: the node can't start.
+        PerdureError: The node can't start.
     """
     queue_stderr()
     start_logging(config)

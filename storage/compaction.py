@@ -71,7 +71,7 @@ class Compaction(Protocol):
         Open snapshots and backups continue to read the old file.
 
         Raises:
-            OSError: the disk is full or failed. The store still uses its old file.
+            OSError: The disk is full or failed. The store still uses its old file.
         """
         ...
 

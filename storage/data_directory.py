@@ -62,8 +62,8 @@ def lock_folder(root: Path) -> FolderLock:
     """Creates the folder if necessary, and locks it for this process.
 
     Raises:
-        DataDirectoryLocked: another process holds the lock.
-        DataDirectoryUnwritable: the folder or its lock file can't be created.
+        DataDirectoryLocked: Another process holds the lock.
+        DataDirectoryUnwritable: The folder or its lock file can't be created.
     """
     try:
         make_durable_folder(root.absolute())

@@ -38,7 +38,7 @@ class File(Protocol):
         """Writes all ``parts`` consecutively at ``offset``, or raises ``OSError``.
 
         Raises:
-            DiskFullError: the disk is full, and the write may be partial. On copy-on-write file
+            DiskFullError: The disk is full, and the write may be partial. On copy-on-write file
                 systems such as btrfs and ZFS, even an overwrite can fail this way.
         """
         ...
@@ -84,7 +84,7 @@ class Disk(Protocol):
         """Creates a file of ``size`` zero bytes. All blocks are written and synced.
 
         Raises:
-            DiskFullError: there is not enough space. No part of the file remains.
+            DiskFullError: There is not enough space. No part of the file remains.
         """
         ...
 
@@ -100,8 +100,8 @@ class Disk(Protocol):
         """Writes a file atomically and durably: after a crash it has the old or the new content.
 
         Raises:
-            DiskFullError: there is no space for the new content. The old one remains.
-            OSError: the disk failed. The file may have either content.
+            DiskFullError: There is no space for the new content. The old one remains.
+            OSError: The disk failed. The file may have either content.
         """
         ...
 
@@ -340,7 +340,7 @@ def make_private(folder: Path) -> None:
     """Removes all group and world permissions from a folder.
 
     Raises:
-        OSError: another user owns the folder, or the file system doesn't support permissions.
+        OSError: Another user owns the folder, or the file system doesn't support permissions.
     """
     mode = stat.S_IMODE(folder.stat().st_mode)
     if mode & ~_FOLDER_MODE:

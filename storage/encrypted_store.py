@@ -81,8 +81,8 @@ class SealedStore:
         """Returns the decrypted object, or None if it doesn't exist.
 
         Raises:
-            ObjectStoreRefused: the object was encrypted with an unknown key.
-            SnapshotDamaged: the object failed its integrity check.
+            ObjectStoreRefused: The object was encrypted with an unknown key.
+            SnapshotDamaged: The object failed its integrity check.
         """
         stored = self.inner.get(key)
         if stored is None or not stored.content.startswith(_MAGIC):

@@ -145,8 +145,8 @@ class KeyValueStore(Protocol):
         store keeps that layout until a commit clears all of its rows.
 
         Raises:
-            MapFull: the map is too small. Nothing was written.
-            OSError: the disk failed or is full. Nothing was written.
+            MapFull: The map is too small. Nothing was written.
+            OSError: The disk failed or is full. Nothing was written.
         """
         ...
 
@@ -538,7 +538,7 @@ class LmdbBackup:
         """Writes a compacted copy into an empty folder. This can be called from any thread.
 
         Raises:
-            OSError: the disk is full or failed.
+            OSError: The disk is full or failed.
         """
         try:
             self._env.copy(str(folder), compact=True, txn=self.reader.txn)
@@ -720,7 +720,7 @@ def read_rows(folder: Path, lower: bytes) -> Generator[tuple[bytes, bytes]]:
     The file stays mapped until the generator is closed.
 
     Raises:
-        SnapshotDamaged: the file can't be read.
+        SnapshotDamaged: The file can't be read.
     """
     try:
         with (

@@ -252,7 +252,10 @@ def _find_entry(
 
 
 def _small_rows(cursor: "lmdb.Cursor[memoryview]") -> Block:
-    """Returns the rows at the cursor, or an empty block if the value is too large to pack."""
+    """Returns the LMDB entry at the cursor as a block of rows.
+
+    A standalone row becomes a one-row block, or an empty block if it is too large to pack.
+    """
     value = cursor.value()
     if value[:_MAGIC_BYTES] == BLOCK_MAGIC:
         return unpack(bytes(value))

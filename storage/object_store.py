@@ -78,7 +78,7 @@ class ObjectStore(Protocol):
 
         Raises:
             ConditionFailed: ``condition`` isn't met. Nothing was written.
-            Contended: the write conflicted with a concurrent one. Nothing was written.
+            Contended: The write conflicted with a concurrent one. Nothing was written.
         """
         ...
 

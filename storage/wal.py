@@ -182,9 +182,9 @@ class Wal:
         """Writes the frames as one group. They aren't durable until the next ``sync``.
 
         Raises:
-            DiskFullError: there is no space for a new file, or for new blocks in this one. The
+            DiskFullError: There is no space for a new file, or for new blocks in this one. The
                 group doesn't count as written, and its frames may be appended again.
-            OSError: the write failed, and the log is no longer usable.
+            OSError: The write failed, and the log is no longer usable.
         """
         sizes = [FRAME_HEADER_BYTES + sum(map(len, frame.body)) for frame in frames]
         size = sum(sizes)
@@ -241,7 +241,7 @@ class Wal:
         """Makes all appended groups durable.
 
         Raises:
-            OSError: the sync failed. The log is no longer usable, because a second sync could
+            OSError: The sync failed. The log is no longer usable, because a second sync could
                 succeed without writing anything.
         """
         failpoint("wal.before_sync")
@@ -282,7 +282,7 @@ class Wal:
         same thread as ``recycle``.
 
         Raises:
-            DiskFullError: there is no space for the next file.
+            DiskFullError: There is no space for the next file.
         """
         with self._files_lock:
             last = self._discarded_seq = self._files[-1].seq
@@ -373,7 +373,7 @@ class Wal:
         """Rereads and verifies a frame that was found during recovery.
 
         Raises:
-            LogDamaged: the frame has been corrupted since.
+            LogDamaged: The frame has been corrupted since.
         """
         file = next(item for item in self._files if item.seq == file_seq)
         header = decode_frame_header(file.file.read(FRAME_HEADER_BYTES, position))
@@ -391,7 +391,7 @@ class Wal:
         must already be synced.
 
         Raises:
-            LogDamaged: a frame is corrupt.
+            LogDamaged: A frame is corrupt.
         """
         search = RecordSearch(key, lower, upper, bytes_max)
         with self._read_lock:

@@ -288,7 +288,7 @@ def decode_record(buffer: bytes, offset: int) -> tuple[Record, int]:
     """Returns the record at ``offset``, and the offset after it.
 
     Raises:
-        RecordDamaged: the record is incomplete, or its checksum is wrong.
+        RecordDamaged: The record is incomplete, or its checksum is wrong.
     """
     if len(buffer) - offset < _RECORD_HEAD.size + _RECORD_TAIL.size + 4:
         raise RecordDamaged(f"record at byte {offset} is incomplete")

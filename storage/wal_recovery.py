@@ -88,10 +88,10 @@ def open_wal(
     The last group is synced before this returns.
 
     Raises:
-        LogDamaged: synced data is missing or corrupt.
-        DataDirectoryForeign: a file belongs to another cluster or disk.
-        DataDirectoryTooNew: a later release wrote a file.
-        DiskFull: there is no space for the first file of a new log.
+        LogDamaged: Synced data is missing or corrupt.
+        DataDirectoryForeign: A file belongs to another cluster or disk.
+        DataDirectoryTooNew: A later release wrote a file.
+        DiskFull: There is no space for the first file of a new log.
     """
     sizes = sizes or WalSizes()
     disk.make_folder(FOLDER)

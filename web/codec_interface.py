@@ -52,7 +52,7 @@ def check_fields(headers: Headers) -> None:
     """Rejects headers with control characters, such as line breaks, to prevent header injection.
 
     Raises:
-        ValueError: A name or value contains a control character other than a tab.
+        ValueError: A name or value contains a byte below 0x20 other than a tab.
     """
     for name, value in headers:
         if any(byte < 0x20 and byte != 0x09 for byte in name + value):

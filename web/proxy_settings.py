@@ -40,7 +40,7 @@ def find_proxy(scheme: str, host: str, port: int, environment: Mapping[str, str]
     Lowercase variables take precedence, as in curl. Loopback addresses never use a proxy.
 
     Raises:
-        ProxyError: the variable that applies isn't the URL of an HTTP proxy.
+        ProxyError: The variable that applies isn't the URL of an HTTP proxy.
     """
     variable, url = _look_up(f"{scheme}_proxy", environment)
     host = host.lower().rstrip(".")

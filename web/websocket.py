@@ -158,7 +158,7 @@ def response_headers(request: Headers, subprotocol: bytes) -> Headers:
     """Validates a client's handshake, and returns the headers for the 101 response.
 
     Raises:
-        ValueError: the handshake is invalid, or doesn't offer the subprotocol.
+        ValueError: The handshake is invalid, or doesn't offer the subprotocol.
     """
     fields = dict(request)
     if not fields.get(_KEY) or fields.get(b"sec-websocket-version") != _VERSION:

@@ -61,8 +61,8 @@ _WINDOW_UPDATE = b"\x00\x00\x04\x08" + bytes(5) + CONNECTION_WINDOW_BYTES.to_byt
 class _Http2:
     """Flow control and pings, shared by the client and the server.
 
-    zttp is given only as much data as the window allows. It would send any excess automatically
-    later, when the data may be stale.
+    Data that exceeds the flow-control window is buffered here. If zttp buffered it, zttp would send
+    it as soon as the window reopened, by which time it might be stale.
     """
 
     http_version = "HTTP/2.0"

@@ -26,7 +26,7 @@ def unpack_batches(schema: Any, packed: bytes) -> Iterator[Any]:
     """Yields the batches that ``pack_batches`` serialized.
 
     Raises:
-        QueryRefused: the other node's table has different columns.
+        QueryRefused: The other node's table has different columns.
     """
     if not packed:
         return

@@ -92,8 +92,8 @@ def plan(
     sees only rows that at least one grant covers.
 
     Raises:
-        QueryRefused: the statement is invalid or isn't read-only.
-        RightMissing: the statement reads a table that is unavailable to restricted callers.
+        QueryRefused: The statement is invalid or isn't read-only.
+        RightMissing: The statement reads a table that is unavailable to restricted callers.
     """
     tables = {name: Table(name, partition_count, has_payloads=has_payloads) for name in TABLES}
     context = _session(tables, memory_bytes_max)
@@ -161,8 +161,8 @@ class Execution:
         timeout.
 
         Raises:
-            QueryRefused: the statement failed.
-            QueryTooLarge: the statement exceeded its time or memory limit, or was cancelled.
+            QueryRefused: The statement failed.
+            QueryTooLarge: The statement exceeded its time or memory limit, or was cancelled.
         """
         for table in self._planned.tables:
             table.view = self._view

@@ -55,7 +55,7 @@ class LocalTables:
             session_partitions: The partitions whose invoker sessions the query reads.
 
         Raises:
-            PartitionUnavailable: this node can't confirm that it leads all of the partitions.
+            PartitionUnavailable: This node can't confirm that it leads all of the partitions.
         """
         # Confirm leadership first, because a deposed leader may lack acknowledged writes (I-14).
         if not self._is_single_node:

@@ -143,12 +143,12 @@ class QueryService:
         """Starts a statement and waits for the first chunk of its result.
 
         Raises:
-            QueryRefused: the statement is invalid.
-            RightMissing: the statement reads a table that is unavailable to restricted callers.
-            QueryTooLarge: the statement exceeded its time or memory limit.
-            PartitionUnavailable: a required partition has no leader.
-            QueryUnavailable: the query engine isn't installed.
-            TooManyRequests: too many statements are already queued.
+            QueryRefused: The statement is invalid.
+            RightMissing: The statement reads a table that is unavailable to restricted callers.
+            QueryTooLarge: The statement exceeded its time or memory limit.
+            PartitionUnavailable: A required partition has no leader.
+            QueryUnavailable: The query engine isn't installed.
+            TooManyRequests: Too many statements are already queued.
         """
         if len(statement.text) > QUERY_STATEMENT_BYTES_MAX:
             raise QueryRefused(f"the statement exceeds {QUERY_STATEMENT_BYTES_MAX} characters")
@@ -245,7 +245,7 @@ class QueryService:
         """Opens the statement's read view on this node and on any other nodes involved.
 
         Raises:
-            PartitionUnavailable: a partition has no leader, or its leader just changed.
+            PartitionUnavailable: A partition has no leader, or its leader just changed.
         """
         tables, sessions = planned.partitions, planned.session_partitions
         remote: list[RemoteReadView] = []

@@ -57,7 +57,7 @@ class RemoteScan(Protocol):
         """Yields serialized batches. This blocks, so it must be called in a thread.
 
         Raises:
-            PerdureError: the scan failed.
+            PerdureError: The scan failed.
         """
         ...
 
@@ -211,7 +211,7 @@ class ReadView:
         It sleeps only if ``QUERY_PAUSE_MS`` has passed since the last sleep.
 
         Raises:
-            QueryTooLarge: the statement was cancelled.
+            QueryTooLarge: The statement was cancelled.
         """
         if self._clock.monotonic() - self._worked_since > QUERY_PAUSE_MS / 1000:
             self._cancelled.wait(QUERY_PAUSE_MS / 1000)

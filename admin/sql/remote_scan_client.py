@@ -57,7 +57,7 @@ class RemoteReadView:
         invoker sessions are needed. The view expires after ``timeout_s``.
 
         Raises:
-            PartitionUnavailable: the node can't be reached, or doesn't lead all of the partitions.
+            PartitionUnavailable: The node can't be reached, or doesn't lead all of the partitions.
         """
         self._ends_at = self._loop.time() + timeout_s
         request = OpenReadView(
@@ -95,8 +95,8 @@ class RemoteReadView:
         """Blocks the calling thread until a chunk arrives.
 
         Raises:
-            QueryTooLarge: the statement was cancelled.
-            PerdureError: the scan failed.
+            QueryTooLarge: The statement was cancelled.
+            PerdureError: The scan failed.
         """
         while True:
             try:
@@ -188,7 +188,7 @@ async def open_all(
     sessions from. If any view fails to open, all the views are closed.
 
     Raises:
-        PartitionUnavailable: a partition has no leader, or a leader is unreachable.
+        PartitionUnavailable: A partition has no leader, or a leader is unreachable.
     """
     tables, sessions = needed
     nodes: dict[NodeId, set[int]] = {}

@@ -45,7 +45,7 @@ def limited_columns(table: str) -> frozenset[str]:
     These hold the service name and, where available, the handler name and object key.
 
     Raises:
-        RightMissing: the table can't be filtered by service.
+        RightMissing: The table can't be filtered by service.
     """
     if table not in _TARGETS:
         raise RightMissing(

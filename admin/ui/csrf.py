@@ -44,7 +44,7 @@ class BrowserGuard(msgspec.Struct, frozen=True, kw_only=True):
         """Rejects unsafe browser requests, based on their headers.
 
         Raises:
-            CrossSiteRequest: the request may come from another site, or is a write from a browser
+            CrossSiteRequest: The request may come from another site, or is a write from a browser
                 in read-only mode.
         """
         fields = dict(reversed(headers))  # If a header is repeated, the first value wins.

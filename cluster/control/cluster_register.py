@@ -11,7 +11,7 @@ async def read_cluster(store: MetadataStore) -> ClusterMeta | None:
     """Reads the ``cluster`` register. Returns None if the cluster hasn't been provisioned.
 
     Raises:
-        DataDirectoryTooNew: the cluster's format is too new for this release.
+        DataDirectoryTooNew: The cluster's format is too new for this release.
     """
     register = await store.get(CLUSTER_KEY)
     if register is None:

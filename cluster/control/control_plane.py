@@ -127,7 +127,7 @@ class ControlPlane:
         """Chooses the replicas and quorum rule for a partition's next log segment.
 
         Raises:
-            PartitionUnavailable: too few log servers are usable to form a write quorum.
+            PartitionUnavailable: Too few log servers are usable to form a write quorum.
         """
         cluster, partitions = self.membership.cluster, self.membership.partitions
         assert cluster is not None
@@ -187,7 +187,7 @@ class ControlPlane:
         """Asks a partition's leader to transfer leadership, without waiting for the outcome.
 
         Raises:
-            MembershipRefused: the partition has no leader, or ``to`` is not a live replica.
+            MembershipRefused: The partition has no leader, or ``to`` is not a live replica.
         """
         cluster_view = view(self.membership, self.detector)
         meta = self.membership.partitions.get(partition)
@@ -222,7 +222,7 @@ class ControlPlane:
         This waits for as long as the metadata is unavailable.
 
         Raises:
-            MetadataRegressed: a register is older than a version that this process has seen.
+            MetadataRegressed: A register is older than a version that this process has seen.
         """
         clock, entropy = self._ports.clock, self._ports.entropy
         await retry_until_available(self.membership.refresh, "the registers", clock, entropy)

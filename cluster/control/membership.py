@@ -125,10 +125,10 @@ async def join(
     ``is_running`` is used to check that the node has stopped.
 
     Raises:
-        MembershipRefused: there is no such cluster, or another node has this name.
-        DataDirectoryForeign, DataDirectoryDamaged, DataDirectoryTooNew: the directory is unusable.
-        MetadataRegressed: the metadata is older than this node's last start.
-        MetadataConflict: other nodes kept joining concurrently.
+        MembershipRefused: There is no such cluster, or another node has this name.
+        DataDirectoryForeign, DataDirectoryDamaged, DataDirectoryTooNew: The directory is unusable.
+        MetadataRegressed: The metadata is older than this node's last start.
+        MetadataConflict: Other nodes kept joining concurrently.
     """
     marker = read_marker(disk)
     if marker is not None:
@@ -316,8 +316,8 @@ class Membership(RegisterCache):
         """Applies ``change`` to the cluster's register, and returns the new value.
 
         Raises:
-            MembershipRefused: the edit is not allowed.
-            MetadataConflict, MetadataUnavailable: see ``edit_register``.
+            MembershipRefused: The edit is not allowed.
+            MetadataConflict, MetadataUnavailable: See ``edit_register``.
         """
 
         def edit(known: ClusterMeta | None) -> ClusterMeta | None:
@@ -342,8 +342,8 @@ class Membership(RegisterCache):
         """Applies ``change`` to a node's register, and returns the new value.
 
         Raises:
-            MembershipRefused: the edit is not allowed, or there is no such node.
-            MetadataConflict, MetadataUnavailable: see ``edit_register``.
+            MembershipRefused: The edit is not allowed, or there is no such node.
+            MetadataConflict, MetadataUnavailable: See ``edit_register``.
         """
         edited = await edit_register(
             self.store,
@@ -366,7 +366,7 @@ class Membership(RegisterCache):
         Returns None if the register doesn't exist and ``change`` doesn't create it.
 
         Raises:
-            MetadataConflict, MetadataUnavailable: see ``edit_register``.
+            MetadataConflict, MetadataUnavailable: See ``edit_register``.
         """
         key = f"{PARTITIONS_PREFIX}{partition}"
         edited = await edit_register(self.store, key, PartitionMeta, change)

@@ -78,9 +78,9 @@ class NodeChanges:
         """Works out the next steps of a node replacement or removal, without performing them.
 
         Raises:
-            NotFound: there is no such node or host.
-            MembershipRefused: the change isn't possible.
-            MetadataUnavailable: this node can't reach a majority of the voters.
+            NotFound: There is no such node or host.
+            MembershipRefused: The change isn't possible.
+            MetadataUnavailable: This node can't reach a majority of the voters.
         """
         membership = self._membership
         quorums = await voter_moves.read_quorum_register(membership.store)
@@ -109,8 +109,8 @@ class NodeChanges:
         """Performs the next steps of a node replacement or removal, and returns the plan it used.
 
         Raises:
-            MembershipRefused: the steps may lose data, and the operator hasn't accepted that.
-            PerdureError: planning failed (see ``plan``).
+            MembershipRefused: The steps may lose data, and the operator hasn't accepted that.
+            PerdureError: Planning failed (see ``plan``).
         """
         progress = await self.plan(change)
         plan, nodes, membership = progress.plan, progress.seen.view.nodes, self._membership

@@ -95,9 +95,9 @@ class Replica(Protocol):
         takeover. This coroutine is cancelled if the takeover becomes obsolete.
 
         Raises:
-            StoreAheadOfLog, HistoryForsaken: the replica's tables are unusable.
-            MetadataRegressed: the metadata was rolled back, so the process must exit.
-            PerdureError: another node won, or a takeover isn't currently possible.
+            StoreAheadOfLog, HistoryForsaken: The replica's tables are unusable.
+            MetadataRegressed: The metadata was rolled back, so the process must exit.
+            PerdureError: Another node won, or a takeover isn't currently possible.
         """
         ...
 
@@ -125,7 +125,7 @@ class Replica(Protocol):
         It rejects new proposals, waits for pending ones to be applied, and seals the log segment.
 
         Raises:
-            PerdureError: draining failed. The node steps down regardless.
+            PerdureError: Draining failed. The node steps down regardless.
         """
         ...
 

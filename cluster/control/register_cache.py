@@ -85,8 +85,8 @@ class RegisterCache:
         """Rereads all registers under the prefixes.
 
         Raises:
-            MetadataUnavailable: the read timed out.
-            MetadataRegressed: a register is older than a version that this process has seen.
+            MetadataUnavailable: The read timed out.
+            MetadataRegressed: A register is older than a version that this process has seen.
         """
         # Compare with the versions from before the scan. A newer value may be recorded while the
         # scan is in flight, which would otherwise look like a rollback.
@@ -103,7 +103,7 @@ class RegisterCache:
         """Rereads registers when notified, and periodically in case a notification is lost.
 
         Raises:
-            MetadataRegressed: see ``refresh``.
+            MetadataRegressed: See ``refresh``.
         """
         unsubscribe_all = [
             self.store.watch(prefix, self.notify_changed) for prefix in self._prefixes

@@ -107,7 +107,7 @@ async def check_voters(store: MetadataStore, voters: Iterable[NodeMeta]) -> None
     """Checks that the given nodes can reach each other. Call this before making them the voters.
 
     Raises:
-        MembershipRefused: a port is blocked or in use, or a node doesn't respond.
+        MembershipRefused: A port is blocked or in use, or a node doesn't respond.
     """
     if isinstance(store, RaftMetadata) and store.check_voters is not None:
         await store.check_voters(voters)

@@ -109,7 +109,7 @@ class Verifier:
         """Verifies each segment of a partition's log, and returns one report per segment.
 
         Raises:
-            LogDamaged: this node's log can't be read.
+            LogDamaged: This node's log can't be read.
         """
         return [await self._verify(partition, segment, meta.trim_lsn) for segment in meta.chain]
 
@@ -227,7 +227,7 @@ async def read_digest(
     split at multiples of ``step``.
 
     Raises:
-        LogDamaged: this node's log can't be read.
+        LogDamaged: This node's log can't be read.
     """
     extents: list[Extent] = []
     if member == server.member:

@@ -159,10 +159,10 @@ class Follower:
         ``until`` is exclusive: this returns once every record before it has been delivered.
 
         Raises:
-            LogTrimmed: the next record was trimmed or survives only in tables. The log resumes at
+            LogTrimmed: The next record was trimmed or survives only in tables. The log resumes at
                 or after the error's ``lsn``, and the caller must copy tables that cover the gap.
-            LogDamaged: a record is corrupt or missing from all replicas (I-12).
-            HistoryForsaken: an unsafe close discarded the record before ``next_lsn``.
+            LogDamaged: A record is corrupt or missing from all replicas (I-12).
+            HistoryForsaken: An unsafe close discarded the record before ``next_lsn``.
         """
         forget = self._ports.metadata.watch(partition_key(self._partition), self._on_change)
         try:

@@ -269,7 +269,7 @@ class LogServer:
         ``for_repair``, uncommitted ones are readable too, but the segment must be sealed.
 
         Raises:
-            LogDamaged: the log file can't be read.
+            LogDamaged: The log file can't be read.
         """
         segment = self.replicas.segment(key)
         if segment is None or (for_repair and segment.tail_at_seal is None):
@@ -304,7 +304,7 @@ class LogServer:
         Yields None after each chunk that was read, so that the caller can let the event loop run.
 
         Raises:
-            LogDamaged: the log file can't be read.
+            LogDamaged: The log file can't be read.
         """
         segment = self.replicas.segment(key)
         upper = min(upper, self._readable(segment)) if segment is not None else 0

@@ -86,7 +86,7 @@ class ReplayIndex:
         """Yields the records after LSN ``after`` from closed segments, in order and without gaps.
 
         Raises:
-            LogDamaged: a record between ``after`` and the tail is missing (I-12).
+            LogDamaged: A record between ``after`` and the tail is missing (I-12).
         """
         expected = after + 1
         for segment in meta.chain:

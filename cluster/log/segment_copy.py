@@ -61,7 +61,7 @@ class SegmentCopy:
         first record that hasn't been trimmed.
 
         Raises:
-            PerdureError: a target failed, or a record is missing from all responding replicas.
+            PerdureError: A target failed, or a record is missing from all responding replicas.
         """
         for target in targets:
             await self._prepare(target)

@@ -185,10 +185,10 @@ class SegmentLog(Generic[C]):
         that it can share a sync with the next urgent record.
 
         Raises:
-            DiskFull: the disk is full and ``wait_for_capacity`` is false.
-            RecordTooLarge: the payload exceeds the record size limit.
-            Overloaded: too many proposals are already queued.
-            OutcomeUnknown: leadership is being handed over. Nothing was appended.
+            DiskFull: The disk is full and ``wait_for_capacity`` is false.
+            RecordTooLarge: The payload exceeds the record size limit.
+            Overloaded: Too many proposals are already queued.
+            OutcomeUnknown: Leadership is being handed over. Nothing was appended.
         """
         if self._is_draining:
             raise OutcomeUnknown("leadership is being handed over: try again shortly")
@@ -248,7 +248,7 @@ class SegmentLog(Generic[C]):
         It then sends the committed tail to all replicas, so the next leader has nothing to repair.
 
         Raises:
-            OutcomeUnknown: the log stopped before everything was committed.
+            OutcomeUnknown: The log stopped before everything was committed.
         """
         self._is_draining = True
         self._drained = self._drained or asyncio.Event()

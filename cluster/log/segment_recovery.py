@@ -179,7 +179,7 @@ async def read_sealed(
     The result has at least one record, but may end before ``upper``.
 
     Raises:
-        PerdureError: the replica is unreachable or damaged, or lacks the record at ``lower``.
+        PerdureError: The replica is unreachable or damaged, or lacks the record at ``lower``.
     """
     if source == server.member:
         try:

@@ -88,11 +88,11 @@ async def take_over(
     respond, this logs a warning and keeps waiting.
 
     Raises:
-        MetadataConflict: another process has claimed the partition.
-        MetadataRegressed: the local replica has already seen the newly claimed epoch (I-19).
-        StoreAheadOfLog: the log ends before ``durable_lsn``. No segment was opened (I-18).
-        HistoryForsaken: the log was closed unsafely below ``durable_lsn``. No segment was opened.
-        MetadataUnavailable: the metadata store is unreachable.
+        MetadataConflict: Another process has claimed the partition.
+        MetadataRegressed: The local replica has already seen the newly claimed epoch (I-19).
+        StoreAheadOfLog: The log ends before ``durable_lsn``. No segment was opened (I-18).
+        HistoryForsaken: The log was closed unsafely below ``durable_lsn``. No segment was opened.
+        MetadataUnavailable: The metadata store is unreachable.
     """
     attempt = _ChainRegister(partition, metadata, server, plan)
     # Read this before claiming, or a competitor's later seal would look like regressed metadata.

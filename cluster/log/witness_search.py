@@ -55,7 +55,7 @@ class WitnessSearch:
         Each replica is sealed before it is read.
 
         Raises:
-            PerdureError: a witness doesn't respond, or can't read its log.
+            PerdureError: A witness doesn't respond, or can't read its log.
         """
         for member, state in sighting.states.items():
             # A replica serves records above its kgt only once it is sealed.

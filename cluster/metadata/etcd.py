@@ -132,7 +132,7 @@ class EtcdMetadata:
         """Performs a compare-and-set, as described in ``MetadataStore.cas``.
 
         Raises:
-            MetadataTooLarge: the key or value exceeds its limit. Nothing was written.
+            MetadataTooLarge: The key or value exceeds its limit. Nothing was written.
             MetadataUnavailable: etcd rejects writes. If its database is full, this write may still
                 have taken effect.
         """
@@ -165,8 +165,8 @@ class EtcdMetadata:
         reaches its version. The ``cluster`` register is written last.
 
         Raises:
-            MetadataNotEmpty: registers already exist, possibly from an interrupted import.
-            MetadataTooLarge: a register exceeds the limit.
+            MetadataNotEmpty: Registers already exist, possibly from an interrupted import.
+            MetadataTooLarge: A register exceeds the limit.
             MetadataUnavailable: etcd doesn't respond. The import may be incomplete.
         """
         for key, register in registers.items():

@@ -58,9 +58,9 @@ class FileMetadata:
         """Performs a compare-and-set, as described in ``MetadataStore.cas``.
 
         Raises:
-            DiskFull, MetadataTooLarge: nothing was written.
-            MetadataUnavailable: too many files are open. The value may appear after a restart.
-            OSError: this or an earlier write failed.
+            DiskFull, MetadataTooLarge: Nothing was written.
+            MetadataUnavailable: Too many files are open. The value may appear after a restart.
+            OSError: This or an earlier write failed.
         """
         check_size(key, value)
         # Serialize writes per key, or two callers could both pass the version check.

@@ -40,8 +40,8 @@ async def edit_register(
         known: A recently read copy of the register, which saves the initial read.
 
     Raises:
-        MetadataConflict: the attempts ran out, and the last one conflicted with another writer.
-        MetadataUnavailable: the store is unreachable. The change may have taken effect.
+        MetadataConflict: The attempts ran out, and the last one conflicted with another writer.
+        MetadataUnavailable: The store is unreachable. The change may have taken effect.
     """
     register, is_uncertain = known or await store.get(key), False
     for _ in range(REGISTER_EDIT_ROUNDS_MAX):

@@ -49,7 +49,7 @@ class MetadataStore(Protocol):
         """Returns the register's value and version, or None if it was never written.
 
         Raises:
-            MetadataUnavailable: the read timed out.
+            MetadataUnavailable: The read timed out.
         """
         ...
 
@@ -61,8 +61,8 @@ class MetadataStore(Protocol):
         write wasn't confirmed.
 
         Raises:
-            MetadataTooLarge: a size limit was exceeded. Nothing was written.
-            MetadataUnavailable: the store is rejecting writes. As with ``Unknown``, this write may
+            MetadataTooLarge: A size limit was exceeded. Nothing was written.
+            MetadataUnavailable: The store is rejecting writes. As with ``Unknown``, this write may
                 have taken effect.
         """
         ...
@@ -83,7 +83,7 @@ class Registers(MetadataStore, Protocol):
         """Returns a consistent snapshot of all registers whose keys start with ``prefix``.
 
         Raises:
-            MetadataUnavailable: the read timed out.
+            MetadataUnavailable: The read timed out.
         """
         ...
 

@@ -41,7 +41,7 @@ class WatchedRegister(ABC, Generic[T]):
         """Reads the register, and updates the cached value if the register is newer.
 
         Raises:
-            MetadataUnavailable: the register can't be read now.
+            MetadataUnavailable: The register can't be read now.
         """
         stored = await self._metadata.get(self._key)
         if stored is not None and self._is_newer(stored.version):

@@ -290,8 +290,8 @@ class Handshake:
         """Decodes a handshake frame, which must contain exactly one message.
 
         Raises:
-            IncompatibleNode: the frame is malformed or too large.
-            RejectedByPeer: the message is a ``HandshakeRefused``.
+            IncompatibleNode: The frame is malformed or too large.
+            RejectedByPeer: The message is a ``HandshakeRefused``.
         """
         if len(frame) > FABRIC_HELLO_BYTES_MAX:
             raise IncompatibleNode("the received bytes are too long for a handshake message")

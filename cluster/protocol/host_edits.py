@@ -30,7 +30,7 @@ def check_drain(cluster: ClusterMeta, nodes: Nodes, host: str) -> list[NodeId]:
     """Checks that a host can be drained, and returns its active nodes.
 
     Raises:
-        MembershipRefused: too few hosts or zones would remain to replicate each record.
+        MembershipRefused: Too few hosts or zones would remain to replicate each record.
     """
     return check_drain_of(cluster, nodes, nodes_of(nodes, host))
 
@@ -61,7 +61,7 @@ def check_stopped(nodes: Nodes, node: NodeId, running: Collection[NodeId]) -> No
     Otherwise, it would keep accepting connections on the host's ports and fail their requests.
 
     Raises:
-        MembershipRefused: the node is still running.
+        MembershipRefused: The node is still running.
     """
     value = nodes[node]
     if node in running and len(nodes_of(nodes, value.host_name)) > 1:

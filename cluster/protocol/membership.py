@@ -281,7 +281,7 @@ def resume(node: NodeMeta) -> NodeMeta:
     The storage becomes ``PROVISIONING`` until the node calls ``serve_storage``. This is idempotent.
 
     Raises:
-        MembershipRefused: the node still has the lost disk, is being drained or was removed.
+        MembershipRefused: The node still has the lost disk, is being drained or was removed.
     """
     if node.storage is StorageState.READ_ONLY and not node.is_removed:
         raise MembershipRefused(
@@ -308,7 +308,7 @@ def drain(nodes: Nodes, node: NodeId, replication: int) -> NodeMeta:
     Draining moves all partitions and log segments off the node (see ``advance_drain``).
 
     Raises:
-        MembershipRefused: the node can't be drained, or the remaining nodes can't store
+        MembershipRefused: The node can't be drained, or the remaining nodes can't store
             ``replication`` copies.
     """
     value = _existing(nodes, node)
@@ -334,7 +334,7 @@ def check_remaining(
     """Checks that enough nodes would remain after draining ``node`` and those in ``along_with``.
 
     Raises:
-        MembershipRefused: no other node accepts partitions, or the others can't keep
+        MembershipRefused: No other node accepts partitions, or the others can't keep
             ``replication`` copies on different hosts.
     """
     value = _existing(nodes, node)
@@ -414,7 +414,7 @@ def remove(nodes: Nodes, node: NodeId, partitions: Partitions) -> NodeMeta:
     """Marks a node as removed.
 
     Raises:
-        MembershipRefused: the node is still in use.
+        MembershipRefused: The node is still in use.
     """
     value = _existing(nodes, node)
     if blockers := removal_blockers(nodes, node, partitions):

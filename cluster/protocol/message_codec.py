@@ -176,7 +176,7 @@ class FrameDecoder:
         """Yields the messages in a frame. Compressed frames are accepted only with ``may_inflate``.
 
         Raises:
-            BadFrame: the frame is malformed, and the connection must be closed.
+            BadFrame: The frame is malformed, and the connection must be closed.
         """
         from google.protobuf.message import DecodeError
 

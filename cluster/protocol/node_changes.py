@@ -100,7 +100,7 @@ def select_nodes(nodes: Nodes, name: str) -> list[NodeId]:
     the matching nodes have been removed.
 
     Raises:
-        NotFound: the cluster never had such a node or host.
+        NotFound: The cluster never had such a node or host.
     """
     if of_host := host_edits.nodes_of(nodes, name):
         return of_host
@@ -128,7 +128,7 @@ def plan_replacement(
     repeated call never fences the replacement disk.
 
     Raises:
-        MembershipRefused: a node is being drained.
+        MembershipRefused: A node is being drained.
     """
     nodes, plan = seen.view.nodes, Plan()
     if not targets:
@@ -215,7 +215,7 @@ def plan_removal(seen: Situation, targets: Sequence[NodeId], disks: Collection[s
     A dead node's disk is fenced, which bars it from further use, only if its id is in ``disks``.
 
     Raises:
-        MembershipRefused: the other nodes couldn't store all copies of a record.
+        MembershipRefused: The other nodes couldn't store all copies of a record.
     """
     view, nodes = seen.view, seen.view.nodes
     host_edits.check_drain_of(view.cluster, nodes, targets)

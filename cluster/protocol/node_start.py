@@ -71,8 +71,8 @@ def plan_start(nodes: Nodes, marker: DiskMarker | None, profile: NodeProfile) ->
     ``marker`` is None if the directory has never been used.
 
     Raises:
-        DataDirectoryForeign: the directory belongs to another node, or to a removed one.
-        MetadataRegressed: the metadata is older than the directory, as after restoring a backup.
+        DataDirectoryForeign: The directory belongs to another node, or to a removed one.
+        MetadataRegressed: The metadata is older than the directory, as after restoring a backup.
     """
     if marker is not None and _was_never_published(nodes, marker):
         return _plan_join(nodes, profile, marker.storage_uuid)

@@ -47,9 +47,9 @@ class Admission:
         ``expected`` is the node that was dialled, or None to accept any node.
 
         Raises:
-            UnknownMember: another node was expected, or the peer isn't a member.
-            StaleGeneration: a later generation of the node is known.
-            IdentityConflict: another process or disk has the same generation.
+            UnknownMember: Another node was expected, or the peer isn't a member.
+            StaleGeneration: A later generation of the node is known.
+            IdentityConflict: Another process or disk has the same generation.
         """
         if expected is not None and peer.node != expected:
             raise UnknownMember(f"node {peer.node} responds at the address of node {expected}")

@@ -43,7 +43,7 @@ def struct_converter(kind: type[msgspec.Struct], descriptor: Descriptor) -> Conv
     """Returns the converter between a struct class and its protobuf message.
 
     Raises:
-        TypeError: their fields don't correspond.
+        TypeError: Their fields don't correspond.
     """
     hints = get_type_hints(kind)
     members = {member.name: member for member in _members(descriptor)}

@@ -23,7 +23,7 @@ def find_lost(nodes: Nodes, names: Iterable[str], present: Collection[NodeId] = 
     ``present`` lists the nodes that are known to be running.
 
     Raises:
-        MembershipRefused: a name is unknown.
+        MembershipRefused: A name is unknown.
     """
     lost: set[NodeId] = set()
     for name in names:
@@ -67,7 +67,7 @@ def partitions_at_risk(nodes: Nodes, partitions: Partitions) -> list[int]:
     The lost nodes must already be marked as removed in ``nodes``.
 
     Raises:
-        MembershipRefused: all of a partition's tables were on removed nodes.
+        MembershipRefused: All of a partition's tables were on removed nodes.
     """
     gone = {node for node, value in nodes.items() if value.is_removed}
     without_tables = [

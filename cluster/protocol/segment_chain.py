@@ -272,7 +272,7 @@ def pin(meta: PartitionMeta, node: NodeId | None) -> PartitionMeta:
     If the node is still copying the tables, it becomes the leader once it is ready.
 
     Raises:
-        MembershipRefused: the node is not a replica of the partition.
+        MembershipRefused: The node is not a replica of the partition.
     """
     if node is not None and node not in meta.replicas.all_nodes:
         raise MembershipRefused(

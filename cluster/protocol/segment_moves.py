@@ -46,11 +46,11 @@ def move_segment(
 ) -> PartitionMeta | None:
     """Returns ``meta`` updated to show that a closed segment has been copied to new replicas.
 
-    The segment ``copied`` takes on the replicas of the open segment, ``opened``. They must already
-    have its records from ``first_offset`` onwards.
+    ``copied`` is the closed segment. It is reassigned to the nodes of the open segment, ``opened``,
+    which must already hold its records from ``first_offset`` onwards.
 
-    Returns None if either segment changed during the copy. That check also ensures that no target
-    has finished draining, because a drain can't finish while the chain lists the node.
+    Returns None if either segment changed during the copy. This also rules out moving to a drained
+    node, because a node can't finish draining while a segment lists it.
     """
     if copied not in meta.chain or open_segment(meta) != opened:
         return None

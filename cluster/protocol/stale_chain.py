@@ -94,7 +94,7 @@ def complete(
     are added to the open segment, which can then only be closed unsafely.
 
     Raises:
-        MetadataRegressed: a missing segment's first LSN is unknown, although no witness is lost.
+        MetadataRegressed: A missing segment's first LSN is unknown, although no witness is lost.
     """
     completed = _append_missing(meta, sightings, base_lsns, is_witness_lost=bool(lost))
     if not lost:

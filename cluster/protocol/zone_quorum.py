@@ -68,7 +68,7 @@ class Continuation(msgspec.Struct, frozen=True):
 def zone_quorum_state(
     cluster: ClusterMeta, nodes: Nodes, detector: FailureDetector
 ) -> ZoneQuorumState:
-    """Returns the zone quorum's state, based on this node's view of the cluster."""
+    """Returns whether commits require two zones and, if not, why, as seen from this node."""
     if cluster.zone_quorum is ZoneQuorum.ON:
         return ZoneQuorumState.ON
     if cluster.zone_quorum is ZoneQuorum.OFF:
@@ -112,7 +112,7 @@ def enable(cluster: ClusterMeta, nodes: Nodes, detector: FailureDetector) -> Clu
     """Turns the zone quorum on, even if a single node failure would then stop writes.
 
     Raises:
-        MembershipRefused: the cluster would be unable to commit, or some nodes run older releases.
+        MembershipRefused: The cluster would be unable to commit, or some nodes run older releases.
     """
     if cluster.zone_quorum is ZoneQuorum.ON:
         return cluster
@@ -144,7 +144,7 @@ def check_drain(cluster: ClusterMeta, nodes: Nodes, node: NodeId) -> None:
     """Checks that records could still be stored in two zones after draining ``node``.
 
     Raises:
-        MembershipRefused: the zone quorum is on, and only one zone would be left.
+        MembershipRefused: The zone quorum is on, and only one zone would be left.
     """
     others = {other: value for other, value in nodes.items() if other != node}
     is_needed = len(storing_zones(others)) < min(2, len(storing_zones(nodes)))
@@ -166,7 +166,7 @@ def continue_in_zone(
     nodes. The operation is idempotent.
 
     Raises:
-        MembershipRefused: the zone may lack acknowledged records.
+        MembershipRefused: The zone may lack acknowledged records.
     """
     members = {node: value for node, value in nodes.items() if not value.is_removed}
     outside = {node: value for node, value in members.items() if value.zone != zone}
@@ -212,7 +212,7 @@ def check_zone_has_log(nodes: Nodes, partitions: Partitions, zone: str) -> None:
     """Checks that the zone's disks hold every record committed to the open segments.
 
     Raises:
-        MembershipRefused: a segment was opened without the zone quorum, or with other zones.
+        MembershipRefused: A segment was opened without the zone quorum, or with other zones.
     """
     for partition, meta in sorted(partitions.items()):
         if (opened := open_segment(meta)) is None:

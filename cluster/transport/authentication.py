@@ -37,7 +37,7 @@ class TlsFiles(msgspec.Struct, frozen=True, kw_only=True):
         """Loads the files into a throwaway TLS context, to detect misconfiguration early.
 
         Raises:
-            InvalidConfiguration: a file is unreadable or isn't PEM, or the key doesn't match the
+            InvalidConfiguration: A file is unreadable or isn't PEM, or the key doesn't match the
                 certificate.
         """
         self.load(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER))
@@ -122,7 +122,7 @@ def read_secret(path: Path) -> ClusterSecret:
     """Reads the cluster secret from a file, stripping surrounding whitespace.
 
     Raises:
-        InvalidConfiguration: the file can't be read, or the secret is too short.
+        InvalidConfiguration: The file can't be read, or the secret is too short.
     """
     with explaining_failures(path):
         content = read_bytes(path)[:KEY_FILE_BYTES_MAX]
@@ -148,7 +148,7 @@ def check_exposure(bind: str, *, tls: TlsFiles | None, is_trusted: bool) -> None
     Set ``is_trusted`` if there is a cluster secret, or the operator has declared the network safe.
 
     Raises:
-        InvalidConfiguration: any machine that can reach the port could join the cluster.
+        InvalidConfiguration: Any machine that can reach the port could join the cluster.
     """
     if tls is not None or is_trusted or is_loopback(bind):
         return

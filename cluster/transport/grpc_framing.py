@@ -64,7 +64,7 @@ class MessageReader:
         """Consumes bytes, and returns any messages that they complete.
 
         Raises:
-            BadFrame: the stream is invalid and must be closed.
+            BadFrame: The stream is invalid and must be closed.
         """
         if self._partial:
             self._partial += data

@@ -198,7 +198,7 @@ class GrpcNetwork:
         """Returns the ``start_tls`` arguments for a connection to ``host:port``.
 
         Raises:
-            InvalidConfiguration: the certificate files are unusable.
+            InvalidConfiguration: The certificate files are unusable.
         """
         if self._certificates is None or self._client_context is None:
             return {}
@@ -379,8 +379,8 @@ async def _connect(address: str) -> socket.socket:
     """Resolves ``host:port`` and returns a connected socket.
 
     Raises:
-        OSError: resolving or connecting failed.
-        ValueError: the address is invalid.
+        OSError: Resolving or connecting failed.
+        ValueError: The address is invalid.
     """
     host, _, port = address.rpartition(":")
     addresses = await resolve_host(host.strip("[]"), int(port))

@@ -97,9 +97,9 @@ class Handshaker:
         ``node`` is the node expected at that address, or None to accept any node.
 
         Raises:
-            ConnectionBroken: the connection failed or timed out.
-            RejectedByPeer: the peer rejected this node.
-            PerdureError: this node rejected the peer.
+            ConnectionBroken: The connection failed or timed out.
+            RejectedByPeer: The peer rejected this node.
+            PerdureError: This node rejected the peer.
         """
         try:
             async with asyncio.timeout(limits.FABRIC_CONNECT_MS / 1000):
@@ -134,7 +134,7 @@ class Handshaker:
         Returns None if the peer hung up or was rejected.
 
         Raises:
-            RejectedByPeer: the peer rejected this node.
+            RejectedByPeer: The peer rejected this node.
         """
         side = self._begin()
         try:
@@ -155,7 +155,7 @@ class Handshaker:
         """Authenticates the sender of a unary gRPC call by the names in its TLS certificate.
 
         Raises:
-            NotAuthenticated: none of the names is allowed, or this node requires proof of the
+            NotAuthenticated: None of the names is allowed, or this node requires proof of the
                 cluster secret in a handshake, which unary calls don't have.
         """
         if self._cluster.secret is not None:

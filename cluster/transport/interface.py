@@ -162,10 +162,10 @@ class Transport(Protocol):
         Cancelling the call doesn't recall a request that has already been sent.
 
         Raises:
-            Unreachable: the request had no effect, for example because there is no session or the
+            Unreachable: The request had no effect, for example because there is no session or the
                 queue stayed full.
-            ResponseLost: the request was sent, but its outcome is unknown (an ``OutcomeUnknown``).
-            PerdureError: the other node responded with this error.
+            ResponseLost: The request was sent, but its outcome is unknown (an ``OutcomeUnknown``).
+            PerdureError: The other node responded with this error.
         """
         ...
 
@@ -182,7 +182,7 @@ class Transport(Protocol):
         while ``queued_bytes`` is small.
 
         Raises:
-            Unreachable: there is no session.
+            Unreachable: There is no session.
         """
         ...
 
@@ -193,8 +193,8 @@ class Transport(Protocol):
         early.
 
         Raises:
-            Unreachable: there is no session, or it ended before the stream did.
-            PerdureError: the error that the other node responded with.
+            Unreachable: There is no session, or it ended before the stream did.
+            PerdureError: The error that the other node responded with.
         """
         ...
 

@@ -112,8 +112,8 @@ class Network(Protocol):
         """Opens a stream to ``host:port``.
 
         Raises:
-            ConnectionBroken: the connection failed.
-            NotAuthenticated: the peer's certificate was rejected.
+            ConnectionBroken: The connection failed.
+            NotAuthenticated: The peer's certificate was rejected.
         """
         ...
 
@@ -123,7 +123,7 @@ class Network(Protocol):
         Returns the connection and any bytes already received on it.
 
         Raises:
-            ConnectionBroken: the connection failed.
+            ConnectionBroken: The connection failed.
         """
         ...
 
@@ -131,8 +131,8 @@ class Network(Protocol):
         """Starts listening and returns the bound address.
 
         Raises:
-            AddressInUse: another process is listening on the address.
-            InvalidConfiguration: the certificates are unusable.
+            AddressInUse: Another process is listening on the address.
+            InvalidConfiguration: The certificates are unusable.
         """
         ...
 

@@ -52,7 +52,7 @@ class ProtectedPort:
         """Reads the configured secrets, and derives certificates if necessary.
 
         Raises:
-            InvalidConfiguration: the settings are contradictory or unsafe, or a file is unusable.
+            InvalidConfiguration: The settings are contradictory or unsafe, or a file is unusable.
         """
         self.bind = bind
         self._cluster_name = cluster_name
@@ -93,7 +93,7 @@ class ProtectedPort:
         """Loads the certificates, so that invalid files are reported at startup.
 
         Raises:
-            InvalidConfiguration: a file is missing or unusable.
+            InvalidConfiguration: A file is missing or unusable.
         """
         if self._certificates is not None:
             make_context(self._certificates, ssl.PROTOCOL_TLS_SERVER)

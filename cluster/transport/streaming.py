@@ -46,8 +46,8 @@ async def receive_stream(
     ``stream`` must be dedicated to this request, and is closed afterwards.
 
     Raises:
-        Unreachable: the connection closed before the last response, or carried invalid data.
-        PerdureError: the other node responded with this error.
+        Unreachable: The connection closed before the last response, or carried invalid data.
+        PerdureError: The other node responded with this error.
     """
     outbox = Outbox(stream, counters)
     decoder = FrameDecoder()

@@ -21,8 +21,8 @@ from perdure.web.request_stream import RequestStream, StreamListener
 class Interruption(msgspec.Struct):
     """A crash or cancellation to inject into a test run.
 
-    ``act`` is called when the services send the journal entry at crash point number ``place``,
-    counting from 1. If ``is_crash`` is true, the engine receives neither this entry nor later ones.
+    ``act`` is called when the run reaches crash point ``place``, counting from 1. If ``is_crash``
+    is true, the journal entry at that point and all later ones never reach the engine.
     """
 
     place: int

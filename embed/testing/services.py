@@ -37,7 +37,7 @@ _helper = Service("PerdureTest", elsewhere=True)
 
 @_helper.handler
 async def send_signals(invocation: str, name: str, content: bytes, times: int) -> None:
-    """Sends an encoded signal to an invocation on behalf of a test.
+    """Sends an encoded signal to an invocation ``times`` times, on behalf of a test.
 
     This is a handler because only handlers can send signals.
     """

@@ -22,7 +22,7 @@ class Erase(msgspec.Struct, frozen=True, array_like=True, tag=61, gc=False):
 
 
 class EraseState(msgspec.Struct, frozen=True, array_like=True, tag=62, gc=False):
-    """Deletes the state and promises of an object. ``service`` includes its scope."""
+    """Deletes an object's state and promises. ``service`` is the scope-qualified service name."""
 
     service: str
     key: str

@@ -96,7 +96,7 @@ def attach_target(
     """Returns the invocation that an Attach or GetInvocationOutput command refers to.
 
     Raises:
-        IdError: the id is missing or invalid.
+        IdError: The id is missing or invalid.
     """
     match message.WhichOneof("target"):
         case "invocation_id":

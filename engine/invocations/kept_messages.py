@@ -72,7 +72,7 @@ class KeptCommands:
 
 
 class KeptMessages:
-    """Classifies a stream's items as retained or discarded, in a single forward pass.
+    """Decides which of a stream's items a rerun retains, in a single forward pass.
 
     Attributes:
         stream: The stream, with ``first_run`` and ``settled`` filled in if they were missing.

@@ -80,8 +80,8 @@ class Flush:
         """Encodes and commits the rows. Runs on the storage thread.
 
         Raises:
-            MapFull: grow the store on the event loop, then call this again.
-            OSError: the disk failed or is full. Call this again later.
+            MapFull: Grow the store on the event loop, then call this again.
+            OSError: The disk failed or is full. Call this again later.
         """
         cleared: list[tuple[bytes, bytes]] = []
         deleted: list[bytes] = []

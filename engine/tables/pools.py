@@ -161,7 +161,7 @@ def innermost_pools(flow: FlowControl) -> tuple[str, ...]:
 
 
 def is_shared(key: bytes) -> bool:
-    """Returns whether a pool, branch or queue belongs to a shared pool."""
+    """Returns whether ``key`` identifies a shared pool, or one of its branches or queues."""
     return key.startswith(b"@")
 
 

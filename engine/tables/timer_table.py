@@ -3,11 +3,11 @@
 | table | key | row |
 | --- | --- | --- |
 | ``handler_timers`` | queue, time, kind, id, number | ``accepted_lsn`` of the invocation |
-| ``timers`` | time, kind, id, number | the same |
+| ``timers`` | time, kind, id, number | ``accepted_lsn`` of the invocation |
 
 Since apply version ``HANDLER_TIMERS``, each handler has two queues: one for deadlines and one for
-all other timers. Pool timers use the shared queue, ``timers``. So do runs that started before the
-upgrade, which means that no stored timer needs to be moved or reordered.
+all other timers. The shared queue, ``timers``, holds pool timers and the timers of runs that
+started before the upgrade, so upgrading doesn't move or reorder any stored timers.
 
 Commands and actions identify a timer by its ``timer_key``, followed by its queue if it has one.
 """

@@ -92,7 +92,7 @@ class AccessFile:
         """Returns the parsed file, or None if it is unchanged since the last successful read.
 
         Raises:
-            UnreadableConfiguration, InvalidConfiguration: the file can't be read or has an error.
+            UnreadableConfiguration, InvalidConfiguration: The file can't be read or has an error.
         """
         try:
             stat = self.path.stat()
@@ -124,7 +124,7 @@ def parse_access(text: str, name: str) -> Access:
     """Parses an access file. ``name`` identifies the file in error messages.
 
     Raises:
-        InvalidConfiguration: the text is not valid TOML, or contains an invalid entry.
+        InvalidConfiguration: The text is not valid TOML, or contains an invalid entry.
     """
     try:
         file = msgspec.convert(tomllib.loads(text), _File)

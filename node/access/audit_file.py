@@ -78,7 +78,7 @@ class AuditFiles:
         """Appends one line per event, syncs the file, and returns the new lines.
 
         Raises:
-            OSError: the disk is full, or failed. Some lines may have been written.
+            OSError: The disk is full, or failed. Some lines may have been written.
         """
         lines = list[Sealed]()
         try:
@@ -101,7 +101,7 @@ class AuditFiles:
         The hash chain therefore still verifies if the node crashes partway through.
 
         Raises:
-            OSError: the disk is full or has failed.
+            OSError: The disk is full or has failed.
         """
         erased, count = shown_forms(values), 0
 

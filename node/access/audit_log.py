@@ -97,7 +97,7 @@ class AuditLog:
         Returns the line's sequence number, which must be passed to ``end``.
 
         Raises:
-            AuditUnwritable: the line can't be written, so the change must not be made.
+            AuditUnwritable: The line can't be written, so the change must not be made.
         """
         if self._is_closed:
             raise AuditUnwritable("the node is stopping: retry later, or use another node")
@@ -141,7 +141,7 @@ class AuditLog:
         Returns the number of lines that were changed.
 
         Raises:
-            AuditUnwritable: redaction failed, and some lines may still contain the values.
+            AuditUnwritable: Redaction failed, and some lines may still contain the values.
         """
         if not (values := [value for value in values if value]):
             return 0
@@ -281,7 +281,7 @@ class HeadRegister:
         """Returns the most recently published head.
 
         Raises:
-            MetadataUnavailable: the register can't be read.
+            MetadataUnavailable: The register can't be read.
         """
         known = await self._metadata.get(self._key)
         return msgspec.json.decode(known.value, type=Head) if known is not None else Head()
@@ -290,7 +290,7 @@ class HeadRegister:
         """Publishes the head, and returns whether the write is known to have succeeded.
 
         Raises:
-            MetadataUnavailable: the register can't be written.
+            MetadataUnavailable: The register can't be written.
         """
         known = await self._metadata.get(self._key)
         version = known.version if known is not None else None

@@ -26,7 +26,7 @@ def read_page(folder: Path, start: str, size: int = AUDIT_PAGE_BYTES) -> Page:
     """Returns the page at cursor ``start``, or the first page if ``start`` is empty.
 
     Raises:
-        BadRequest: the cursor is malformed.
+        BadRequest: The cursor is malformed.
     """
     number, colon, position = (start or "0:0").partition(":")
     if not (colon and number.isdecimal() and position.isdecimal()):

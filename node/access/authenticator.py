@@ -207,11 +207,11 @@ class Authenticator:
         for a request that would be served even if the port were closed. It has no other effect.
 
         Raises:
-            CredentialsMissing: the port is closed, and the request has no credentials.
-            CredentialsRefused: the API key or token is invalid.
-            NoRuleFits: the caller is authenticated, but no rule grants it any permission.
-            IssuerUnavailable, TooManyRequests: the token can't be verified at the moment.
-            KeyLimitReached: the key has exceeded its rate limit.
+            CredentialsMissing: The port is closed, and the request has no credentials.
+            CredentialsRefused: The API key or token is invalid.
+            NoRuleFits: The caller is authenticated, but no rule grants it any permission.
+            IssuerUnavailable, TooManyRequests: The token can't be verified at the moment.
+            KeyLimitReached: The key has exceeded its rate limit.
         """
         credentials = find_credentials(exchange.headers)
         if exchange.caller is None:
@@ -266,7 +266,7 @@ class Authenticator:
         secret expires after a rotation.
 
         Raises:
-            CredentialsRefused: the key is not valid.
+            CredentialsRefused: The key is not valid.
         """
         assert self._sessions is not None
         self.identify_key(key)
@@ -340,7 +340,7 @@ class Authenticator:
         """Returns the caller that an API key belongs to, and records that the key was used.
 
         Raises:
-            CredentialsRefused: the key is malformed, unknown or expired.
+            CredentialsRefused: The key is malformed, unknown or expired.
         """
         digest = digest_of(key)
         known = self._table().by_digest.get(digest)

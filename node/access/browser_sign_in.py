@@ -115,7 +115,7 @@ def remember(issuer: str, rules: Sequence[Rule], claims: Claims) -> bytes:
     match a rule are included.
 
     Raises:
-        CredentialsRefused: the claims are still too large for a cookie.
+        CredentialsRefused: The claims are still too large for a cookie.
     """
     named = {name: claims[name] for rule in rules for name in rule.when if name in claims}
     for kept in (named, _needed(rules, claims)):

@@ -24,7 +24,7 @@ class FileDigests:
         ``content`` is None if this node has no access file, in which case ``known`` is cleared.
 
         Raises:
-            MetadataUnavailable: the registers can't be read or written.
+            MetadataUnavailable: The registers can't be read or written.
         """
         digest = sha256(content).digest() if content is not None else _NO_FILE
         if digest != self._published:

@@ -61,7 +61,7 @@ class IdentityRules:
         """Returns the caller that a token identifies, or None if no issuers are configured.
 
         Raises:
-            PerdureError: see ``Issuers.identify``.
+            PerdureError: See ``Issuers.identify``.
         """
         if not self._access.issuers:
             return None
@@ -87,7 +87,7 @@ class IdentityRules:
         which site initiated the request.
 
         Raises:
-            NoRuleFits: no rule matches the certificate.
+            NoRuleFits: No rule matches the certificate.
         """
         rules, session = self._access.certificates, exchange.get_extra_info("ssl_object")
         if not rules or session is None or _is_cross_site(exchange):
@@ -105,8 +105,8 @@ class IdentityRules:
         This also sets ``exchange.client_address`` to the address that the proxy reports.
 
         Raises:
-            CredentialsRefused: a cross-site request used the user's proxy session.
-            NoRuleFits: no rule matches the user.
+            CredentialsRefused: A cross-site request used the user's proxy session.
+            NoRuleFits: No rule matches the user.
         """
         settings = self._access.proxy
         if settings is None:

@@ -30,7 +30,7 @@ def rules_of(access: Access, source: str) -> tuple[Rule, ...]:
     """Returns the rules configured for an identity source.
 
     Raises:
-        NotFound: there is no such issuer.
+        NotFound: There is no such issuer.
     """
     if source == CERTIFICATES:
         return access.certificates
@@ -45,8 +45,8 @@ def set_issuer(access: Access, name: str, issuer: Issuer) -> Access:
     """Returns a copy with an issuer added or updated. Existing rules are preserved.
 
     Raises:
-        BadRequest, Unprocessable: the name or a setting is malformed.
-        Conflict: there are too many issuers.
+        BadRequest, Unprocessable: The name or a setting is malformed.
+        Conflict: There are too many issuers.
     """
     try:
         check_name(name)
@@ -74,7 +74,7 @@ def remove_source(access: Access, source: str) -> Access:
     ``source`` is an issuer's name, ``certificates`` or ``proxy``.
 
     Raises:
-        NotFound: there is no such issuer.
+        NotFound: There is no such issuer.
     """
     if source == CERTIFICATES:
         return replace(access, certificates=())
@@ -90,9 +90,9 @@ def add_rule(access: Access, source: str, rule: Rule) -> Access:
     """Returns a copy with a rule added. Adding an existing rule has no effect.
 
     Raises:
-        NotFound: there is no such issuer.
-        Unprocessable: the rule is too large.
-        Conflict: there are too many rules.
+        NotFound: There is no such issuer.
+        Unprocessable: The rule is too large.
+        Conflict: There are too many rules.
     """
     rules = rules_of(access, source)
     if rule in rules:
@@ -113,7 +113,7 @@ def remove_rule(access: Access, source: str, id: str) -> Access:
     """Returns a copy with a rule removed.
 
     Raises:
-        NotFound: there is no such issuer or rule.
+        NotFound: There is no such issuer or rule.
     """
     rules = rules_of(access, source)
     left = tuple(rule for rule in rules if rule_id(rule) != id)

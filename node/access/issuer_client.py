@@ -36,8 +36,8 @@ class IssuerClient:
     Any request can fail with the following errors.
 
     Raises:
-        OSError, ValueError: the issuer is unreachable, or its response is invalid.
-        InvalidConfiguration: a file in the issuer's settings can't be used.
+        OSError, ValueError: The issuer is unreachable, or its response is invalid.
+        InvalidConfiguration: A file in the issuer's settings can't be used.
     """
 
     def __init__(self, issuer: Issuer, entropy: Entropy) -> None:

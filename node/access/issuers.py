@@ -164,10 +164,10 @@ class Issuers:
         client's ``address``, and against an overall limit.
 
         Raises:
-            CredentialsRefused: the token is invalid, or its issuer is not trusted.
-            NoRuleFits: the token is valid, but no rule matches its claims.
-            IssuerUnavailable: the signing key has not been fetched yet.
-            TooManyRequests: too many new tokens arrived within one second.
+            CredentialsRefused: The token is invalid, or its issuer is not trusted.
+            NoRuleFits: The token is valid, but no rule matches its claims.
+            IssuerUnavailable: The signing key has not been fetched yet.
+            TooManyRequests: Too many new tokens arrived within one second.
         """
         digest, now_ms = sha256(token.encode()).digest(), self._clock.now_ms()
         known = self._known.get(digest)
@@ -248,8 +248,8 @@ class Issuers:
         """Verifies the ID token that completes a browser sign-in, and returns its claims.
 
         Raises:
-            CredentialsRefused: the token is not valid, or is for another sign-in.
-            IssuerUnavailable: the keys of the issuer are not known yet.
+            CredentialsRefused: The token is not valid, or is for another sign-in.
+            IssuerUnavailable: The keys of the issuer are not known yet.
         """
         source = next(each for each in self._sources if each.name == name)
         claims = self._check_signature(token, source)

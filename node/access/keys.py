@@ -55,7 +55,7 @@ def parse_digest(text: str) -> bytes:
     """Parses a digest of the form ``sha256:…``.
 
     Raises:
-        ValueError: the text is malformed.
+        ValueError: The text is malformed.
     """
     match = _DIGEST.fullmatch(text.strip().lower())
     if match is None:

@@ -63,7 +63,7 @@ class KeyUse:
         ``digests`` lists the secrets that still exist. Times for any others are discarded.
 
         Raises:
-            MetadataUnavailable: the register can't be written.
+            MetadataUnavailable: The register can't be written.
         """
         self._poll()
         known = await self._registers.get(self._key)

@@ -125,7 +125,7 @@ def make_grant(
     """Validates user input and builds a grant from it.
 
     Raises:
-        ValueError: a role, permission or restriction is invalid, or the grant is empty.
+        ValueError: A role, permission or restriction is invalid, or the grant is empty.
     """
     grant = Grant(
         role=_word(Role, "role", role) if role is not None else None,

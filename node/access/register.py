@@ -148,8 +148,8 @@ def add_key(access: Access, name: str, key: ApiKey) -> Access:
     """Returns a copy with a key added.
 
     Raises:
-        BadRequest: the name is invalid.
-        Conflict: the name is taken, or there are too many keys.
+        BadRequest: The name is invalid.
+        Conflict: The name is taken, or there are too many keys.
     """
     try:
         check_name(name)
@@ -168,7 +168,7 @@ def check_name(name: str) -> None:
     """Validates the name of a key or an issuer.
 
     Raises:
-        ValueError: the name is empty, is too long or contains invalid characters.
+        ValueError: The name is empty, is too long or contains invalid characters.
     """
     if len(name) > API_KEY_NAME_MAX or not _NAME.fullmatch(name):
         raise ValueError(
@@ -183,8 +183,8 @@ def roll_key(access: Access, name: str, digest: KeyDigest, overlap_ms: int) -> A
     Previous secrets remain valid for ``overlap_ms``, unless they expire sooner.
 
     Raises:
-        NotFound: there is no such key.
-        Conflict: too many of the key's secrets are still valid.
+        NotFound: There is no such key.
+        Conflict: Too many of the key's secrets are still valid.
     """
     key, now_ms = find_key(access, name), digest.made_at_ms
     ends_at_ms = now_ms + overlap_ms
@@ -207,7 +207,7 @@ def remove_key(access: Access, name: str) -> Access:
     """Returns a copy with a key removed.
 
     Raises:
-        NotFound: there is no such key.
+        NotFound: There is no such key.
     """
     find_key(access, name)
     return replace(access, keys={each: key for each, key in access.keys.items() if each != name})
@@ -217,7 +217,7 @@ def find_key(access: Access, name: str) -> ApiKey:
     """Returns the API key with the given name.
 
     Raises:
-        NotFound: there is no such key.
+        NotFound: There is no such key.
     """
     if name not in access.keys:
         raise NotFound(f"there is no key {name!r}: list the keys with `perdure auth list`")

@@ -81,7 +81,7 @@ def read_rules(texts: Iterable[RuleText]) -> tuple[Rule, ...]:
     """Validates user-written rules and converts them to ``Rule`` objects.
 
     Raises:
-        ValueError: a rule's conditions or grant are empty or invalid.
+        ValueError: A rule's conditions or grant are empty or invalid.
     """
     rules = list[Rule]()
     for number, text in enumerate(texts, start=1):
@@ -98,7 +98,7 @@ def find_grants(rules: Iterable[Rule], claims: Claims, name: str) -> list[Grant]
     """Returns the grants of all matching rules.
 
     Raises:
-        NoRuleFits: no rule matches. The message lists claim names, but never their values.
+        NoRuleFits: No rule matches. The message lists claim names, but never their values.
     """
     known = list(rules)
     grants = [rule.grant for rule in known if not rule.missed(claims)]
@@ -121,7 +121,7 @@ def check_issuer(issuer: Issuer) -> None:
     """Validates an issuer's URLs and audience.
 
     Raises:
-        ValueError: a URL is malformed or insecure (see ``check_issuer_url``), or the audience is
+        ValueError: A URL is malformed or insecure (see ``check_issuer_url``), or the audience is
             empty, which would allow tokens meant for other servers.
     """
     check_issuer_url(issuer.url)
@@ -135,7 +135,7 @@ def check_issuer_url(url: str) -> None:
     """Requires HTTPS for an issuer's URL, so that its keys can't be replaced in transit.
 
     Raises:
-        ValueError: the URL doesn't use HTTPS, and its host is not a loopback address.
+        ValueError: The URL doesn't use HTTPS, and its host is not a loopback address.
     """
     parts = urlsplit(check_http_url(url))
     if parts.scheme != "https" and not _is_loopback(parts.hostname or ""):

@@ -75,8 +75,8 @@ class AccessStore(WatchedRegister[Access]):
         """Reloads the registers and the access file, and applies any changes.
 
         Raises:
-            MetadataUnavailable: the register can't be read now.
-            UnreadableConfiguration, InvalidConfiguration: the access file has an error.
+            MetadataUnavailable: The register can't be read now.
+            UnreadableConfiguration, InvalidConfiguration: The access file has an error.
         """
         await super().load()
         signing = await self._metadata.get(sessions.KEY)
@@ -92,7 +92,7 @@ class AccessStore(WatchedRegister[Access]):
         """Rotates the cookie signing key, unless the current one is less than a day old.
 
         Raises:
-            MetadataConflict, MetadataUnavailable: the register can't be written now.
+            MetadataConflict, MetadataUnavailable: The register can't be written now.
         """
 
         def edit(known: Sessions | None) -> Sessions | None:
@@ -111,7 +111,7 @@ class AccessStore(WatchedRegister[Access]):
         """Revokes all of a caller's browser sessions.
 
         Raises:
-            MetadataConflict, MetadataUnavailable: the register can't be written now.
+            MetadataConflict, MetadataUnavailable: The register can't be written now.
         """
         edited = await edit_register(
             self._metadata,
@@ -130,7 +130,7 @@ class AccessStore(WatchedRegister[Access]):
         timed out.
 
         Raises:
-            MetadataConflict, MetadataUnavailable: the register can't be written.
+            MetadataConflict, MetadataUnavailable: The register can't be written.
             PerdureError: ``edit`` failed. The register is unchanged.
         """
         edited = await edit_register(

@@ -33,7 +33,7 @@ class Throttle:
         """Counts a request against the caller's rate limit.
 
         Raises:
-            KeyLimitReached: the rate limit is exceeded.
+            KeyLimitReached: The rate limit is exceeded.
         """
         rate = caller.limits.rate
         if rate is None:
@@ -52,7 +52,7 @@ class Throttle:
         """Counts a request against the caller's concurrency limit, until ``end`` is called.
 
         Raises:
-            KeyLimitReached: the key has too many requests in flight.
+            KeyLimitReached: The key has too many requests in flight.
         """
         limit = caller.limits.at_once
         if limit is None:

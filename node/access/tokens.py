@@ -53,8 +53,8 @@ class KeySet:
         """Returns the key with the given ID and algorithm. If ``key_id`` is None, any ID matches.
 
         Raises:
-            UnknownKey: no key matches, or several do.
-            CredentialsRefused: the matching key is malformed or too short.
+            UnknownKey: No key matches, or several do.
+            CredentialsRefused: The matching key is malformed or too short.
         """
         fitting = [
             number
@@ -82,7 +82,7 @@ def read_key_set(document: bytes) -> KeySet:
     """Parses a JSON Web Key Set.
 
     Raises:
-        ValueError: the document is malformed or contains no usable keys.
+        ValueError: The document is malformed or contains no usable keys.
     """
     content = read_json(document)
     keys = cast("dict[str, Any]", content).get("keys") if isinstance(content, dict) else None
@@ -98,7 +98,7 @@ def read_unchecked(token: str) -> UnverifiedToken:
     """Parses a token without verifying its signature.
 
     Raises:
-        CredentialsRefused: the token is malformed or uses an unsupported algorithm.
+        CredentialsRefused: The token is malformed or uses an unsupported algorithm.
     """
     parts = token.split(".")
     if len(parts) != 3:
@@ -123,8 +123,8 @@ def check_token(token: str, unchecked: UnverifiedToken, keys: KeySet) -> Claims:
     """Verifies a token's signature, and returns its claims for ``check_claims`` to validate.
 
     Raises:
-        CredentialsRefused: the signature is invalid, or the signing key is unusable.
-        UnknownKey: the signing key is not in ``keys``.
+        CredentialsRefused: The signature is invalid, or the signing key is unusable.
+        UnknownKey: The signing key is not in ``keys``.
     """
     from jwt.api_jws import PyJWS
     from jwt.exceptions import PyJWTError
@@ -141,7 +141,7 @@ def check_claims(claims: Claims, issuer: str, audience: str, now_s: float) -> No
     """Validates a token's issuer, audience and validity period.
 
     Raises:
-        CredentialsRefused: one of these claims is missing or not acceptable.
+        CredentialsRefused: One of these claims is missing or not acceptable.
     """
     if claims.get("iss") != issuer:
         raise CredentialsRefused("this token is from a different issuer")
@@ -186,7 +186,7 @@ def read_json(content: bytes) -> object:
     """Decodes JSON. Unlike the standard library, rejects NaN, which would defeat expiry checks.
 
     Raises:
-        ValueError: the JSON is malformed or nested too deeply.
+        ValueError: The JSON is malformed or nested too deeply.
     """
     try:
         return cast(object, msgspec.json.decode(content))

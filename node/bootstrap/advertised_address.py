@@ -13,7 +13,7 @@ def advertised_addresses(config: Config) -> Addresses:
     """Returns the advertised addresses of this node's cluster, ingress and admin ports.
 
     Raises:
-        InvalidConfiguration: there is no address at which other nodes could connect.
+        InvalidConfiguration: There is no address at which other nodes could connect.
     """
     ingress, admin = (
         advertised(
@@ -34,7 +34,7 @@ def advertised_cluster_address(config: Config) -> str:
     ``cluster.members``, or its bind address.
 
     Raises:
-        InvalidConfiguration: the only candidate is a wildcard bind address.
+        InvalidConfiguration: The only candidate is a wildcard bind address.
     """
     cluster, name = config.cluster, config.node_name
     if cluster.advertised_address is not None:
@@ -59,7 +59,7 @@ def check_ports(config: Config) -> None:
     """Validates the cluster port and the metadata member's port, which is one higher.
 
     Raises:
-        InvalidConfiguration: the cluster port is 0, or the member's port is out of range or
+        InvalidConfiguration: The cluster port is 0, or the member's port is out of range or
             assigned to another listener.
     """
     bind = config.cluster.bind_address

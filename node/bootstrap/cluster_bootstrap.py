@@ -200,7 +200,7 @@ class ClusterBootstrap:
         """Joins the cluster. There is no timeout, because other nodes may start much later.
 
         Raises:
-            PerdureError: this process can't join the cluster.
+            PerdureError: This process can't join the cluster.
         """
         self._port.check()
         check_promoted(self._disk, self._member_number)

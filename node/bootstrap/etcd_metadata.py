@@ -19,7 +19,7 @@ def open_etcd(config: Config, clock: Clock) -> EtcdMetadata:
     """Returns an etcd-backed register store, without connecting yet.
 
     Raises:
-        InvalidConfiguration: settings contradict each other, or a file can't be read.
+        InvalidConfiguration: Settings contradict each other, or a file can't be read.
     """
     return EtcdMetadata(read_settings(config), clock, lambda: read_settings(config))
 
@@ -28,7 +28,7 @@ def read_settings(config: Config) -> EtcdSettings:
     """Validates the etcd settings, and reads the credential files that they refer to.
 
     Raises:
-        InvalidConfiguration: the settings conflict, or a file can't be read.
+        InvalidConfiguration: The settings conflict, or a file can't be read.
     """
     etcd = config.etcd
     if config.cluster.members:
@@ -73,9 +73,9 @@ async def provision_cluster(config: Config, clock: Clock, entropy: Entropy) -> C
     """Creates the cluster in etcd if it doesn't exist, and returns the ``cluster`` register.
 
     Raises:
-        InvalidConfiguration: the settings conflict, or a file can't be read.
+        InvalidConfiguration: The settings conflict, or a file can't be read.
         MetadataUnavailable: etcd isn't responding. The cluster may have been created.
-        DataDirectoryTooNew: a newer release created the cluster.
+        DataDirectoryTooNew: A newer release created the cluster.
     """
     cluster = config.cluster
     proposed = ClusterMeta(

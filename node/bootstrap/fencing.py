@@ -99,7 +99,7 @@ class Fencing:
         respond are skipped.
 
         Raises:
-            NodeReplaced: this node was removed.
+            NodeReplaced: This node was removed.
         """
 
         async def request(address: str) -> Removals | None:

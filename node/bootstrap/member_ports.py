@@ -59,7 +59,7 @@ class MemberPorts:
         Nodes running a release before 0.6 are skipped, because they don't support the check.
 
         Raises:
-            MembershipRefused: a node can't listen on its member port, or can't reach another voter.
+            MembershipRefused: A node can't listen on its member port, or can't reach another voter.
         """
         nodes = {
             value.name: value.addresses.fabric

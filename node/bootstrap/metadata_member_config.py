@@ -14,7 +14,7 @@ def tls_files(config: Config) -> TlsFiles | None:
     """Returns the TLS files for connections between nodes, or None if TLS isn't configured.
 
     Raises:
-        InvalidConfiguration: the TLS settings are incomplete.
+        InvalidConfiguration: The TLS settings are incomplete.
     """
     files = (
         config.cluster.tls_certificate_file,
@@ -46,7 +46,7 @@ def port_security(config: Config) -> PortSecurity:
     """Returns the security settings for connections between nodes.
 
     Raises:
-        InvalidConfiguration: only some of the TLS files are set.
+        InvalidConfiguration: Only some of the TLS files are set.
     """
     cluster = config.cluster
     return PortSecurity(

@@ -235,8 +235,8 @@ class MetadataMember:
         Call this before the member can vote, because a restore doesn't stop the previous quorum.
 
         Raises:
-            MetadataForked: the running nodes disagree, or use an older quorum than this node.
-            NodeReplaced: this node has been removed from the cluster.
+            MetadataForked: The running nodes disagree, or use an older quorum than this node.
+            NodeReplaced: This node has been removed from the cluster.
         """
         marker = read_marker(self._disk)
         if marker is None:
@@ -563,7 +563,7 @@ class MetadataMember:
         If no member has them yet, this stops the current quorum and exports its registers instead.
 
         Raises:
-            MetadataUnavailable: neither source is responding. The caller should retry.
+            MetadataUnavailable: Neither source is responding. The caller should retry.
         """
         for response in await self._request_initial_registers(following, with_content=True):
             if response.content is not None:

@@ -88,8 +88,8 @@ def read_backup(file: Path) -> Backup:
     """Reads a backup file.
 
     Raises:
-        UnreadableConfiguration: the file can't be read.
-        DataDirectoryDamaged: it isn't a backup, or is incomplete.
+        UnreadableConfiguration: The file can't be read.
+        DataDirectoryDamaged: It isn't a backup, or is incomplete.
     """
     try:
         with file.open("rb") as source:
@@ -106,7 +106,7 @@ def restore_to_etcd(config: Config, backup: Backup) -> None:
     """Imports the registers into an empty etcd prefix.
 
     Raises:
-        MetadataNotEmpty: the prefix already contains registers.
+        MetadataNotEmpty: The prefix already contains registers.
         MetadataUnavailable: etcd isn't responding.
     """
 
@@ -129,7 +129,7 @@ def check_metadata_location(config: Config) -> None:
     """Checks that the backup would be restored to a place where other nodes look for metadata.
 
     Raises:
-        InvalidConfiguration: there is no etcd, and this node isn't in ``cluster.members``.
+        InvalidConfiguration: There is no etcd, and this node isn't in ``cluster.members``.
     """
     members = dict(config.cluster.members)
     if not config.etcd.endpoints and config.node_name not in members:
@@ -159,12 +159,12 @@ def restore_to_node(
             quorum.
 
     Raises:
-        DataDirectoryForeign: the backup or the data directory belongs to another cluster or node.
-        DataDirectoryDamaged: the backup is incomplete.
-        DataDirectoryLocked: the node is running.
-        MembershipRefused: another node is running.
-        MetadataNotEmpty: the node stores metadata, and ``is_replacing`` is False.
-        MetadataRegressed: the node has restarted or a leader has changed since the backup.
+        DataDirectoryForeign: The backup or the data directory belongs to another cluster or node.
+        DataDirectoryDamaged: The backup is incomplete.
+        DataDirectoryLocked: The node is running.
+        MembershipRefused: Another node is running.
+        MetadataNotEmpty: The node stores metadata, and ``is_replacing`` is False.
+        MetadataRegressed: The node has restarted or a leader has changed since the backup.
     """
     folder = find_data_directory(config)
     lock = lock_folder(folder)
@@ -279,8 +279,8 @@ def check_member(folder: Path, *, is_replacing: bool) -> None:
     """Checks that a restore may replace the Raft storage in ``folder``, if there is any.
 
     Raises:
-        MembershipRefused: a process is still using the storage.
-        MetadataNotEmpty: the storage exists, and ``is_replacing`` is False.
+        MembershipRefused: A process is still using the storage.
+        MetadataNotEmpty: The storage exists, and ``is_replacing`` is False.
     """
     if not folder.is_dir() or read_identity(OsDisk(folder)) is None:
         return

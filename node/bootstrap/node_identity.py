@@ -48,10 +48,10 @@ async def establish_identity(
     ``(cluster name, node name)``. The caller must hold the lock on the data directory.
 
     Raises:
-        DataDirectoryForeign: the directory belongs to another node or cluster.
-        DataDirectoryDamaged: files are missing or inconsistent with each other.
-        DataDirectoryTooNew: a newer release wrote the directory.
-        MetadataRegressed: the metadata is older than the directory's marker file.
+        DataDirectoryForeign: The directory belongs to another node or cluster.
+        DataDirectoryDamaged: Files are missing or inconsistent with each other.
+        DataDirectoryTooNew: A newer release wrote the directory.
+        MetadataRegressed: The metadata is older than the directory's marker file.
     """
     cluster_name, node_name = names
     marker, cluster = await _read(disk, metadata, names)

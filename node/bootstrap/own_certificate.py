@@ -45,7 +45,7 @@ def read_certificates(path: Path) -> "list[x509.Certificate]":
     """Returns the certificates in a PEM file.
 
     Raises:
-        OSError, ValueError: the file can't be read, or has no certificate in PEM form.
+        OSError, ValueError: The file can't be read, or has no certificate in PEM form.
     """
     from cryptography import x509
 

@@ -78,10 +78,10 @@ async def promote(config: Config, entropy: Entropy) -> PromotionPlan:
     """Prepares a stopped node to form a cluster when it next starts. This is idempotent.
 
     Raises:
-        InvalidConfiguration: the node isn't listed first in ``cluster.members``.
-        DataDirectoryForeign: the data directory doesn't belong to this standalone node.
-        DataDirectoryDamaged: a partition has never had a leader.
-        DataDirectoryLocked: the node is running.
+        InvalidConfiguration: The node isn't listed first in ``cluster.members``.
+        DataDirectoryForeign: The data directory doesn't belong to this standalone node.
+        DataDirectoryDamaged: A partition has never had a leader.
+        DataDirectoryLocked: The node is running.
     """
     members = [name for name, _ in config.cluster.members]
     if not members or members[0] != config.node_name:
@@ -113,7 +113,7 @@ def undo(config: Config) -> None:
     """Undoes a promotion, provided that the cluster hasn't been formed yet.
 
     Raises:
-        DataDirectoryForeign: the node was not promoted, or its cluster exists already.
+        DataDirectoryForeign: The node was not promoted, or its cluster exists already.
     """
     folder = find_data_directory(config)
     lock = lock_folder(folder)
@@ -170,7 +170,7 @@ def find_data_directory(config: Config) -> Path:
     """Returns the path of the node's data directory.
 
     Raises:
-        DataDirectoryForeign: it doesn't exist.
+        DataDirectoryForeign: It doesn't exist.
     """
     folder = config.base_dir / config.node_name
     if not folder.is_dir():

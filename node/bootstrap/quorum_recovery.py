@@ -81,7 +81,7 @@ def newest_copy(surveys: Collection[Survey]) -> Backup:
     Copies are compared by quorum number, and then by the term and index of their last Raft entry.
 
     Raises:
-        MembershipRefused: no survivor has a copy.
+        MembershipRefused: No survivor has a copy.
     """
     newest = max(surveys, key=lambda each: (each.storage, each.term, each.index))
     copy = Backup(*decode_backup(newest.registers)) if newest.storage else None
@@ -114,7 +114,7 @@ class QuorumRecovery:
         Returns None if the metadata quorum is intact.
 
         Raises:
-            MembershipRefused: a lost node responds, a survivor doesn't, or too much data is lost.
+            MembershipRefused: A lost node responds, a survivor doesn't, or too much data is lost.
         """
         if me in names:
             raise MembershipRefused(f"{me} is this node: run the command on a survivor")
@@ -156,7 +156,7 @@ class QuorumRecovery:
         ``by`` names the operator for the audit log, and ``report`` receives progress messages.
 
         Raises:
-            MembershipRefused: a survivor stopped responding, or another recovery is under way.
+            MembershipRefused: A survivor stopped responding, or another recovery is under way.
         """
 
         async def adopt(node: NodeMeta, request: AdoptQuorum) -> None:

@@ -70,10 +70,10 @@ def continue_on_node(config: Config, zone: str, clock: Clock, entropy: Entropy) 
     """Shrinks the cluster to ``zone``, with this stopped node as its only metadata voter.
 
     Raises:
-        InvalidConfiguration: the metadata is in etcd, or the node isn't in ``cluster.members``.
-        MembershipRefused: the node is in another zone or stores no metadata, a node is running, or
+        InvalidConfiguration: The metadata is in etcd, or the node isn't in ``cluster.members``.
+        MembershipRefused: The node is in another zone or stores no metadata, a node is running, or
             the zone may lack acknowledged records.
-        PerdureError: see ``restore_to_node``.
+        PerdureError: See ``restore_to_node``.
     """
     if config.etcd.endpoints:
         raise InvalidConfiguration(
@@ -102,7 +102,7 @@ def continue_registers(registers: dict[str, Versioned], zone: str, now_ms: int =
     ``registers`` is a survivor's copy of the metadata, which may be outdated.
 
     Raises:
-        MembershipRefused: some acknowledged log records may exist only outside the zone.
+        MembershipRefused: Some acknowledged log records may exist only outside the zone.
     """
     cluster, nodes = _cluster_in(registers), nodes_in(registers)
     plan = continue_in_zone(cluster, nodes, zone)
@@ -117,7 +117,7 @@ def recover_registers(registers: dict[str, Versioned], lost: Nodes, now_ms: int)
     all partitions and surviving nodes are marked as stale.
 
     Raises:
-        MembershipRefused: every replica of a partition's tables was on a lost node.
+        MembershipRefused: Every replica of a partition's tables was on a lost node.
     """
     before = _cluster_in(registers)
     nodes = {**nodes_in(registers), **{node: give_up(each, now_ms) for node, each in lost.items()}}

@@ -43,9 +43,9 @@ class NodeCalls:
         """Calls a built-in handler and returns its result.
 
         Raises:
-            NotFound: the handler doesn't exist.
-            TerminalError: the handler failed.
-            PerdureError: the outcome is unknown. The call may have been accepted.
+            NotFound: The handler doesn't exist.
+            TerminalError: The handler failed.
+            PerdureError: The outcome is unknown. The call may have been accepted.
         """
         return await self._run(self._make(service, key, handler, input, 0))
 
@@ -56,8 +56,8 @@ class NodeCalls:
         ``CALL_ONCE_KEPT_MS``.
 
         Raises:
-            NotFound, BadRequest: the handler doesn't exist, or the call is not valid for it.
-            TerminalError, PerdureError: see ``call``.
+            NotFound, BadRequest: The handler doesn't exist, or the call is not valid for it.
+            TerminalError, PerdureError: See ``call``.
         """
         catalogue = self._catalogue()
         service, key, handler = parse_handler_path(path, catalogue)
@@ -107,7 +107,7 @@ class NodeCalls:
         """Makes a one-way call, and waits until it has been accepted.
 
         Raises:
-            PerdureError: the call was rejected, or its outcome is unknown.
+            PerdureError: The call was rejected, or its outcome is unknown.
         """
         command = self._make(service, key, handler, input, execute_at_ms)
         await propose_and_wait(self._gateway, command, partition_key_of(command.id))

@@ -52,7 +52,7 @@ def read_settings(settings: CoalescingSettings) -> CoalescingRow:
     """Validates a user's debouncing or batching settings, and converts them for storage.
 
     Raises:
-        BadRequest: the settings conflict with each other, or exceed a limit.
+        BadRequest: The settings conflict with each other, or exceed a limit.
     """
     if settings.off:
         if settings != CoalescingSettings(off=True):
@@ -103,7 +103,7 @@ def check_handler(service: Service, handler: Handler, row: CoalescingRow) -> Non
     """Checks that a handler supports the given debouncing or batching settings.
 
     Raises:
-        Unprocessable: the service is keyed, or a batching handler doesn't accept JSON.
+        Unprocessable: The service is keyed, or a batching handler doesn't accept JSON.
     """
     name = f"{service.name}/{handler.name}"
     if row.is_off:
@@ -122,7 +122,7 @@ def declared_settings(handler: Handler) -> CoalescingRow | None:
     """Returns the debouncing or batching settings declared in a handler's metadata, if any.
 
     Raises:
-        BadRequest: the settings are invalid.
+        BadRequest: The settings are invalid.
     """
     size = len(METADATA)
     settings = {k[size:]: v for k, v in handler.metadata.items() if k.startswith(METADATA)}
@@ -145,7 +145,7 @@ def check_declared(services: Iterable[Service]) -> None:
     """Validates the debouncing and batching settings of services that are being registered.
 
     Raises:
-        BadRequest: a handler's settings are invalid.
+        BadRequest: A handler's settings are invalid.
     """
     for service in services:
         for handler in service.handlers.values():

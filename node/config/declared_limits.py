@@ -57,7 +57,7 @@ def with_defaults(ruleset: Ruleset, declared: Mapping[str, Rule], now_ms: int) -
     and are left unchanged.
 
     Raises:
-        Unprocessable: there would be too many rules.
+        Unprocessable: There would be too many rules.
     """
     rules = ruleset.rules
     gone = [(each, None) for each in rules if rules[each].declared_by and each not in declared]
@@ -73,7 +73,7 @@ def check_declared(services: Iterable[Service]) -> None:
     """Validates the ``perdure.limits`` metadata of services that are being registered.
 
     Raises:
-        BadRequest: a declaration is invalid.
+        BadRequest: A declaration is invalid.
     """
     for service in services:
         for handler in service.handlers.values():

@@ -64,7 +64,7 @@ def check_ignored(
     a flag for each port that it opens.
 
     Raises:
-        InvalidConfiguration: ignoring a setting would lose data or leave a port unprotected.
+        InvalidConfiguration: Ignoring a setting would lose data or leave a port unprotected.
     """
     ignored = list(find_ignored(loaded, mode, has_program=has_program))
     for entry in ignored:

@@ -38,8 +38,8 @@ def load(
     same goes for an unreadable file, unless it was passed explicitly as ``config_file``.
 
     Raises:
-        InvalidConfiguration: a key is unknown, or a value is not allowed.
-        UnreadableConfiguration: the file can't be read, or isn't TOML.
+        InvalidConfiguration: A key is unknown, or a value is not allowed.
+        UnreadableConfiguration: The file can't be read, or isn't TOML.
     """
     variables = os.environ if environment is None else environment
     named = variables.get(f"{OWN_PREFIX}CONFIG") or variables.get(f"{FOREIGN_PREFIX}CONFIG")
@@ -65,7 +65,7 @@ def read_file(path: Path) -> File:
     """Reads and parses a configuration file.
 
     Raises:
-        UnreadableConfiguration: the file can't be read, or isn't TOML.
+        UnreadableConfiguration: The file can't be read, or isn't TOML.
     """
     import tomllib  # most nodes have no file
 

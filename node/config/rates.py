@@ -13,7 +13,7 @@ def parse_rate(text: str) -> tuple[int, int]:
     """Parses a rate such as ``300/1m`` or ``5/s`` into a count and a period in milliseconds.
 
     Raises:
-        Unprocessable: the text is not a valid rate.
+        Unprocessable: The text is not a valid rate.
     """
     match = _RATE.fullmatch(text)
     if match is None:

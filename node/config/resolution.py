@@ -161,7 +161,7 @@ def resolve(
             they are unsafe to ignore.
 
     Raises:
-        InvalidConfiguration: a key is unknown, or a value is not allowed.
+        InvalidConfiguration: A key is unknown, or a value is not allowed.
     """
     layers = _Layers(is_lenient=is_lenient)
     if file is not None:

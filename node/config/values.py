@@ -58,7 +58,7 @@ def parse_address(text: str) -> Address:
     """Parses a ``host:port`` address to listen on.
 
     Raises:
-        ValueError: the address is malformed.
+        ValueError: The address is malformed.
     """
     host, colon, port = text.strip().rpartition(":")
     if not colon or not re.fullmatch(r"[0-9]{1,5}", port, re.ASCII) or int(port) > PORT_MAX:
@@ -70,7 +70,7 @@ def parse_host(text: str) -> str:
     """Parses a host, stripping IPv6 brackets. ``*`` (all interfaces) becomes an empty string.
 
     Raises:
-        ValueError: the text is not a valid host.
+        ValueError: The text is not a valid host.
     """
     host = text.strip()
     if host in ("", "*"):
@@ -90,7 +90,7 @@ def parse_url(text: str) -> str:
     """Normalizes an HTTP or HTTPS URL to end in a slash. The scheme defaults to ``http``.
 
     Raises:
-        ValueError: the URL is malformed, or contains a query, a fragment or credentials.
+        ValueError: The URL is malformed, or contains a query, a fragment or credentials.
     """
     try:
         url = complete_http_url(text)
@@ -114,7 +114,7 @@ def parse_collector_url(text: str) -> str:
     Unlike ``parse_url``, this also accepts the ``grpc(s)`` and ``otlp+http(s)`` schemes.
 
     Raises:
-        ValueError: the URL is malformed.
+        ValueError: The URL is malformed.
     """
     scheme, _, rest = text.strip().partition(":")
     plain = _COLLECTOR_SCHEMES.get(scheme.lower())
@@ -133,7 +133,7 @@ def parse_destination(text: str) -> str:
     """Validates a snapshot destination URL, and strips any trailing slash.
 
     Raises:
-        ValueError: the text is neither an S3 bucket nor an absolute directory.
+        ValueError: The text is neither an S3 bucket nor an absolute directory.
     """
     url = text.strip().rstrip("/")
     try:
@@ -168,7 +168,7 @@ def parse_size(text: str) -> int:
     """Parses a size such as ``32 MiB`` into a number of bytes.
 
     Raises:
-        ValueError: the text is not a valid size, or not a whole number of bytes.
+        ValueError: The text is not a valid size, or not a whole number of bytes.
     """
     match = _SIZE.fullmatch(text.strip()) if len(text) <= _SIZE_TEXT_LENGTH_MAX else None
     unit = _SIZE_UNITS.get(match[2].lower()) if match is not None else None

@@ -27,7 +27,7 @@ def read_value(body: bytes, content_type: str) -> bytes:
     JSON.
 
     Raises:
-        BadRequest: the content type is JSON, but the body isn't valid JSON.
+        BadRequest: The content type is JSON, but the body isn't valid JSON.
     """
     if not body or not is_json(content_type):
         return body

@@ -49,7 +49,7 @@ def parse_inputs(exchange: Exchange) -> list[Input]:
     """Parses the body of a bulk send, which is a JSON array with one input per call.
 
     Raises:
-        MethodNotAllowed, BodyTooLarge, BadRequest: the request is invalid.
+        MethodNotAllowed, BodyTooLarge, BadRequest: The request is invalid.
     """
     check_method(exchange.method, "POST")
     if len(exchange.body) > BULK_SEND_BYTES_MAX:

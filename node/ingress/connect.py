@@ -105,7 +105,7 @@ class ConnectEndpoint:
         """Routes a request under ``/perdure/connect``, after ``gate`` has identified the caller.
 
         Raises:
-            PerdureError: the request is rejected.
+            PerdureError: The request is rejected.
         """
         if exchange.caller.name == ANONYMOUS.name:
             self._reject_unauthenticated(exchange, gate)
@@ -214,7 +214,7 @@ class ConnectEndpoint:
         """Returns a callback that takes over a worker connection relayed by another node.
 
         Raises:
-            DeploymentNotFound: the worker's program isn't in this node's copy of the registry.
+            DeploymentNotFound: The worker's program isn't in this node's copy of the registry.
         """
         deployment = self._find(worker.deployment)
         return lambda transport: self._use(worker, deployment, transport, gate)
@@ -272,7 +272,7 @@ def check_connect(caller: Caller, services: Iterable[str]) -> None:
     """Checks that a caller is allowed to connect as a worker for all of the given services.
 
     Raises:
-        RightMissing: the caller lacks the ``connect`` permission for one of them.
+        RightMissing: The caller lacks the ``connect`` permission for one of them.
     """
     for service in services:
         check_permission(caller, Permission.CONNECT, service)

@@ -11,7 +11,7 @@ def check_input(handler: Handler, content_type: str | None, body: bytes) -> None
     """Checks a request's body and content type against the handler's input rules.
 
     Raises:
-        BadRequest: the handler doesn't accept this input.
+        BadRequest: The handler doesn't accept this input.
     """
     rules = handler.input
     if not content_type and not body and not rules.required:

@@ -21,7 +21,7 @@ def parse_delay_ms(text: str) -> int:
     """Returns the delay in whole milliseconds, rounded down.
 
     Raises:
-        BadRequest: the text isn't a duration, or the delay exceeds the limit.
+        BadRequest: The text isn't a duration, or the delay exceeds the limit.
     """
     if _BARE.fullmatch(text):
         delay_ms = int(text)

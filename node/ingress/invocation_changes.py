@@ -60,7 +60,7 @@ class InvocationChanges:
         """Cancels or signals the invocation named in the URL, if the caller is authorized.
 
         Raises:
-            PerdureError: the request is rejected.
+            PerdureError: The request is rejected.
         """
         check_method(exchange.method, "POST")
         change = parse_change(exchange)
@@ -109,7 +109,7 @@ def parse_change(exchange: Exchange) -> Change:
     """Parses a cancel or signal request.
 
     Raises:
-        BadRequest: the path is unknown, or the id or value is malformed.
+        BadRequest: The path is unknown, or the id or value is malformed.
     """
     path = exchange.target.partition("?")[0].removeprefix(INVOCATIONS).rstrip("/")
     match path.split("/"):

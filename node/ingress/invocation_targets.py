@@ -64,7 +64,7 @@ def parse_target(body: bytes) -> InvocationId | ByUniqueKey:
     This doesn't check that the invocation exists.
 
     Raises:
-        BadRequest: the body or its scope is malformed.
+        BadRequest: The body or its scope is malformed.
     """
     try:
         target = _DECODER.decode(body.removeprefix(BOM_UTF8))

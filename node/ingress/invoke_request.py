@@ -102,7 +102,7 @@ def make_invoke(
     ``new_invocation_id``.
 
     Raises:
-        NotFound, BadRequest, MethodNotAllowed: the request is invalid.
+        NotFound, BadRequest, MethodNotAllowed: The request is invalid.
     """
     if route is None:
         raise NotFound(f"service {call.service!r} has no handler {call.handler!r}")

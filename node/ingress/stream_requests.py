@@ -60,7 +60,7 @@ def parse_name(target: str) -> str:
     """Extracts and percent-decodes the stream name from a request target.
 
     Raises:
-        BadRequest: the name is missing or malformed.
+        BadRequest: The name is missing or malformed.
     """
     raw = target.partition("?")[0][len(PREFIX) :].rstrip("/")
     try:
@@ -130,7 +130,7 @@ def parse_read(target: str, headers: Headers) -> ReadRequest:
     """Parses a read request's offset and live mode.
 
     Raises:
-        BadRequest: a parameter is malformed, or a live read has no offset.
+        BadRequest: A parameter is malformed, or a live read has no offset.
     """
     query = parse_qs(target.partition("?")[2], keep_blank_values=True)
     fields = dict(headers)
@@ -160,8 +160,8 @@ def parse_create(name: str, headers: Headers, body: bytes) -> Create:
     """Parses a request to create a stream.
 
     Raises:
-        BadRequest: a header or the body is malformed.
-        BodyTooLarge: the body exceeds the size limit.
+        BadRequest: A header or the body is malformed.
+        BodyTooLarge: The body exceeds the size limit.
     """
     fields = combine(headers)
     origin = _parse_origin(fields)
@@ -194,8 +194,8 @@ def parse_write(name: str, headers: Headers, body: bytes) -> Write:
     """Parses a request to append to a stream or close it.
 
     Raises:
-        BadRequest: a header or the body is malformed.
-        BodyTooLarge: the body exceeds the size limit.
+        BadRequest: A header or the body is malformed.
+        BodyTooLarge: The body exceeds the size limit.
     """
     fields = combine(headers)
     closes = _is_closing(fields)
@@ -217,7 +217,7 @@ def parse_type(text: str) -> str:
     """Normalizes a content type. Parameters are dropped if the type is JSON.
 
     Raises:
-        BadRequest: the content type is malformed.
+        BadRequest: The content type is malformed.
     """
     if not text:
         return ""
@@ -236,8 +236,8 @@ def read_items(content_type: str, body: bytes, *, is_create: bool = False) -> tu
     re-encoded. For any other stream, the body is unchanged and the length is in bytes.
 
     Raises:
-        BadRequest: the body is invalid JSON, or an append contains an empty array.
-        BodyTooLarge: the body exceeds the size limit.
+        BadRequest: The body is invalid JSON, or an append contains an empty array.
+        BodyTooLarge: The body exceeds the size limit.
     """
     if len(body) > STREAM_REQUEST_BYTES_MAX:
         raise BodyTooLarge(

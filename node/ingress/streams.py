@@ -103,7 +103,7 @@ class StreamEndpoint:
         """The stream subscription service.
 
         Raises:
-            NotImplementedHere: this node doesn't serve subscriptions.
+            NotImplementedHere: This node doesn't serve subscriptions.
         """
         if self._options.subscriptions is None:
             raise NotImplementedHere("this node doesn't serve stream subscriptions")
@@ -113,8 +113,8 @@ class StreamEndpoint:
         """Checks that callers may create subscriptions.
 
         Raises:
-            NotImplementedHere: some nodes don't support subscriptions yet.
-            RightMissing: callers aren't allowed to create streams.
+            NotImplementedHere: Some nodes don't support subscriptions yet.
+            RightMissing: Callers aren't allowed to create streams.
         """
         self._gateway.check_version(STREAM_SUBSCRIPTIONS, "subscriptions to streams")
         self._check_create()
@@ -123,7 +123,7 @@ class StreamEndpoint:
         """Authorizes and dispatches a request under ``/perdure/streams/``.
 
         Raises:
-            PerdureError: the request is rejected.
+            PerdureError: The request is rejected.
         """
         name, token = split_token(parse_name(exchange.target))
         control = split_control(name)

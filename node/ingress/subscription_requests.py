@@ -61,8 +61,8 @@ def read_spec(
     isn't allowed, or None.
 
     Raises:
-        Rejection: the request is invalid.
-        PerdureError: the caller lacks a required permission.
+        Rejection: The request is invalid.
+        PerdureError: The caller lacks a required permission.
     """
     pattern = (given.pattern or "").strip("/")
     if not pattern and not given.streams:
@@ -104,8 +104,8 @@ def check_paths(root: str, paths: Iterable[str], check: Check) -> list[str]:
     """Normalizes stream names relative to ``root``, and checks that the caller may read them.
 
     Raises:
-        Rejection: a stream name is invalid.
-        PerdureError: the caller lacks permission to read a stream.
+        Rejection: A stream name is invalid.
+        PerdureError: The caller lacks permission to read a stream.
     """
     checked = [check_path(root, path) for path in paths]
     for path in checked:
@@ -117,7 +117,7 @@ def check_path(root: str, path: str) -> str:
     """Validates a stream name relative to ``root``, and strips surrounding slashes.
 
     Raises:
-        Rejection: the stream name is invalid.
+        Rejection: The stream name is invalid.
     """
     path = path.strip("/")
     name = root + path

@@ -82,7 +82,7 @@ class SubscriptionEndpoint:
         """Handles a subscription request. ``address`` is the request's absolute URL.
 
         Raises:
-            PerdureError: the request is rejected.
+            PerdureError: The request is rejected.
         """
         if path.parts == ["jwks.json"]:
             _check_method(exchange, "GET")

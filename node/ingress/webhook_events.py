@@ -43,7 +43,7 @@ def check_readable(
     ``handler`` is None if the event completes an awakeable.
 
     Raises:
-        BadRequest: the event is too large or in the wrong format.
+        BadRequest: The event is too large or in the wrong format.
     """
     if "{input:" in webhook.key + webhook.to:
         if len(body) > TEMPLATE_INPUT_BYTES_MAX:

@@ -105,10 +105,10 @@ class WebhookReceiver:
         Whether the request was accepted or rejected is recorded for monitoring.
 
         Raises:
-            NotFound: the webhook is unknown or disabled, or its handler is no longer registered.
-            WebhookRefused, RightMissing: the signature is invalid, or the sender isn't authorized.
-            BadRequest: the request has no valid key or id, or the handler can't read the event.
-            WebhookSecretUnusable: the secret is missing on this node, or is malformed.
+            NotFound: The webhook is unknown or disabled, or its handler is no longer registered.
+            WebhookRefused, RightMissing: The signature is invalid, or the sender isn't authorized.
+            BadRequest: The request has no valid key or id, or the handler can't read the event.
+            WebhookSecretUnusable: The secret is missing on this node, or is malformed.
         """
         name = unquote(exchange.target.removeprefix(WEBHOOKS).partition("?")[0])
         webhook = self._ruleset().webhooks.get(name)

@@ -16,11 +16,7 @@ from perdure.node.partition.timers import Fire, TimerService, TimerWindow
 
 
 class LeaderTimers:
-    """Fires a partition's timers during one leader term.
-
-    The timers that delete expired results are handled separately. ``get_invoker`` returns the
-    term's invoker.
-    """
+    """Fires a partition's timers during one leader term, except the ones that expire results."""
 
     def __init__(
         self, store: PartitionStore, clock: Clock, fire: Fire, get_invoker: Callable[[], Invoker]

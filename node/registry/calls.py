@@ -60,8 +60,8 @@ def parse_handler_path(path: str, catalogue: Catalogue) -> tuple[str, str | None
     The key is percent-decoded.
 
     Raises:
-        BadRequest: the path is malformed.
-        NotFound: the service isn't registered.
+        BadRequest: The path is malformed.
+        NotFound: The service isn't registered.
     """
     segments = path.strip("/").split("/")
     service = catalogue.service(segments[0])
@@ -143,7 +143,7 @@ def enter_pools(
     Header names must be lowercase.
 
     Raises:
-        BadRequest: the priority is invalid.
+        BadRequest: The priority is invalid.
     """
     values = _template_values(command, headers, body)
     try:
@@ -182,7 +182,7 @@ def make_invoke(
         choose_partition_key: See ``new_invocation_id``.
 
     Raises:
-        BadRequest: the input can't be added to a batch.
+        BadRequest: The input can't be added to a batch.
     """
     kind: int = route.handler.kind
     idempotency_key, coalescing = call.idempotency_key, None

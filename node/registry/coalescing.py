@@ -64,7 +64,7 @@ class CoalescingRule:
         share an invocation. Neither do calls to different hosts.
 
         Raises:
-            BadRequest: the input can't be part of a batch.
+            BadRequest: The input can't be part of a batch.
         """
         settings, flow = self.settings, call.flow
         if self.is_batch:

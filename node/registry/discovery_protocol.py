@@ -145,7 +145,7 @@ def check_response(endpoint: Endpoint, outcome: DiscoveryOutcome) -> ManifestFou
     """Returns the endpoint's manifest, or ``RetryDiscovery`` after a transient failure.
 
     Raises:
-        PerdureError: discovery failed with a non-retryable error.
+        PerdureError: Discovery failed with a non-retryable error.
     """
     match outcome:
         case StreamFailure(kind="broken") if _uses_prior_knowledge(endpoint):

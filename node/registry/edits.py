@@ -111,7 +111,7 @@ def normalize_uri(uri: str) -> str:
     """Returns the canonical form of a deployment URI: absolute, HTTP or HTTPS, and with a path.
 
     Raises:
-        BadRequest: the URI is not a valid deployment address.
+        BadRequest: The URI is not a valid deployment address.
     """
     if len(uri) > _URI_LENGTH_MAX or not uri.isascii() or any(c <= " " for c in uri):
         raise BadRequest(
@@ -135,7 +135,7 @@ def check_arn(arn: str) -> str:
     """Validates and returns the ARN of a Lambda function version or alias.
 
     Raises:
-        BadRequest: the ARN is invalid.
+        BadRequest: The ARN is invalid.
     """
     if not _FUNCTION_ARN.fullmatch(arn):
         raise BadRequest(
@@ -149,7 +149,7 @@ def check_role_arn(arn: str) -> str:
     """Validates and returns the ARN of an IAM role.
 
     Raises:
-        BadRequest: the ARN is invalid.
+        BadRequest: The ARN is invalid.
     """
     if not _ROLE_ARN.fullmatch(arn):
         raise BadRequest(f"assume_role_arn {arn!r}: use arn:aws:iam::ACCOUNT:role/NAME")
@@ -178,7 +178,7 @@ def register(registry: Registry, candidate: Candidate) -> Registered:
     ``candidate.overwrites`` is set. In that case, the candidate replaces it and inherits its ID.
 
     Raises:
-        ServiceTypeChanged: a service's type would change, and ``allows_breaking`` isn't set.
+        ServiceTypeChanged: A service's type would change, and ``allows_breaking`` isn't set.
     """
     known = find_by_address(registry, candidate.address)
     if known is not None and not candidate.overwrites:
@@ -216,10 +216,10 @@ def update_deployment(
     If ``update.overwrites`` is set, its services are also replaced with the discovered ones.
 
     Raises:
-        DeploymentNotFound: there is no deployment with this ID.
-        IncompatibleUpdate: the endpoint supports a different range of protocol versions.
-        ServiceTypeChanged: overwriting would change a service's type.
-        BadRequest: another deployment is registered at the new address.
+        DeploymentNotFound: There is no deployment with this ID.
+        IncompatibleUpdate: The endpoint supports a different range of protocol versions.
+        ServiceTypeChanged: Overwriting would change a service's type.
+        BadRequest: Another deployment is registered at the new address.
     """
     known = registry.deployments.get(deployment_id)
     if known is None:
@@ -256,7 +256,7 @@ def remove_deployment(registry: Registry, deployment_id: str) -> Registry:
     """Removes a deployment, along with every service whose latest revision it contains.
 
     Raises:
-        DeploymentNotFound: there is no deployment with this id.
+        DeploymentNotFound: There is no deployment with this id.
     """
     if deployment_id not in registry.deployments:
         raise DeploymentNotFound(f"there is no deployment {deployment_id}")
@@ -269,8 +269,8 @@ def patch_service(registry: Registry, name: str, patch: SettingsPatch) -> tuple[
     """Overrides settings in a service's latest revision, without creating a new revision.
 
     Raises:
-        ServiceNotFound: there is no such service.
-        BadRequest: the patch sets a workflow retention period, but the service isn't a workflow.
+        ServiceNotFound: There is no such service.
+        BadRequest: The patch sets a workflow retention period, but the service isn't a workflow.
     """
     service = registry.service(name)
     if service is None:
@@ -301,9 +301,9 @@ def make_latest(
     deployment's ID as ``stands_in_for``. It becomes the latest again when its workers return.
 
     Raises:
-        ServiceNotFound: there is no such service.
-        DeploymentNotFound: the deployment doesn't exist, or doesn't contain the service.
-        ServiceTypeChanged: the service has a different type in that deployment.
+        ServiceNotFound: There is no such service.
+        DeploymentNotFound: The deployment doesn't exist, or doesn't contain the service.
+        ServiceTypeChanged: The service has a different type in that deployment.
     """
     latest, deployment = registry.service(name), registry.deployments.get(deployment_id)
     if latest is None:

@@ -123,9 +123,9 @@ def parse_manifest(body: bytes, sdk_version: str | None) -> Discovered:
     """Parses and validates a manifest.
 
     Raises:
-        BadManifest: the manifest is malformed or incomplete.
-        ProtocolRangeUnsupported: the endpoint and the server have no protocol version in common.
-        ReservedServiceName, InvalidRegistration: a service's declaration is invalid.
+        BadManifest: The manifest is malformed or incomplete.
+        ProtocolRangeUnsupported: The endpoint and the server have no protocol version in common.
+        ReservedServiceName, InvalidRegistration: A service's declaration is invalid.
     """
     try:
         manifest = msgspec.json.decode(body, type=_Manifest)

@@ -33,7 +33,7 @@ def put_membership(ruleset: Ruleset, membership: Membership, now_ms: int) -> Rul
     """Returns a copy of the ruleset with a membership added or replaced.
 
     Raises:
-        Unprocessable: a field is invalid, or there would be too many memberships.
+        Unprocessable: A field is invalid, or there would be too many memberships.
     """
     handlers, pool = membership.handlers.strip(), membership.pool.strip()
     if not _HANDLERS.fullmatch(handlers):
@@ -68,7 +68,7 @@ def remove_membership(ruleset: Ruleset, handlers: str, pool: str) -> Ruleset:
     """Returns a copy of the ruleset with a membership removed.
 
     Raises:
-        NotFound: there is no such membership.
+        NotFound: There is no such membership.
     """
     name = name_of(handlers.strip(), pool.strip())
     if name not in ruleset.memberships:

@@ -72,7 +72,7 @@ def priority_of(headers: Mapping[str, str]) -> int:
     """Returns the priority requested in a call's headers, or the default.
 
     Raises:
-        ScopeError: the header's value is invalid.
+        ScopeError: The header's value is invalid.
     """
     text = headers.get(PRIORITY_HEADER)
     return PRIORITY_DEFAULT if text is None else parse_priority(text)
@@ -100,7 +100,7 @@ def check_declared(services: Iterable[Service]) -> None:
     """Validates the pools declared by services that are being registered.
 
     Raises:
-        BadRequest: a handler declares an invalid pool, or too many pools.
+        BadRequest: A handler declares an invalid pool, or too many pools.
     """
     for service in services:
         for handler in service.handlers.values():

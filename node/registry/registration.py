@@ -43,8 +43,8 @@ async def store_deployment(store: RegistryStore, candidate: Candidate) -> Regist
     """Registers a deployment, and waits for the other live nodes to reload the registry.
 
     Raises:
-        ServiceTypeChanged: a service's type would change, and ``allows_breaking`` isn't set.
-        MetadataConflict, MetadataUnavailable: the registry is temporarily unwritable.
+        ServiceTypeChanged: A service's type would change, and ``allows_breaking`` isn't set.
+        MetadataConflict, MetadataUnavailable: The registry is temporarily unwritable.
     """
     outcome: Registered | None = None
 

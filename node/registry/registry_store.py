@@ -66,8 +66,8 @@ class RegistryStore(WatchedRegister[_StoredRegistry]):
         until every other live node has reloaded the registry, failed to, or timed out.
 
         Raises:
-            MetadataConflict: every attempt conflicted with a concurrent change.
-            MetadataUnavailable: the write failed, or its outcome is unknown.
+            MetadataConflict: Every attempt conflicted with a concurrent change.
+            MetadataUnavailable: The write failed, or its outcome is unknown.
             PerdureError: ``edit`` failed. The registry is unchanged.
         """
         outcome: CasOutcome | None = None

@@ -34,7 +34,7 @@ def check_declared(services: Iterable[Service]) -> None:
     """Checks the retry options of services that are being registered.
 
     Raises:
-        BadRequest: a value is invalid.
+        BadRequest: A value is invalid.
     """
     for service in services:
         for metadata in (service.metadata, *(each.metadata for each in service.handlers.values())):

@@ -58,7 +58,7 @@ class Template:
         """Parses ``text``. ``defaults`` provides the values of omitted handler arguments.
 
         Raises:
-            BadRequest: the template has an unknown placeholder or an unmatched brace.
+            BadRequest: The template has an unknown placeholder or an unmatched brace.
         """
         self.text = text
         self._defaults = defaults

@@ -125,7 +125,7 @@ def check_declared(services: Iterable[Service]) -> None:
     """Checks the unique keys of services that are being registered.
 
     Raises:
-        BadRequest: a declaration is invalid.
+        BadRequest: A declaration is invalid.
     """
     for service in services:
         for handler in service.handlers.values():

@@ -18,7 +18,7 @@ def check_name(name: str) -> None:
     """Validates the name of a hook or webhook, which must be safe to use in a URL path.
 
     Raises:
-        Unprocessable: the name is too long or contains invalid characters.
+        Unprocessable: The name is too long or contains invalid characters.
     """
     if not _NAME.fullmatch(name):
         raise Unprocessable(
@@ -33,7 +33,7 @@ def with_entry(entries: Mapping[str, E], name: str, entry: E, count_max: int) ->
     changes nothing.
 
     Raises:
-        Unprocessable: the name is new, and there are already ``count_max`` entries.
+        Unprocessable: The name is new, and there are already ``count_max`` entries.
     """
     known = entries.get(name)
     if known is None and len(entries) >= count_max:

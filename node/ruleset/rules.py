@@ -42,7 +42,7 @@ def parse_pattern(text: str) -> str:
     Surrounding whitespace and one trailing slash are removed.
 
     Raises:
-        Unprocessable: the pattern is malformed.
+        Unprocessable: The pattern is malformed.
     """
     pattern = text.strip().removesuffix("/")
     if not _PATTERN.fullmatch(pattern):
@@ -71,8 +71,8 @@ def put_rules(ruleset: Ruleset, changes: Sequence[RuleChange], now_ms: int) -> R
     anything other than its description changes.
 
     Raises:
-        Conflict: a rule doesn't have the expected version.
-        Unprocessable: a rule is invalid, or there would be too many rules.
+        Conflict: A rule doesn't have the expected version.
+        Unprocessable: A rule is invalid, or there would be too many rules.
     """
     rules, ranks = dict(ruleset.rules), Ranks(ruleset)
     for change in changes:
@@ -93,7 +93,7 @@ def remove_rules(ruleset: Ruleset, patterns: Sequence[tuple[str, int | None]]) -
     Each pattern is paired with the rule's expected version, or None to skip the check.
 
     Raises:
-        Conflict: a rule doesn't have the expected version.
+        Conflict: A rule doesn't have the expected version.
     """
     rules = dict(ruleset.rules)
     for pattern, expected in patterns:

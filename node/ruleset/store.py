@@ -43,7 +43,7 @@ class RuleStore(WatchedRegister[Ruleset]):
         """Loads the rules, creating the register if it doesn't exist yet.
 
         Raises:
-            MetadataConflict, MetadataUnavailable: the operation failed and can be retried.
+            MetadataConflict, MetadataUnavailable: The operation failed and can be retried.
         """
         await self.load()
         if self._version is not None:
@@ -59,7 +59,7 @@ class RuleStore(WatchedRegister[Ruleset]):
         appended the change to their logs, so it applies to all later records.
 
         Raises:
-            MetadataConflict, MetadataUnavailable: the register can't be written.
+            MetadataConflict, MetadataUnavailable: The register can't be written.
             PerdureError: ``edit`` failed. The rules are unchanged.
         """
 

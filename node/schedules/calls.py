@@ -41,7 +41,7 @@ class RunCalls:
         The same run always gets the same invocation ID.
 
         Raises:
-            NotFound, BadRequest: the handler isn't registered, or the call is not valid for it.
+            NotFound, BadRequest: The handler isn't registered, or the call is not valid for it.
         """
         catalogue, planned_at = self.catalogue(), _format_time(planned_ms)
         path = row.definition.call.replace(PLANNED_IN_KEY, planned_at)
@@ -74,7 +74,7 @@ def check_workflow(definition: Definition, kind: int) -> None:
     """Checks that a recurring schedule that starts a workflow uses a new key for each run.
 
     Raises:
-        BadRequest: the key is constant, so every run after the first would be rejected.
+        BadRequest: The key is constant, so every run after the first would be rejected.
     """
     times = definition.times
     if kind == HandlerKind.WORKFLOW_RUN and (times.cron or times.every):

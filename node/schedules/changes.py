@@ -53,8 +53,8 @@ class ScheduleChanges:
         """Checks that a schedule can call its handler.
 
         Raises:
-            NotFound: the handler doesn't exist.
-            BadRequest: the handler is built in, or the key or input is invalid.
+            NotFound: The handler doesn't exist.
+            BadRequest: The handler is built in, or the key or input is invalid.
         """
         catalogue = self._catalogue()
         service, _, handler = parse_handler_path(definition.call, catalogue)
@@ -80,9 +80,9 @@ class ScheduleChanges:
         """Proposes a command to the schedule's partition, and waits until it is applied.
 
         Raises:
-            NotFound: the schedule doesn't exist.
-            Conflict: the partition has too many schedules.
-            PerdureError: the command was rejected, or its outcome is unknown.
+            NotFound: The schedule doesn't exist.
+            Conflict: The partition has too many schedules.
+            PerdureError: The command was rejected, or its outcome is unknown.
         """
         self.gateway.check_version(SCHEDULES, "schedules")
         outcome = await propose_and_wait(self.gateway, command, key_partition_key(name))

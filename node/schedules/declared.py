@@ -48,7 +48,7 @@ def check_declarations(discovered: Discovered) -> None:
     """Validates the schedules of services that are being registered.
 
     Raises:
-        BadRequest: a declaration is invalid. The message identifies the handler.
+        BadRequest: A declaration is invalid. The message identifies the handler.
     """
     for service in discovered.services:
         for handler in service.handlers.values():
@@ -91,7 +91,7 @@ def read_declaration(text: str, service: str, handler: str) -> Definition:
     """Parses the schedule in a handler's metadata.
 
     Raises:
-        BadRequest: the declaration is invalid.
+        BadRequest: The declaration is invalid.
     """
     if text.lstrip().startswith("{"):
         try:

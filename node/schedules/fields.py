@@ -70,7 +70,7 @@ def read_definition(fields: ScheduleFields, *, is_from_code: bool = False) -> De
     """Validates user-facing fields and converts them to a definition.
 
     Raises:
-        BadRequest: a field is invalid.
+        BadRequest: A field is invalid.
     """
     lists = (fields.cron, fields.every, fields.at, fields.omitted)
     cron, every, at, omitted = (_texts(each) for each in lists)
@@ -160,7 +160,7 @@ def check_name(name: str) -> str:
     """Validates and returns a schedule name.
 
     Raises:
-        BadRequest: the name is empty, too long, unprintable or padded with whitespace.
+        BadRequest: The name is empty, too long, unprintable or padded with whitespace.
     """
     if not name.isprintable() or name != name.strip() or not name:
         raise BadRequest(f"{name!r} is not a valid schedule name: use letters, digits, and - _ . /")

@@ -77,7 +77,7 @@ def read_interval(text: str, start: str, zone: tzinfo) -> Interval:
     """Parses an interval, anchored at ``start`` unless the text includes a start time.
 
     Raises:
-        ValueError: the text is not a valid interval.
+        ValueError: The text is not a valid interval.
     """
     parts = text.strip().split("/")
     count: int | None = None
@@ -99,7 +99,7 @@ def read_time(text: str, zone: tzinfo) -> int:
     day.
 
     Raises:
-        ValueError: the text is not a valid time.
+        ValueError: The text is not a valid time.
     """
     try:
         moment = datetime.fromisoformat(text.strip())

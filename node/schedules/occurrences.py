@@ -81,7 +81,7 @@ class Timetable:
         """Returns the first planned time after ``ms``, or None if there is none.
 
         Raises:
-            ValueError: too many consecutive times are excluded.
+            ValueError: Too many consecutive times are excluded.
         """
         ms = max(ms, self._first_ms - 1)
         for _ in range(_OMITTED_IN_A_ROW_MAX):
@@ -100,7 +100,7 @@ class Timetable:
         """Returns the last planned time before ``ms``, or None if there is none.
 
         Raises:
-            ValueError: too many consecutive times are excluded.
+            ValueError: Too many consecutive times are excluded.
         """
         ms = min(ms, self._last_ms + 1)
         for _ in range(_OMITTED_IN_A_ROW_MAX):
@@ -138,7 +138,7 @@ def read_times(times: Times) -> Timetable:
     """Parses a schedule's times, caching the result.
 
     Raises:
-        ValueError: an expression is invalid.
+        ValueError: An expression is invalid.
     """
     return Timetable(times)
 

@@ -33,7 +33,7 @@ def decide(name: str, row: Schedule, now_ms: int) -> Decision:
     """Computes a schedule's due runs, missed runs and next run time as of ``now_ms``.
 
     Raises:
-        ValueError: the next time can't be computed.
+        ValueError: The next time can't be computed.
     """
     timetable = read_times(row.definition.times)
     zone_data = _zone_data(row)

@@ -105,8 +105,8 @@ class ScheduleService:
         """Dispatches a call to the named handler, and returns the result as JSON.
 
         Raises:
-            TerminalError: the call was rejected.
-            PerdureError: the call failed with a retryable error or a server error.
+            TerminalError: The call was rejected.
+            PerdureError: The call failed with a retryable error or a server error.
         """
         try:
             _check_call(self._changes.gateway, call)

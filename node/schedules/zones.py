@@ -23,7 +23,7 @@ def find_zone(name: str) -> tzinfo:
     """Looks up a time zone by name, such as ``Europe/Berlin``, ignoring case.
 
     Raises:
-        ValueError: there is no such zone.
+        ValueError: There is no such zone.
     """
     known = _names()
     zone = known.get(name.strip().casefold())

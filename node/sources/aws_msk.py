@@ -18,7 +18,7 @@ def make_sign_in(brokers: str) -> SignIn:
     The AWS region is taken from the host names in ``brokers``, or else from ``AWS_REGION``.
 
     Raises:
-        ValueError: the region is unknown, or the MSK signer package isn't installed.
+        ValueError: The region is unknown, or the MSK signer package isn't installed.
     """
     if find_spec("aws_msk_iam_sasl_signer") is None:
         raise ValueError(

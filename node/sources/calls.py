@@ -85,7 +85,7 @@ class RecordCalls:
         If ``era`` is given, the invocation reports its completion, which is used for backpressure.
 
         Raises:
-            ValueError: the record can't be converted to a call.
+            ValueError: The record can't be converted to a call.
         """
         if record.problem:
             raise ValueError(record.problem)
@@ -154,7 +154,7 @@ def _coalesce(
     Returns the group's partition key, and the coalescing options for the ``Invoke`` command.
 
     Raises:
-        ValueError: the record can't be part of a batch.
+        ValueError: The record can't be part of a batch.
     """
     try:
         return rule.assign_group(
@@ -174,7 +174,7 @@ def read_key(key: bytes | None) -> str:
     """Decodes a record's key for use as an object or workflow key.
 
     Raises:
-        ValueError: the key is missing, is not valid UTF-8, or is too long.
+        ValueError: The key is missing, is not valid UTF-8, or is too long.
     """
     if not key:
         raise ValueError("it has no key, and the handler needs one")

@@ -26,8 +26,8 @@ def check_scheme(source: str) -> None:
     """Checks that this node has a connector for a source URL's scheme, without connecting.
 
     Raises:
-        SubscriptionInvalid: the URL is malformed, or its scheme is not supported.
-        NotImplementedHere: the connector's library is not installed.
+        SubscriptionInvalid: The URL is malformed, or its scheme is not supported.
+        NotImplementedHere: The connector's library is not installed.
     """
     from perdure.node.sources import kafka, postgres
 

@@ -22,8 +22,8 @@ def add_connection(ruleset: Ruleset, address: str, connection: Connection) -> Ru
     """Adds a connection under an address of the form ``scheme/name``, such as ``kafka/main``.
 
     Raises:
-        Conflict: the connection already exists.
-        Unprocessable: there are too many connections.
+        Conflict: The connection already exists.
+        Unprocessable: There are too many connections.
     """
     if address in ruleset.connections:
         raise Conflict(f"{name_of(address)!r} already exists: update it instead")
@@ -36,8 +36,8 @@ def change_connection(ruleset: Ruleset, address: str, properties: Mapping[str, s
     """Replaces a connection's properties, which makes its subscriptions reconnect.
 
     Raises:
-        NotFound: there is no such connection.
-        Conflict: two subscriptions would read the same outbox rows.
+        NotFound: There is no such connection.
+        Conflict: Two subscriptions would read the same outbox rows.
     """
     changed = replace(find_connection(ruleset, address), properties=dict(properties))
     return _with_connection(ruleset, address, changed)
@@ -47,8 +47,8 @@ def remove_connection(ruleset: Ruleset, address: str, is_forced: bool) -> Rulese
     """Removes a connection. Any remaining subscriptions wait until it is recreated.
 
     Raises:
-        NotFound: there is no such connection.
-        Conflict: the connection has subscriptions, and ``is_forced`` is not set.
+        NotFound: There is no such connection.
+        Conflict: The connection has subscriptions, and ``is_forced`` is not set.
     """
     find_connection(ruleset, address)
     users = subscriptions_to(ruleset, address)
@@ -80,9 +80,9 @@ def add_subscription(ruleset: Ruleset, id: str, subscription: Subscription) -> R
     """Adds a subscription, stamping it with the ruleset's next version.
 
     Raises:
-        BadRequest: the subscription's connection doesn't exist.
-        Conflict: the ID is taken, or another subscription reads the same outbox rows.
-        Unprocessable: there are too many subscriptions.
+        BadRequest: The subscription's connection doesn't exist.
+        Conflict: The ID is taken, or another subscription reads the same outbox rows.
+        Unprocessable: There are too many subscriptions.
     """
     address = address_of(subscription.source)
     if address not in ruleset.connections:
@@ -105,7 +105,7 @@ def remove_subscription(ruleset: Ruleset, id: str) -> Ruleset:
     """Removes a subscription, which also discards its progress.
 
     Raises:
-        NotFound: there is no such subscription.
+        NotFound: There is no such subscription.
     """
     find_subscription(ruleset, id)
     kept = {each: row for each, row in ruleset.subscriptions.items() if each != id}
@@ -116,7 +116,7 @@ def pause_subscription(ruleset: Ruleset, id: str) -> Ruleset:
     """Pauses a subscription. This has no effect if it is already paused.
 
     Raises:
-        NotFound: there is no such subscription.
+        NotFound: There is no such subscription.
     """
     known = find_subscription(ruleset, id)
     return ruleset if known.is_paused else _changed(ruleset, id, replace(known, is_paused=True))
@@ -126,7 +126,7 @@ def resume_subscription(ruleset: Ruleset, id: str) -> Ruleset:
     """Resumes a subscription, including any source partitions that an error has stopped.
 
     Raises:
-        NotFound: there is no such subscription.
+        NotFound: There is no such subscription.
     """
     return _changed(ruleset, id, replace(find_subscription(ruleset, id), is_paused=False))
 
@@ -137,7 +137,7 @@ def seek(ruleset: Ruleset, id: str, to: str) -> Ruleset:
     ``to`` is ``beginning``, ``end``, or a Unix timestamp in milliseconds.
 
     Raises:
-        NotFound: there is no such subscription.
+        NotFound: There is no such subscription.
     """
     known = find_subscription(ruleset, id)
     return _changed(ruleset, id, replace(known, seek=to, seek_version=ruleset.version + 1))

@@ -55,7 +55,7 @@ class PartitionReader(Protocol):
         """Waits for the next batch of up to ``count_max`` records.
 
         Raises:
-            SourceUnavailable: reading failed, and the source partition must be reopened.
+            SourceUnavailable: Reading failed, and the source partition must be reopened.
         """
         ...
 
@@ -100,7 +100,7 @@ class SourceClient(Protocol):
         """Starts reading a source partition at ``position``.
 
         Raises:
-            PositionLost: the position no longer exists.
+            PositionLost: The position no longer exists.
         """
         ...
 

@@ -221,7 +221,7 @@ class KafkaClient:
         If the topic has been recreated, reading starts from the beginning.
 
         Raises:
-            PositionLost: the position is past the end of the partition.
+            PositionLost: The position is past the end of the partition.
         """
         await self.parts()  # the topic may have been recreated
         topic_id, offset = decode_position(position)

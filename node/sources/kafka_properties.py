@@ -82,7 +82,7 @@ def check_properties(properties: Mapping[str, str]) -> None:
     """Validates user-supplied property names, other than those starting with ``perdure.``.
 
     Raises:
-        BadRequest: a property is unknown or forbidden, or ``group.id`` is empty.
+        BadRequest: A property is unknown or forbidden, or ``group.id`` is empty.
     """
     for name in properties:
         if name in _REJECTED:
@@ -124,7 +124,7 @@ def make_config(
     to the subscription's ID.
 
     Raises:
-        ValueError: a secret can't be read, or a property is invalid.
+        ValueError: A secret can't be read, or a property is invalid.
     """
     config = _DEFAULTS | {_GROUP: id} | revealed(properties) | revealed(options)
     if (rejected := next((name for name in _REJECTED if name in config), None)) is not None:

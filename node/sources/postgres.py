@@ -202,7 +202,7 @@ class Outbox:
         This opens two connections: one for queries and one for notifications.
 
         Raises:
-            SourceUnavailable: the database is unreachable or rejects the connection.
+            SourceUnavailable: The database is unreachable or rejects the connection.
         """
         from psycopg import AsyncConnection, Error
 

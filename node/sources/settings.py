@@ -57,7 +57,7 @@ def split_source(source: str) -> tuple[str, str, str]:
     """Splits a URL such as ``kafka://main/orders`` into its scheme, connection and path.
 
     Raises:
-        SubscriptionInvalid: the URL is malformed.
+        SubscriptionInvalid: The URL is malformed.
     """
     match = _SOURCE.fullmatch(source)
     if match is None:
@@ -72,7 +72,7 @@ def split_sink(sink: str) -> tuple[str, str]:
     """Splits a URL such as ``service://Orders/placed`` into its service and handler.
 
     Raises:
-        SubscriptionInvalid: the URL is malformed.
+        SubscriptionInvalid: The URL is malformed.
     """
     service, slash, handler = sink.removeprefix(_SINK).partition("/")
     if not (sink.startswith(_SINK) and service and slash and handler) or "/" in handler:
@@ -84,7 +84,7 @@ def check_sink(sink: str, catalogue: Catalogue) -> None:
     """Checks that a subscription is allowed to call a handler.
 
     Raises:
-        SubscriptionInvalid: the handler is unregistered, built in or private.
+        SubscriptionInvalid: The handler is unregistered, built in or private.
     """
     service, handler = split_sink(sink)
     route = catalogue.latest(service, handler)
@@ -100,7 +100,7 @@ def check_options(options: Mapping[str, str]) -> None:
     """Validates a subscription's options or a connection's properties.
 
     Raises:
-        BadRequest: there are too many options, or one of them is invalid.
+        BadRequest: There are too many options, or one of them is invalid.
     """
     if len(options) > SOURCE_OPTIONS_MAX:
         raise BadRequest(f"there are {len(options)} options, but the limit is {SOURCE_OPTIONS_MAX}")
@@ -162,7 +162,7 @@ def revealed(options: Mapping[str, str]) -> dict[str, str]:
     options are omitted.
 
     Raises:
-        ValueError: a referenced secret can't be read.
+        ValueError: A referenced secret can't be read.
     """
     settings: dict[str, str] = {}
     for name, value in options.items():

@@ -160,7 +160,7 @@ def count_messages(messages: bytes) -> int:
     """Validates and counts comma-separated JSON values.
 
     Raises:
-        msgspec.DecodeError, UnicodeDecodeError: the values are malformed.
+        msgspec.DecodeError, UnicodeDecodeError: The values are malformed.
     """
     # Decoding to ``Raw`` doesn't validate UTF-8, so check that separately.
     if not messages.isascii():

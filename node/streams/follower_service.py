@@ -84,8 +84,8 @@ class FollowerService:
         whenever that partition gets a new leader.
 
         Raises:
-            TerminalError: a partition has too many followers.
-            PerdureError: a partition can't be reached now.
+            TerminalError: A partition has too many followers.
+            PerdureError: A partition can't be reached now.
         """
         assert self._access is not None
         entries: dict[int, Followed | None] = {}
@@ -106,7 +106,7 @@ class FollowerService:
         """Unregisters a follower. If ``followed`` is None, every partition is contacted.
 
         Raises:
-            PerdureError: a partition can't be reached now.
+            PerdureError: A partition can't be reached now.
         """
         assert self._access is not None
         if followed is None:

@@ -118,7 +118,7 @@ class WakeDelivery:
         A failed delivery is reported in the result's ``problem`` field.
 
         Raises:
-            PerdureError: the wake stream's partition currently has no leader.
+            PerdureError: The wake stream's partition currently has no leader.
         """
         if subscription.spec.type == WEBHOOK:
             response = await self._post(name, subscription, delivery)

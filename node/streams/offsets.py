@@ -23,7 +23,7 @@ def parse_offset(text: str) -> StreamRewrite | None:
     Returns None for ``now``.
 
     Raises:
-        BadRequest: the offset is malformed.
+        BadRequest: The offset is malformed.
     """
     if text == "-1":
         return START

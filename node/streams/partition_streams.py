@@ -174,7 +174,7 @@ class PartitionStreams:
         No token is checked, because the write arrived over the attempt's own connection.
 
         Raises:
-            PerdureError: the append exceeds a limit, or can't be accepted at the moment.
+            PerdureError: The append exceeds a limit, or can't be accepted at the moment.
         """
         owner = split_stream_name(request.name)
         assert owner is not None
@@ -192,7 +192,7 @@ class PartitionStreams:
         committed record, and need no confirmation.
 
         Raises:
-            PerdureError: the request is rejected, or this node can't serve it at the moment.
+            PerdureError: The request is rejected, or this node can't serve it at the moment.
         """
         is_from_tables, is_cancelled = True, False
 

@@ -64,7 +64,7 @@ class Publisher:
         """Queues an append, and calls ``on_done`` with its outcome.
 
         Raises:
-            TooManyRequests: too many bytes are already waiting for the log.
+            TooManyRequests: Too many bytes are already waiting for the log.
         """
         size = len(addition.payload) + _APPEND_BYTES
         if self.waiting_bytes + size > STREAM_WAITING_BYTES_MAX and self.waiting_bytes:

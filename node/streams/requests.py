@@ -208,7 +208,7 @@ def decode_request(data: bytes) -> Request:
     """Decodes a request from another node.
 
     Raises:
-        msgspec.DecodeError: the request uses a newer release's format.
+        msgspec.DecodeError: The request uses a newer release's format.
     """
     request: Request = _DECODE_REQUEST(data)
     return request
@@ -218,7 +218,7 @@ def decode_response(data: bytes) -> StreamResponse:
     """Decodes a response from another node.
 
     Raises:
-        msgspec.DecodeError: the response uses a newer release's format.
+        msgspec.DecodeError: The response uses a newer release's format.
     """
     response: StreamResponse = _DECODE_RESPONSE(data)
     return response

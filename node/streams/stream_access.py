@@ -137,7 +137,7 @@ class StreamAccess:
         If the prefix is an invocation ID, this lists that invocation's streams.
 
         Raises:
-            PerdureError: a partition has no leader.
+            PerdureError: A partition has no leader.
         """
         request = List(prefix, after, limit)
         if split_stream_name(prefix) is not None:
@@ -152,7 +152,7 @@ class StreamAccess:
         """Asks a partition's leader which of a subscription's streams have changed.
 
         Raises:
-            PerdureError: the partition currently has no leader, or doesn't know the subscription.
+            PerdureError: The partition currently has no leader, or doesn't know the subscription.
         """
         return (await self._query_leader(PartitionId(request.partition), request)).growth()
 
@@ -232,7 +232,7 @@ class StreamAccess:
         """Handles a stream request that another node has forwarded to this one.
 
         Raises:
-            PerdureError: this node doesn't lead the partition, or the request is rejected.
+            PerdureError: This node doesn't lead the partition, or the request is rejected.
         """
         local, streams = self._local.get(partition, (None, None))
         if local is None or streams is None or not local.leader.is_leading:
@@ -245,7 +245,7 @@ class StreamAccess:
         """Sends a request to the leader and returns its response.
 
         Raises:
-            PerdureError: no leader is available, or the request is rejected.
+            PerdureError: No leader is available, or the request is rejected.
         """
         done: asyncio.Future[StreamResponse] = self._loop.create_future()
         cancel = self.submit(request, lambda response: _settle(done, response))

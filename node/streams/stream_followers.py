@@ -143,7 +143,7 @@ class StreamFollowers:
         This also re-enables its notifications, so that it hears about the next change.
 
         Raises:
-            NotFound: the subscription isn't registered with this partition.
+            NotFound: The subscription isn't registered with this partition.
         """
         follower = self._followers.get(request.follower)
         if follower is None:

@@ -118,7 +118,7 @@ class SubscriptionService:
         """Calls one of a subscription's handlers for a client, and returns the HTTP response.
 
         Raises:
-            PerdureError: the subscription can't be reached now.
+            PerdureError: The subscription can't be reached now.
         """
         body = msgspec.json.encode(input) if input is not None else b""
         try:

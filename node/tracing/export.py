@@ -52,7 +52,7 @@ def start_tracing(
     """Starts exporting spans to a collector.
 
     Raises:
-        InvalidConfiguration: the OpenTelemetry libraries are not installed.
+        InvalidConfiguration: The OpenTelemetry libraries are not installed.
     """
     try:
         from perdure.node.tracing import otlp

@@ -96,7 +96,7 @@ class Sender:
         """Returns the exporter, creating it on first use.
 
         Raises:
-            InvalidConfiguration: the certificate for the collector can't be read.
+            InvalidConfiguration: The certificate for the collector can't be read.
         """
         if self._exporter is None:
             self._exporter = self._make()
@@ -184,7 +184,7 @@ def open_sink(
     """Returns a sink that exports to the collector at a ``tracing-endpoint`` URL.
 
     Raises:
-        InvalidConfiguration: the certificate for the collector can't be read.
+        InvalidConfiguration: The certificate for the collector can't be read.
     """
     # Silence the library, whose plain-text messages would corrupt the structured log.
     logging.getLogger("opentelemetry").addHandler(logging.NullHandler())

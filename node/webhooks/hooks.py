@@ -56,7 +56,7 @@ def make_hook(
     """Validates a user's settings and builds a hook from them.
 
     Raises:
-        Unprocessable: a setting is invalid, or the target handler isn't registered.
+        Unprocessable: A setting is invalid, or the target handler isn't registered.
     """
     check_name(name)
     # Statuses are spelled "cancelled", so accept that spelling for the event too.

@@ -41,7 +41,7 @@ def make_webhook(
     """Validates a user's settings and builds an incoming webhook from them.
 
     Raises:
-        Unprocessable, BadRequest: a setting is invalid, or the handler isn't registered.
+        Unprocessable, BadRequest: A setting is invalid, or the handler isn't registered.
     """
     check_name(name)
     scheme = settings.verify
@@ -84,7 +84,7 @@ def split_handler(to: str) -> tuple[str, str]:
     """Splits ``service://Service/handler`` into the service and handler names.
 
     Raises:
-        Unprocessable: the target is malformed.
+        Unprocessable: The target is malformed.
     """
     service, slash, handler = to.removeprefix(HANDLER).partition("/")
     if not to.startswith(HANDLER) or not slash or "/" in handler:

@@ -18,7 +18,7 @@ def check_reference(reference: str) -> str:
     """Validates and returns a secret reference.
 
     Raises:
-        ValueError: the reference is malformed. The message omits it, in case it is the secret.
+        ValueError: The reference is malformed. The message omits it, in case it is the secret.
     """
     if not _REFERENCE.fullmatch(reference):
         raise ValueError(
@@ -31,7 +31,7 @@ def read_secret(reference: str) -> Secret[str]:
     """Reads a referenced secret. It isn't cached, because it may be rotated at any time.
 
     Raises:
-        ValueError: the secret is missing, empty or unreadable.
+        ValueError: The secret is missing, empty or unreadable.
     """
     kind, _, place = reference.partition(":")
     if kind == "env":

@@ -99,7 +99,7 @@ def sign(secrets: Iterable[str], message_id: str, timestamp: int, body: bytes) -
     """Returns a Standard Webhooks ``webhook-signature`` value, with one signature per secret.
 
     Raises:
-        ValueError: a secret is malformed.
+        ValueError: A secret is malformed.
     """
     content = _standard_content(message_id, str(timestamp), body)
     signatures = (_hmac(decode_secret(secret), content, "sha256") for secret in secrets)
@@ -110,7 +110,7 @@ def decode_secret(secret: str) -> bytes:
     """Decodes a Standard Webhooks secret, which is base64 with an optional ``whsec_`` prefix.
 
     Raises:
-        ValueError: the secret is not valid base64.
+        ValueError: The secret is not valid base64.
     """
     try:
         return b64decode(secret.removeprefix(_SECRET), validate=True)
@@ -133,8 +133,8 @@ def verify(
     Header names must be lowercase.
 
     Raises:
-        WrongSignature: verification failed.
-        ValueError: a secret is malformed.
+        WrongSignature: Verification failed.
+        ValueError: A secret is malformed.
     """
     match verification.scheme:
         case Scheme.STANDARD:

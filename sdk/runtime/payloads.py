@@ -115,7 +115,7 @@ class Payloads:
         return make_token(label, self.encode(content))
 
     def decode_text(self, text: str) -> str:
-        """Decodes all tokens in a string, preserving any text that the server has added."""
+        """Replaces each ``[encoded …]`` marker in ``text`` with its decoded content."""
         if self.codec is None:
             return text
         return TOKEN.sub(lambda token: self._read(token[1]).decode(errors="ignore"), text)

@@ -87,7 +87,7 @@ class RetryDelays:
 
     @property
     def _is_idle(self) -> bool:
-        """True if ending the attempt until the next retry wouldn't delay the handler's other work.
+        """True if the attempt can end and leave the retry to the server, delaying no other work.
 
         While the server waits to retry an invocation, only a cancellation wakes it early. Timers,
         signals and the results of calls don't.

@@ -231,7 +231,7 @@ def _copy(value: Any, known: Known) -> Any:
 
 
 def _copy_attributes(value: Any, known: Known) -> Any:
-    """Copies an object whose state is all in its ``__dict__``. This is faster than ``copy``."""
+    """Deep-copies an object whose state is all in its ``__dict__``, faster than ``copy`` can."""
     made = known[id(value)] = _new(type(value))
     fields = value.__dict__.copy()
     _set(made, "__dict__", fields)

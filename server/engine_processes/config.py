@@ -46,7 +46,7 @@ def engine_process_count(base_dir: Path) -> int | None:
 
     Raises:
         DataDirectoryDamaged: ``workers.json`` can't be decoded.
-        DataDirectoryUnwritable: the current user can't access the directory.
+        DataDirectoryUnwritable: The current user can't access the directory.
     """
     path = base_dir / MARKER
     try:
@@ -65,7 +65,7 @@ def check_not_for_engine_processes(base_dir: Path) -> None:
     """Checks that a single-process node can use the data directory.
 
     Raises:
-        InvalidConfiguration: the directory was created for multiple engine processes.
+        InvalidConfiguration: The directory was created for multiple engine processes.
     """
     count = engine_process_count(base_dir)
     if count is not None:
@@ -106,7 +106,7 @@ def prepare_engine_processes(config: Config, count: int, entropy: Entropy) -> li
     The caller must hold the directory's lock.
 
     Raises:
-        InvalidConfiguration: the directory was created for a different number of processes, or a
+        InvalidConfiguration: The directory was created for a different number of processes, or a
             setting is incompatible with multiple engine processes.
     """
     configs = engine_configs(config, count)

@@ -329,7 +329,7 @@ class SharedPorts:
         ``key`` names the setting that the address came from, for the error message.
 
         Raises:
-            AddressInUse: another program is using the address.
+            AddressInUse: Another program is using the address.
         """
         port = address.port
         try:
@@ -364,8 +364,8 @@ def share_ports(config: Config, shared: SharedPorts) -> Config:
     """Reserves the ingress and admin ports, and returns a configuration that uses them.
 
     Raises:
-        InvalidConfiguration: this operating system can't share ports.
-        AddressInUse: another program is using one of the ports.
+        InvalidConfiguration: This operating system can't share ports.
+        AddressInUse: Another program is using one of the ports.
     """
     if sys.platform != "linux":
         raise InvalidConfiguration(

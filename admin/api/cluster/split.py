@@ -30,8 +30,8 @@ class Split(msgspec.Struct):
     """The latest split, and the current number of partitions.
 
     `phase` is `none`, `pausing`, `switching`, `committed`, `done` or `cancelled`. Calls are
-    rejected from `pausing` to `committed`. `progress` describes the current step, or the reason for
-    a cancellation.
+    rejected during the `pausing`, `switching` and `committed` phases. `progress` describes the
+    current step, or the reason for a cancellation.
     """
 
     partitions: Count

@@ -384,7 +384,10 @@ async def _list_unordered(context: Context, request: Request, criteria: Filter) 
 
 
 def _page(rows: Sequence[object], cursor: str | None = None) -> Response:
-    """Builds a response from rows that were encoded locally or decoded from another node."""
+    """Returns one page of invocations as a JSON response.
+
+    Each row is either a struct or plain JSON from another node.
+    """
     invocations = cast("list[invocation_json.Invocation]", rows)
     return json_response(200, Invocations(invocations=invocations, cursor=given(cursor)))
 

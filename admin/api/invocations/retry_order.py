@@ -89,7 +89,7 @@ async def order_retries(
 
 
 def as_invocation(document: object) -> Invocation:
-    """Converts a ``read_by_id`` result to a struct. Remote results arrive as plain JSON."""
+    """Converts a ``read_by_id`` result to an ``Invocation``, if another node sent it as JSON."""
     return document if isinstance(document, Invocation) else msgspec.convert(document, Invocation)
 
 

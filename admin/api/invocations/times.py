@@ -59,9 +59,9 @@ class InvocationTimes(TimeSpent, kw_only=True):
     `interrupted` phase lasts from a crash until the next attempt. `is_complete` is true if the
     whole journal was read.
 
-    `attempt_histories` lists the attempts of the handler and of the latest steps that have failed,
-    without stack traces and log lines. `failing_completion_id` identifies the history whose last
-    failure explains the invocation's current state.
+    `attempt_histories` contains one history for the handler and one for each recently failed step.
+    Stack traces and log lines are omitted. `failing_completion_id` identifies the history whose
+    last failure caused the invocation's current state.
     """
 
     phases: list[TimePhase]

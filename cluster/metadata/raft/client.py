@@ -91,7 +91,7 @@ class MemberConnection(Protocol):
         """Sends a request and returns the member's response.
 
         Raises:
-            MemberUnreachable: there is no response. The member may have handled the request.
+            MemberUnreachable: There is no response. The member may have handled the request.
         """
         ...
 
@@ -157,7 +157,7 @@ class RaftMetadata:
         """Performs a compare-and-set, as described in ``MetadataStore.cas``.
 
         Raises:
-            MetadataTooLarge: the key, value or store exceeds its limit. Nothing was written.
+            MetadataTooLarge: The key, value or store exceeds its limit. Nothing was written.
         """
         check_size(key, value)
         self._number += 1
@@ -184,9 +184,9 @@ class RaftMetadata:
         """Imports registers into an empty store, preserving their versions.
 
         Raises:
-            MetadataNotEmpty: the store already has registers.
-            MetadataTooLarge: the registers exceed the import limit. Nothing was imported.
-            MetadataUnavailable: the request timed out. The import may have succeeded.
+            MetadataNotEmpty: The store already has registers.
+            MetadataTooLarge: The registers exceed the import limit. Nothing was imported.
+            MetadataUnavailable: The request timed out. The import may have succeeded.
         """
         # The ``quorum`` register describes the source's members, so it doesn't apply here.
         kept = {key: at for key, at in registers.items() if key != QUORUM_KEY}
@@ -218,8 +218,8 @@ class RaftMetadata:
         The stop only takes effect if the register ``key`` is still at ``version``.
 
         Raises:
-            MetadataConflict: the register has a different version.
-            MetadataUnavailable: the request timed out. The quorum may have stopped.
+            MetadataConflict: The register has a different version.
+            MetadataUnavailable: The request timed out. The quorum may have stopped.
         """
         self._number += 1
         outcome = await self._write(
@@ -238,7 +238,7 @@ class RaftMetadata:
         """Returns the encoded final state of a stopped quorum.
 
         Raises:
-            MetadataUnavailable: no member responds, or the quorum hasn't been stopped.
+            MetadataUnavailable: No member responds, or the quorum hasn't been stopped.
         """
         response = await self._request(Export(quorum))
         if isinstance(response, Exported):

@@ -90,7 +90,7 @@ def begin_move(known: Quorums | None, target: Quorum) -> Quorums | None:
     progress, so the request can be retried safely.
 
     Raises:
-        MembershipRefused: another move is in progress, or the number of members is not allowed.
+        MembershipRefused: Another move is in progress, or the number of members is not allowed.
     """
     known = known if known is not None else Quorums()
     count = len(target.members)
@@ -154,7 +154,7 @@ def find_restored_quorum(mine: Quorums, others: Mapping[str, Quorums]) -> Quorum
     ``quorum`` register, and ``others`` holds the other running nodes' copies, by node name.
 
     Raises:
-        MetadataForked: nodes that aren't fenced still use registers from before the restore.
+        MetadataForked: Nodes that aren't fenced still use registers from before the restore.
     """
     latest = max([mine.restored_at_ms, *(known.restored_at_ms for known in others.values())])
     recent = [known for known in (mine, *others.values()) if known.restored_at_ms == latest]

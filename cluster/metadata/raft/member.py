@@ -111,8 +111,8 @@ class RaftMember:
         """Opens the storage that ``provision`` has created.
 
         Raises:
-            DataDirectoryDamaged: the log and snapshot are corrupt or inconsistent.
-            UnauditedLibrary: a different version of pysyncobj is installed.
+            DataDirectoryDamaged: The log and snapshot are corrupt or inconsistent.
+            UnauditedLibrary: A different version of pysyncobj is installed.
         """
         self.identity = identity
         self.state = RegisterMap()
@@ -390,7 +390,7 @@ def load_library() -> Any:
     """Verifies and imports pysyncobj.
 
     Raises:
-        UnauditedLibrary: it isn't installed, or differs from the audited version.
+        UnauditedLibrary: It isn't installed, or differs from the audited version.
     """
     spec = importlib.util.find_spec("pysyncobj")
     if spec is None or spec.origin is None:

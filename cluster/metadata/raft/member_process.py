@@ -98,7 +98,7 @@ async def run(
     Returns the exception that stopped the member early, or None after a clean stop.
 
     Raises:
-        PerdureError: the member can't start.
+        PerdureError: The member can't start.
     """
     folder = Path(settings.folder)
     disk = OsDisk(folder)

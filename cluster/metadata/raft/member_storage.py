@@ -51,7 +51,7 @@ def provision(
     ``base`` is the state inherited from the previous quorum, and must be identical on all members.
 
     Raises:
-        DataDirectoryForeign: the folder contains another member's storage.
+        DataDirectoryForeign: The folder contains another member's storage.
     """
     known = read_identity(disk)
     if known is not None:
@@ -72,7 +72,7 @@ def read_identity(disk: Disk) -> MemberIdentity | None:
     """Returns the identity in a member's storage, or None if there is no storage.
 
     Raises:
-        DataDirectoryDamaged: the file is damaged.
+        DataDirectoryDamaged: The file is damaged.
     """
     if not disk.exists(_NAME):
         return None
@@ -86,7 +86,7 @@ def read_base(disk: Disk) -> bytes | None:
     """Returns the state inherited from the previous quorum, or None for the initial quorum.
 
     Raises:
-        DataDirectoryDamaged: the file is corrupt.
+        DataDirectoryDamaged: The file is corrupt.
     """
     if not disk.exists(_BASE):
         return None
@@ -115,7 +115,7 @@ def read_peers(disk: Disk) -> dict[int, tuple[int, int]]:
     The generation is the peer's start count, and the incarnation is its process's random id.
 
     Raises:
-        DataDirectoryDamaged: the file is corrupt.
+        DataDirectoryDamaged: The file is corrupt.
     """
     if not disk.exists(_PEERS):
         return {}

@@ -102,7 +102,7 @@ class DurableJournal:
         safely.
 
         Raises:
-            DataDirectoryDamaged: the file is missing or corrupt.
+            DataDirectoryDamaged: The file is missing or corrupt.
         """
         self._disk = disk
         self._entropy = entropy
@@ -178,7 +178,7 @@ class DurableJournal:
         """Writes all buffered changes to disk as one atomic group, and syncs the file.
 
         Raises:
-            OSError: this or an earlier write failed.
+            OSError: This or an earlier write failed.
         """
         if self._failure is not None:
             raise OSError(

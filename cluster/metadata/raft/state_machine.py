@@ -185,7 +185,7 @@ class RegisterMap:
         """Restores the state from ``content``, and records which keys changed.
 
         Raises:
-            msgspec.MsgspecError: the content is invalid. The state is left unchanged.
+            msgspec.MsgspecError: The content is invalid. The state is left unchanged.
         """
         encoded = _state_decoder.decode(content)
         before = self.registers

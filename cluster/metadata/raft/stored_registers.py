@@ -34,7 +34,7 @@ def read_stored_copy(disk: Disk, entropy: Entropy) -> StoredCopy:
     committed, because a member doesn't store its commit index.
 
     Raises:
-        DataDirectoryDamaged: the log or the snapshot is corrupt.
+        DataDirectoryDamaged: The log or the snapshot is corrupt.
     """
     journal = DurableJournal(disk, entropy, is_read_only=True)
     entries = journal[:]

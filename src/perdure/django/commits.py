@@ -101,11 +101,12 @@ def raise_after_callbacks(transactions: Sequence[Any], error: Exception) -> None
 
 
 def call_outside_loop(database: str, function: Callable[[], T]) -> T:
-    """Calls a function that uses the database, switching threads if an event loop is running.
+    """Calls a function that uses the database, switching threads if necessary.
 
-    Django forbids database access on an event loop's thread. If the current coroutine was called
-    through ``async_to_sync`` inside a transaction, the function runs in that transaction. This
-    always blocks until the function returns.
+    Django forbids database access on an event loop's thread. The function is called directly only
+    if no loop is running, or if this thread already has an open connection. If the current
+    coroutine was called through ``async_to_sync`` inside a transaction, the function runs in that
+    transaction. This always blocks until the function returns.
     """
     if asyncio._get_running_loop() is None or connections[database].connection is not None:
         return function()  # inside an event loop, this requires DJANGO_ALLOW_ASYNC_UNSAFE

@@ -128,7 +128,7 @@ def service_of(separate_queue: str | None) -> type[DjangoTask]:
         return DjangoTask
 
     class QueueTask(DjangoTask, name=f"DjangoTask.{separate_queue}", elsewhere=True):
-        """Runs the Django tasks of one separate queue. The key is the task's dotted path."""
+        """Runs the tasks of a queue that has its own service. The key is the task's dotted path."""
 
         @handler(shared=True, pools=_POOLS)
         async def run(self, call: Enqueued) -> Outcome:
