@@ -12,5 +12,9 @@ TRACEBACK = "perdure-step-traceback"
 
 
 def class_name(classes: str) -> str:
-    """Returns the first class name in a space-separated list of ``module:name`` entries."""
+    """Returns the name of an exception's class, given its ``CLASSES`` metadata.
+
+    That metadata lists the class and then its bases. For example, the result for ``"shop:SoldOut
+    builtins:Exception"`` is ``"SoldOut"``.
+    """
     return classes.partition(" ")[0].partition(":")[2]

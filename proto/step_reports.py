@@ -1,8 +1,8 @@
 """The protocol extension that lets a worker report its running steps.
 
-The server advertises it to connected workers by setting ``step_report`` in the Start message. If
-the server sets ``attempts_report``, it also stores failed step attempts. Services registered by URL
-report only these attempts.
+The server advertises it to connected workers by setting ``step_report`` in the Start message. A
+second field, ``attempts_report``, says that the server also stores reports of failed step attempts.
+Services that are registered by URL report their attempts, but not their running steps.
 
 Payloads are MessagePack arrays, so new fields must be appended and must have a default.
 """
@@ -35,7 +35,10 @@ The response is sent once those steps have ended.
 
 
 class StepProgress(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The last value that a step passed to ``progress``. ``completion`` identifies the step."""
+    """The last value that a step passed to ``progress``.
+
+    The step is identified by ``completion``, the ID under which the journal will record its result.
+    """
 
     completion: int
     name: str
@@ -43,7 +46,10 @@ class StepProgress(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class StepFailure(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A repeatedly failing step. The worker retries it without ending the invocation's attempt."""
+    """Describes a step that keeps failing.
+
+    The worker retries the step itself, without ending the invocation's attempt.
+    """
 
     name: str
     count: int
@@ -51,7 +57,10 @@ class StepFailure(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class FailedAttempts(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The number of failed attempts of an unfinished step, identified by ``completion``."""
+    """Records how many times an unfinished step has failed, and when to retry it.
+
+    The step is identified by ``completion``, the ID under which the journal will record its result.
+    """
 
     completion: int
     name: str

@@ -31,7 +31,7 @@ class IsolationRequest(msgspec.Struct, frozen=True):
 
 
 class RunningStep(msgspec.Struct, frozen=True, kw_only=True):
-    """A step attempt in an isolated worker, and the retry policy to apply if it crashes."""
+    """Describes a step that an isolated worker is running, and how to retry it after a crash."""
 
     invocation: str
     completion: int

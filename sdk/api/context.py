@@ -138,7 +138,8 @@ def reject(awakeable_id: str, error: str | Exception) -> None:
 
     Args:
         awakeable_id: The ID of the awakeable.
-        error: A ``TerminalError``. A string or any other exception becomes the message of one.
+        error: The ``TerminalError`` to raise. If you pass a string or another type of exception,
+            its text is used as the message of a new ``TerminalError``.
 
     Raises:
         TerminalError: The ID is malformed (``code`` 400).

@@ -39,7 +39,10 @@ def continue_as_new(*args: Any, **kwargs: Any) -> NoReturn:
 
 
 def check_is_running(handler: object, key: str | None) -> None:
-    """Raises ``TypeError`` unless the current invocation has the given handler and key."""
+    """Checks that ``continue_as_new`` was called on the handler that is currently running.
+
+    Raises ``TypeError`` if ``handler`` or ``key`` differs from that of the current invocation.
+    """
     invocation = current()
     if handler is not invocation.handler or (key is not None and key != invocation.start.key):
         raise TypeError(

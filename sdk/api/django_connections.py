@@ -59,9 +59,10 @@ def close_connections(*, only_old: bool = False) -> None:
 
 
 async def run_like_request(work: Coroutine[Any, Any, Any]) -> Any:
-    """Awaits a coroutine, giving it a dedicated ``sync_to_async`` thread like an ASGI request.
+    """Awaits a coroutine, and manages its database connections as Django does in an ASGI request.
 
-    Any database connections opened on that thread are closed afterwards.
+    The coroutine's ``sync_to_async`` calls run on a dedicated thread. Any connections opened on
+    that thread are closed afterwards.
     """
     from asgiref.sync import SyncToAsync, ThreadSensitiveContext, sync_to_async
 

@@ -2,8 +2,11 @@
 
 A test's data is often visible only to the test's connection, for example because ``TestCase`` never
 commits. In that case, the step's Django connection *borrows* the test's underlying driver
-connection, and steps' transactions become savepoints that run one at a time. To Django, the step is
-still in autocommit mode, so ``on_commit`` and ``once`` behave as they do in production.
+connection.
+
+On a borrowed connection, a step's transaction is really a savepoint, and only one step can be in a
+transaction at a time. Django still considers the step to be in autocommit mode, so ``on_commit``
+and ``once`` behave as they do in production.
 """
 
 import gc
@@ -141,7 +144,10 @@ class _BorrowingConnection(_StepConnection):
             return result
 
     def _check_savepoint(self) -> None:
-        """Rolls back and raises if the step has been abandoned, so that it can't commit."""
+        """Prevents a step's function from committing after its attempt has ended.
+
+        If the attempt has stopped waiting for the function, this rolls back and raises an error.
+        """
         if _is_left_running():
             self._rollback()
             _check_attempt()
@@ -307,9 +313,10 @@ def _find_test_blocks(connection: Any) -> list[Any]:
 
 
 def _prepare_lender(lender: Any) -> None:
-    """Patches the test's connection so that its queries wait until no step is in a transaction.
+    """Patches the test's connection so that steps can safely share it.
 
-    With ``Embedded``, steps run concurrently with the test, on the same driver connection.
+    With an ``Embedded`` server, steps run concurrently with the test, on the same driver
+    connection. The patch makes the test's own queries wait until no step is in a transaction.
     """
     if hasattr(lender, "perdure_turn"):
         return

@@ -51,7 +51,10 @@ def refuse(reason: str) -> NoReturn:
 
 
 def sends_in_tests() -> bool:
-    """Returns whether a ``TASKS`` backend sets ``send_in_tests`` to let tests use a real server."""
+    """Returns whether the project allows its tests to use a real server.
+
+    A project opts in with the ``send_in_tests`` option of a backend in its ``TASKS`` setting.
+    """
     from django.conf import settings
 
     return any(options.get("send_in_tests") for options in _backend_options(settings))
@@ -112,7 +115,7 @@ def find_real_databases() -> list[list[str]]:
 
 
 async def check_once_database(database: Any) -> None:
-    """Fails the test if a ``once`` step has connected to a real database."""
+    """Fails a Django test if a ``once`` step uses a real database instead of the test database."""
     query = _FIND_NAME.get(database.dialect)
     names = [name for name, _, _ in find_real_databases()]
     if query and names and is_django_test() and not hasattr(database, "alias"):
@@ -165,7 +168,11 @@ def seal_process(overrides: bytes) -> None:
 
 
 def _settings_layers() -> list[Any]:
-    """Returns the ``override_settings`` layers, innermost first, then the project's settings."""
+    """Returns the stack of Django settings objects that are currently in effect.
+
+    There is one for each active ``override_settings``, starting with the innermost. The project's
+    own settings come last.
+    """
     from django.conf import settings
 
     layers = [settings._wrapped]

@@ -641,7 +641,8 @@ class Object:
     def _copy_for_step(self) -> Self:
         """Returns a copy of the object with read-only state, to pass to a step.
 
-        Returns the object itself if it is already such a copy, or is only a reference.
+        Returns the object itself if it is already such a copy. The same goes for a reference such
+        as ``Stock("tea")``, which is only used to make calls and has no state.
         """
         if not isinstance(self._states, States):
             return self

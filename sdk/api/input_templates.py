@@ -1,7 +1,8 @@
 """Maps ``{input:/name}`` templates to a handler's arguments and their defaults.
 
-Multiple arguments are sent as a JSON object, but a single argument is sent as a bare value. The
-server sees only the JSON, so in that case the SDK removes the argument's name from the pointer.
+A template contains a JSON Pointer, which the server looks up in the call's input. Multiple
+arguments are sent as a JSON object, so the pointer works as written. A single argument is sent as a
+bare value, so in that case the SDK removes the argument's name from the pointer.
 """
 
 import re

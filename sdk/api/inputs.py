@@ -47,7 +47,7 @@ _PLAIN = f":{crc32(msgspec.json.encode(PLAIN_RULES)):08x}"
 
 
 class UnreadableInput(RetryLater):
-    """Raised when an input accepted by earlier code doesn't match the current signature.
+    """Raised when a handler can't read its input because its signature has changed since the call.
 
     The invocation is retried rather than failed, because a later deploy may be able to read the
     input.
@@ -57,8 +57,9 @@ class UnreadableInput(RetryLater):
 def declare_input(signature: Signature) -> str:
     """Returns an *input declaration*: a string that summarizes a handler's parameters.
 
-    It consists of their names, a checksum of their types, and hashes of the field names in those
-    types, separated by colons.
+    Comparing two declarations shows whether the signature has changed. The format is
+    ``NAMES:CHECKSUM:FIELDS``, where ``NAMES`` lists the parameters and ``CHECKSUM`` covers their
+    types. ``FIELDS`` contains hashes of the field names in those types, and is omitted if empty.
     """
     names, rules = ",".join(map(quote, signature.arguments)), signature.input_rules()
     fields = encode_names((rules or {}).get("jsonSchema"))

@@ -1,4 +1,7 @@
-"""Reports mistakes that would silently lose an object's data: stray attributes and name clashes."""
+"""Detects mistakes that would silently lose the data of an object or workflow.
+
+Examples are assigning to an attribute that isn't a state field, and giving two fields one name.
+"""
 
 import warnings
 from collections.abc import Iterable, Mapping

@@ -56,9 +56,9 @@ def pool_metadata(pools: str | Pool | Sequence[str | Pool]) -> dict[str, str]:
     limits as JSON.
 
     Raises:
-        ValueError: A pool is declared with conflicting limits, or two pools share their first part
-            without being nested (``a/b`` and ``a/c``). Nesting is checked only if at least one pool
-            declares limits.
+        ValueError: A pool is declared with conflicting limits. Also raised if two names start with
+            the same segment but neither pool contains the other, as with ``a/b`` and ``a/c``. The
+            names are checked only if at least one pool declares limits.
     """
     given = [pools] if isinstance(pools, str | Pool) else pools
     names = [name for each in given if isinstance(each, str) for name in each.split()]

@@ -264,9 +264,10 @@ def _read_frames(trace: TracebackType | None) -> list[_Frame]:
 
 
 def _make_traceback(frames: list[_Frame]) -> TracebackType | None:
-    """Builds a real traceback from frame positions.
+    """Builds a traceback object from the source locations that a step's process has reported.
 
-    Python only creates frames by running code, so this runs a ``raise`` at each position.
+    A traceback needs real frames, which Python only creates by running code. For each location,
+    this therefore compiles and runs a ``raise`` statement that appears to come from there.
     """
     trace = None
     for file, function, position in reversed(frames):

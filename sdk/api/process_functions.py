@@ -107,10 +107,11 @@ def _find_declared(function: object) -> Location | None:
 
 
 def _make_label(function: Any) -> str:
-    """Returns a registry key that joins a function's name with those of the functions it wraps.
+    """Returns the name under which a step's function is stored in the registry.
 
-    An example is ``retry.<locals>.wrapper/resize``. Wrappers from the same decorator share a name,
-    so the extra names tell them apart even if the module is edited.
+    All wrappers from one decorator have the same name, so the names of the wrapped functions are
+    appended, as in ``retry.<locals>.wrapper/resize``. This tells the wrappers apart even if the
+    module is edited.
     """
     parts = [function, *getattr(function, "__dict__", {}).values()]
     for cell in getattr(function, "__closure__", None) or ():

@@ -75,10 +75,11 @@ def add_context(headers: Mapping[str, str], *, is_limited: bool = False) -> dict
 def add_handler_context(invocation: "Invocation", headers: Mapping[str, str]) -> dict[str, str]:
     """Returns the headers for a call made by a handler, including propagated context variables.
 
-    If a value exceeds the size limit, the invocation is paused. The handler can't catch this error,
-    because it would then take a path that a replay wouldn't follow. The limit doesn't apply to
-    calls that are being replayed, or to values that arrived with the invocation, because the server
-    has already accepted both.
+    If a value exceeds the size limit, the invocation is paused. No catchable exception is raised,
+    because a handler that caught it would behave differently on replay.
+
+    The limit doesn't apply to calls that are being replayed, or to values that arrived with the
+    invocation, because the server has already accepted both.
     """
     extended, journal = add_context(headers), invocation.journal
     for variable, header in propagated.items():

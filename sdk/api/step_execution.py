@@ -87,7 +87,7 @@ class StepResult(DurableFuture[R]):
     read_recorded: "Callable[[StepResult[R], Notification], R] | None" = None
 
     def receive(self, notification: Notification) -> None:
-        """Resolves the future once the result has been recorded."""
+        """Resolves the future when the server confirms that it has recorded the step's result."""
         if self.returned is _NOTHING:
             assert self.read_recorded is not None, "the step has set it"
             self.settle(partial(self.read_recorded, self), notification)
@@ -264,7 +264,10 @@ class StepExecution:
         return None
 
     def _count_failure(self, attempt: int) -> None:
-        """Increases the failure count to at least ``attempt``, and notifies the invocation."""
+        """Records that attempt number ``attempt`` has failed, and notifies the invocation.
+
+        The step's failure count never decreases.
+        """
         self.failed_attempts = max(self.failed_attempts, attempt)
         self._invocation.on_failed_attempts(self, self._number)
 
@@ -418,8 +421,8 @@ class StepExecution:
     def _begin_try(self, tries: int) -> None:
         """Sets up the context variables for attempt number ``tries`` of the step.
 
-        They provide ``current_step()``, the step's stream chunks and, for a ``once`` step, its
-        ``Record``.
+        One variable holds the value of ``current_step()``, and another tracks what the step writes
+        to streams. For a ``once`` step, a third holds the ``Record`` used to store its result.
         """
         retry = self._step.options.retry
         step_pieces.set(self._pieces)
@@ -579,9 +582,9 @@ class StepExecution:
         return not invocation.is_over
 
     async def _wait_for_permit(self, error: BaseException | None) -> None:
-        """Waits until the invocation's rate-limited pools allow the step to be retried.
+        """Waits until the rate limits of the invocation's pools allow the step to be retried.
 
-        The wait also ends if the invocation's attempt does.
+        It stops waiting early if the invocation's attempt ends.
         """
         from perdure.sdk.runtime.retry_permits import RetryPermits  # rarely needed
 
@@ -603,7 +606,11 @@ class StepExecution:
             await asyncio.sleep(STEP_PROGRESS_MS / 1000)
 
     def _plan_retry(self, error: BaseException, tries: int) -> tuple[float, float, bool]:
-        """Returns the base delay, the delay with jitter, and whether retries are exhausted."""
+        """Decides whether and when to retry a step that has failed ``tries`` times.
+
+        Returns a tuple of the delay in seconds, the same delay with jitter added, and whether the
+        step has run out of retries.
+        """
         retry, fault = self._step.options.retry, find_fault(error)
         delay_s = wait_s = fault.seconds if isinstance(fault, RetryLater) else retry.delay(tries)
         if retry.jitter:
@@ -689,7 +696,10 @@ class StepExecution:
         return f"step {self.name} failed {'once' if tries == 1 else f'{tries} times'}"
 
     def _ask_for_correction(self, error: BaseException, tries: int) -> NeedsCorrection:
-        """Builds the error that pauses the invocation when ``error`` isn't in ``Retry.on``."""
+        """Builds the error that pauses the invocation after an unexpected exception in the step.
+
+        An exception that isn't listed in ``Retry(on=...)`` is treated as a bug to be fixed.
+        """
         made = NeedsCorrection(
             f"{self._describe_failures(tries)}: {describe_error(error)}. This error isn't "
             "listed in Retry(on=...), so it is treated as a bug. Fix the code, then resume the "
@@ -800,10 +810,11 @@ class StepExecution:
         self._invocation.fail_step(self.completion, error, delay_s, command)
 
     def _encode(self, value: Any) -> bytes | None:
-        """Serializes the step's result, and reports the success if earlier attempts failed.
+        """Serializes the step's result.
 
         If serialization fails, this pauses the invocation and returns None, because a retry would
-        repeat the step's side effects.
+        repeat the step's side effects. Otherwise, if earlier attempts of the step have failed, it
+        reports to the server that this one succeeded.
         """
         try:
             if isinstance(value, Recorded):
@@ -834,7 +845,9 @@ class StepExecution:
         )
 
     def _encode_checked(self, value: Any) -> tuple[bytes, Any]:
-        """Returns the payload for a result, and the value that it decodes to.
+        """Validates and serializes the step's result.
+
+        Returns the bytes to record, and the value that they deserialize to.
 
         Raises:
             ValueError: The result isn't serializable, or the step has modified an argument.
@@ -884,9 +897,10 @@ async def pause(seconds: float, step: "Step[Any, Any]", tries: int, error: BaseE
 
 
 async def run_async(work: Coroutine[Any, Any, Any]) -> Any:
-    """Runs an async step's coroutine, on a separate event loop if ``step_loops`` has one.
+    """Runs an async step's coroutine and returns its result. Tests replace this function.
 
-    If Django is in use, its connections are managed as in a request. Tests replace this function.
+    The coroutine runs on the current event loop, unless ``step_loops`` maps that loop to a separate
+    one for steps. If Django is in use, its database connections are managed as in a request.
     """
     if is_django_used():
         work = run_like_request(work)
@@ -905,9 +919,9 @@ def are_running() -> bool:
 
 
 def reload_functions() -> None:
-    """Makes unfinished step calls use their step's current function from their next retry on.
+    """Updates unfinished step calls after a test has replaced a step's function.
 
-    This is needed after a test has replaced the function.
+    Each call switches to the new function at its next retry.
     """
     for work in [*_running]:
         if (function := work._step.function) != work._call.func:

@@ -1,7 +1,7 @@
 """Runs async steps on another event loop, where they can't block an embedded server.
 
-Django's ``enqueue`` blocks until the server responds, even in a coroutine. On the server's own loop
-it would deadlock.
+A step may call Django's ``enqueue``, which blocks until the server responds, even in a coroutine.
+If the step ran on the server's own event loop, the server could never respond.
 """
 
 import asyncio

@@ -1,8 +1,13 @@
 """The fork server (or "prepared process") that starts the processes of ``process=True`` steps.
 
-It has no threads and no event loop, so it is safe to fork, and it never runs a step itself. Each
-request from the worker carries three file descriptors: the attempt's connection, a socket for
-``Notice`` messages, and a *lifeline*, which ensures that the fork is killed if the worker dies.
+It has no threads and no event loop, so it is safe to fork. It never runs a step itself.
+
+Each request from the worker carries three file descriptors:
+
+- The connection between the worker and the new process.
+- A socket for ``Notice`` messages, which report the PID and exit code of that process.
+- A *lifeline*: a pipe that ensures that the process is killed if the worker dies.
+
 Once the request socket is shut down, the server waits for its remaining forks and then exits.
 """
 
@@ -231,10 +236,10 @@ def _notify(notices: socket.socket, notice: Notice, value: object) -> None:
 
 
 def _detach_from_import() -> None:
-    """Resets the import-time state that forks must not share.
+    """Resets state that a forked process has inherited, but must not share with other forks.
 
-    Random number generators are reseeded. Inherited finalizers no longer run at exit, because they
-    could clean up something that other forks still use.
+    This reseeds the random number generators. It also stops inherited finalizers from running at
+    exit, because they could clean up something that other forks still use.
     """
     for name in _SEEDED_MODULES:
         if name in sys.modules:

@@ -411,7 +411,10 @@ def step(function: Any = None, /, **options: Any) -> Any:
 
 
 def _find_codec(function: Callable[..., Any]) -> Codec | None:
-    """Returns the codec for a step's return type, or None for an unresolved forward reference."""
+    """Returns the codec for a step's return type.
+
+    Returns None if the annotation refers to a name that isn't defined yet.
+    """
     try:
         with explaining_type(function, "the result"):
             return codec_for(result_type(function), Use.STEP_RESULT)

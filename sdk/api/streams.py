@@ -110,10 +110,11 @@ def open(ctx: Context | None = None, *, piece: str = "", name: str = "") -> "Str
 
 
 def _claim(attempt: str, piece: str) -> str:
-    """Reserves and returns the chunk name ``piece``, or raises ``ValueError`` if it is taken.
+    """Reserves ``piece`` as the name of one step's output in a stream, and returns it.
 
-    Names must be unique within an attempt, or retrying one step would retract another step's output
-    too. ``attempt`` is the attempt's stream URL.
+    Raises ``ValueError`` if the name is already in use in this attempt of the invocation, which is
+    identified by its stream URL, ``attempt``. If two steps shared a name, retrying one of them
+    would retract the output of both.
     """
     if piece:
         known = _pieces.setdefault(attempt, set())
@@ -324,7 +325,7 @@ class StreamWriter:
             self._has_progress.set()
 
     async def _wait(self) -> None:
-        """Waits until a batch is stored or an error occurs."""
+        """Waits until the server has stored another batch of messages, or an error occurs."""
         self._check()
         self._has_progress.clear()
         await self._has_progress.wait()

@@ -504,7 +504,7 @@ class Entries(Generic[T]):
 
 
 class MappingField(mappings.MappingField[T]):
-    """The descriptor that ``sync.mapping`` creates. On an object, it returns ``Entries``."""
+    """The descriptor that ``sync.mapping`` creates. Reading the field returns ``Entries``."""
 
     @overload  # type: ignore[override]
     def __get__(self, instance: None, owner: type[Any]) -> "MappingField[T]": ...
@@ -553,7 +553,7 @@ class Promise(PendingResult, Generic[T]):
 
 
 class PromiseField(promises.PromiseField[T]):
-    """The descriptor that ``sync.promise`` creates. On a workflow, it returns a ``Promise``."""
+    """The descriptor that ``sync.promise`` creates. Reading the field returns a ``Promise``."""
 
     @overload  # type: ignore[override]
     def __get__(self, instance: None, owner: type[Any]) -> "PromiseField[T]": ...

@@ -418,8 +418,9 @@ class Client:
         """Reports where erased data may still be on disk.
 
         Returns:
-            The estimated time of removal, or None if it is unknown, for each of ``"tables"``,
-            ``"log"`` and ``"snapshots"`` that may still contain erased data.
+            A dictionary with a key for each place that may still contain erased data: ``"tables"``,
+            ``"log"`` or ``"snapshots"``. Each value is the estimated time of removal, or None if it
+            is unknown.
         """
         from perdure.sdk.client.erasure import read_pending  # rarely needed
 
@@ -580,10 +581,10 @@ class Client:
         return self._keys.make(service, SystemClock().now_ms())
 
     def _observe(self, service: str, key: str | None, response: WholeResponse) -> None:
-        """Records whether a response shows that the server accepts timestamped idempotency keys.
+        """Learns from a response whether the server accepts timestamped idempotency keys.
 
-        This determines the format of the keys that the client generates for later calls. Calls with
-        a user-supplied key are ignored.
+        The client uses this to choose the format of the keys that it generates for later calls. The
+        response is ignored if the user supplied the call's key.
         """
         if key and is_automatic(key):
             self._keys.observe(service, response.headers, SystemClock().now_ms())

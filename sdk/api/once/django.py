@@ -181,7 +181,11 @@ class DjangoDatabase(Database):
         return reasons
 
     def _find_tasks(self, row: str) -> list[Callable[[], object]]:
-        """Returns an earlier attempt's unsent tasks, and logs callbacks that may have been lost."""
+        """Returns the tasks that an earlier attempt stored in ``perdure_steps`` but didn't send.
+
+        That attempt's other ``on_commit`` callbacks can't be recovered, so this logs that they may
+        not have run.
+        """
         rows = self._execute_alone(_FIND_TASKS, row).rows
         if not rows:
             return []
@@ -224,18 +228,19 @@ def enter(atomic: Any) -> Iterator[Any]:
 
 
 def check_enqueue(path: str) -> None:
-    """Rejects a task that is enqueued from a ``once`` step that doesn't use Django's ORM.
+    """Checks that the running ``once`` step, if there is one, may enqueue a Django task.
 
-    This raises ``Refused``, because only the Django adapter can store the task in the step's
-    transaction.
+    Raises ``Refused`` if the step uses a database library other than Django's ORM. Only the Django
+    adapter can store the task in the step's transaction.
     """
     _refuse_other_library(_ENQUEUES.format(path))
 
 
 def check_message(description: str) -> None:
-    """Raises ``Refused`` if a client sends a call or signal from a non-Django ``once`` step.
+    """Checks that the running ``once`` step, if there is one, may send a client call or signal.
 
-    Only the Django adapter can hold the message back until the step's transaction commits.
+    Raises ``Refused`` if the step uses a database library other than Django's ORM. Only the Django
+    adapter can hold the message back until the step's transaction commits.
     """
     _refuse_other_library(_SENDS.format(description))
 

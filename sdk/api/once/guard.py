@@ -1,7 +1,7 @@
 """Protects a ``once`` step's transaction by checking each SQL statement before it runs.
 
-A check at the end would be too late for a ``COMMIT`` or a write to another database. The guard
-catches mistakes, and is not a sandbox.
+Checking at the end of the step would be too late, because a ``COMMIT`` or a write to another
+database can't be rolled back. The guard is meant to catch mistakes, and is not a sandbox.
 """
 
 import sys
@@ -110,10 +110,10 @@ class Guard:
                 self._check_engine(*target)
 
     def check_other(self, sql: str, dialect: str, place: str) -> None:
-        """Raises ``Refused`` if ``sql``, which runs outside the step's transaction, is a write.
+        """Checks SQL that the step runs on another connection, outside its own transaction.
 
-        Writes by log handlers and Django's cache are allowed. ``place`` describes the other
-        connection for the error message.
+        Raises ``Refused`` if the SQL writes data, unless it comes from a log handler or Django's
+        cache. ``place`` describes the other connection for the error message.
         """
         if any(map(statements.is_write, statements.split(sql, dialect))) and not is_repeatable():
             self.check_open()

@@ -39,7 +39,7 @@ class WrongConnection(Refused, TypeError):
 
 
 class Opener(NamedTuple):
-    """Opens connections with a step's ``once`` function."""
+    """Opens database connections by calling the function given as a step's ``once`` option."""
 
     connect: Connect
     # The name of the step.
@@ -51,9 +51,9 @@ class Opener(NamedTuple):
     async def use(self, work: Callable[[Database], Awaitable[T]]) -> T:
         """Opens a connection, calls ``work`` with its adapter, and returns the result.
 
-        Closing the connection runs the ``__exit__`` method of the user's context manager. That
-        method can't suppress an error from ``work`` or replace a ``Refused`` error. If it raises
-        after a step's work has succeeded, the exception is only logged.
+        The connection is closed by the user's context manager, which has only limited influence on
+        the outcome. It can't suppress an error from ``work``, or replace a ``Refused`` error with
+        its own. If it raises after a step's work has succeeded, the exception is only logged.
         """
         results, errors = list[T](), list[BaseException]()
         try:
@@ -156,7 +156,10 @@ def run_like(connect: Connect, name: str, work: Callable[[Opener], Coroutine[Any
 
 
 def _find_adapter(made: Any) -> Any:
-    """Returns the adapter module for an object's library, or None if it is unsupported."""
+    """Returns the adapter module for the database library that created ``made``.
+
+    Returns None if that library isn't supported.
+    """
     libraries = (kind.__module__.partition(".")[0] for kind in type(made).__mro__)
     place = next((_ADAPTERS[each] for each in libraries if each in _ADAPTERS), None)
     return import_module(place) if place is not None else None

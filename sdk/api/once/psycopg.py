@@ -18,7 +18,7 @@ _guards: dict[Any, Guard] = {}  # by connection
 
 
 class PsycopgDatabase(Database):
-    """The adapter for a ``Connection`` or an ``AsyncConnection``."""
+    """Manages a ``once`` step's transaction on a psycopg ``Connection`` or ``AsyncConnection``."""
 
     dialect = "postgresql"
 

@@ -25,7 +25,7 @@ _WRITE = sa.update(sa.table(TABLE))
 
 
 class SqlAlchemyDatabase(Database):
-    """The adapter for a ``Session`` or a ``Connection``."""
+    """Manages a ``once`` step's transaction on a SQLAlchemy ``Session`` or ``Connection``."""
 
     def __init__(self, opened: Any, name: str, is_step: bool) -> None:
         super().__init__(opened, name, is_step)
@@ -123,7 +123,7 @@ class SqlAlchemyDatabase(Database):
 
 
 class AsyncSqlAlchemyDatabase(SqlAlchemyDatabase):
-    """The adapter for an ``AsyncSession`` or an ``AsyncConnection``."""
+    """Manages a ``once`` step's transaction on an ``AsyncSession`` or ``AsyncConnection``."""
 
     def __init__(self, opened: Any, name: str, is_step: bool) -> None:
         super().__init__(opened, name, is_step)

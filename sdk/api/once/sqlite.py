@@ -13,7 +13,10 @@ _LEGACY_CONTROL = -1  # sqlite3.LEGACY_TRANSACTION_CONTROL, from Python 3.12 on
 
 
 class SqliteDatabase(Database):
-    """The adapter for a ``sqlite3.Connection`` in any transaction mode."""
+    """Manages a ``once`` step's transaction on a ``sqlite3.Connection``.
+
+    The connection may be in any transaction mode.
+    """
 
     dialect = "sqlite"
 

@@ -35,7 +35,10 @@ Call = Callable[[Database], Awaitable[Any]]
 
 
 class Record(msgspec.Struct):
-    """The state of a step's ``perdure_steps`` row during one attempt."""
+    """Holds what an attempt of a ``once`` step needs to store its result in ``perdure_steps``.
+
+    It also tracks whether the step may already have committed.
+    """
 
     id: str
     name: str
@@ -72,8 +75,10 @@ def in_transaction(function: Callable[..., Any], connect: Connect) -> Callable[.
     """Wraps a ``once`` step's function so that it runs in a database transaction.
 
     The wrapper opens a session or connection with ``connect``, passes it as the first argument
-    (except with Django), and commits when the function returns. When a handler runs it as a step,
-    it also stores the encoded result in ``perdure_steps`` and returns it as a ``Recorded``.
+    (except with Django), and commits when the function returns.
+
+    If the step was called by a handler, the wrapper also stores the encoded result in
+    ``perdure_steps``. It then returns a ``Recorded`` instead of the plain result.
     """
     name, is_async = getattr(function, "__name__", ""), inspect.iscoroutinefunction(function)
     at = 1 if _is_method(function) else 0  # the connection follows `self`
@@ -104,7 +109,10 @@ def _is_method(function: Callable[..., Any]) -> bool:
 
 
 class _Attempt:
-    """One attempt to commit a step, or to find the result of an earlier attempt."""
+    """One attempt to run a ``once`` step and commit its transaction.
+
+    If an earlier attempt has already committed, its stored result is used instead.
+    """
 
     def __init__(self, opener: Opener, record: Record, call: Call) -> None:
         self._opener = opener
@@ -160,7 +168,9 @@ class _Attempt:
         return content
 
     async def _recover(self) -> bytes | None:
-        """Returns the committed result, or None if there is none or the lookup fails.
+        """Finds out whether the step has committed despite an error, and returns its stored result.
+
+        Returns None if the step has no row in ``perdure_steps``, or if the lookup fails.
 
         Raises:
             NeedsCorrection: The step's function committed by itself, so no result was stored.
@@ -198,10 +208,11 @@ class _Attempt:
         return rows
 
     def _explain(self, error: Exception) -> None:
-        """Raises a replacement for ``error`` if it needs one, and otherwise does nothing.
+        """Raises a more useful exception if ``error`` is one of two known problems.
 
-        A lost transaction becomes ``RetryLater`` during the first few attempts. A missing
-        ``perdure_steps`` table becomes a ``LookupError`` that explains how to create it.
+        During the step's first few attempts, ``TransactionLost`` becomes ``RetryLater``. An error
+        about a missing ``perdure_steps`` table becomes a ``LookupError`` that explains how to
+        create it. In all other cases, this does nothing.
         """
         step = running_step.get()
         can_retry = step and step.attempt < TRIES_OF_MISTAKES and not step.is_last_attempt
