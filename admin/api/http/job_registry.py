@@ -72,10 +72,13 @@ class JobFailure(msgspec.Struct, kw_only=True):
 class JobStatus(msgspec.Struct, kw_only=True):
     """A job and its progress.
 
-    `total` is the number of matches when the job started, or a lower bound if `has_more` is true.
-    `error` explains why the job ended early. `failed_ids` lists up to 1,000 invocations for which
-    the operation was rejected, for use in another job. `started_by` is the caller's name, and
-    `skipped` counts invocations that needed no retry.
+    - `total` is the number of invocations that matched when the job started. It is a lower bound if
+      `has_more` is true.
+    - `skipped` counts the invocations that didn't need to be retried.
+    - `failed_ids` lists up to 1,000 invocations for which the operation was rejected. You can pass
+      them to another job.
+    - `error` is set if the job ended early, and explains why.
+    - `started_by` is the name of the caller that started the job.
     """
 
     id: str

@@ -133,7 +133,10 @@ def _find_unread(value: Raw, shape: Type | None, prefix: str) -> Iterator[_Unrea
 
 
 def _has_tag_of(value: Raw, variant: Type) -> bool:
-    """Returns whether a JSON value has a union variant's tag. Untagged variants always match."""
+    """Returns whether a JSON value's tag identifies it as ``variant``, one member of a union type.
+
+    If ``variant`` doesn't use a tag, any value matches.
+    """
     if not isinstance(variant, StructType) or variant.tag_field is None:
         return True
     tag = (_decode(value, dict[str, Raw]) or {}).get(variant.tag_field)

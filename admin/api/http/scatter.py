@@ -21,7 +21,10 @@ T = TypeVar("T")
 
 
 class PartitionResults(msgspec.Struct, Generic[T], frozen=True):
-    """The outcome of `query_partitions`. Each partition appears in exactly one field."""
+    """The responses and errors that ``query_partitions`` collected from the partitions' leaders.
+
+    Each partition appears in exactly one field.
+    """
 
     # Partitions that this node leads, which the caller still has to read.
     local: list[int]
@@ -42,7 +45,7 @@ class PartitionResults(msgspec.Struct, Generic[T], frozen=True):
 
 
 class NodeResults(msgspec.Struct, Generic[T], frozen=True):
-    """The outcome of `query_other_nodes`."""
+    """The responses that ``query_other_nodes`` collected, and the nodes for which it failed."""
 
     results: dict[OtherNode, T]
     # Nodes that were unreachable or rejected the request, as an older release may do.
@@ -50,9 +53,9 @@ class NodeResults(msgspec.Struct, Generic[T], frozen=True):
 
     @property
     def missing(self) -> list[int]:
-        """The failed nodes, each represented by one partition that it leads, in ascending order.
+        """A sorted list of partition numbers, with one for each node that couldn't be queried.
 
-        Failed nodes that lead no partition are omitted.
+        Each number is one of the partitions that the node leads. A node that leads none is omitted.
         """
         return sorted(node.partition for node in self.failed if node.partition is not None)
 

@@ -16,7 +16,10 @@ _HOUR_MS = FINE_MS * FINE_COUNT
 
 
 class InFlightPoint(msgspec.Struct, kw_only=True):
-    """In-flight invocations by status at the start of a minute. Zero counts are omitted."""
+    """The number of in-flight invocations in each status, for the minute that starts at `at`.
+
+    Statuses without any invocations are omitted.
+    """
 
     at: Time
     counts: dict[PublicStatus, Count]

@@ -415,7 +415,7 @@ async def start_invocation(context: Context, request: Request) -> Response:
     errors=(400, 404, 409, 503),
 )
 async def move_invocation(context: Context, request: Request) -> Response:
-    """Move a sticky invocation to another host, starting with its next attempt."""
+    """Move an invocation that is tied to one host, so that its next attempt runs on another."""
     target, host = parse_invocation(request.parameters["id"]), request.get(HOST) or ""
     if len(host) > _HOST_CHARACTERS_MAX or not host.isprintable():
         raise BadRequest(f"a host name is limited to {_HOST_CHARACTERS_MAX} printable characters")

@@ -37,7 +37,8 @@ def count_attempts(
 ) -> int:
     """Returns how many times an invocation has been attempted, or 0 if that is unknown.
 
-    ``session`` has only the in-memory count, so earlier attempts are taken from the stored history.
+    ``session`` is kept only in memory, so its count can miss earlier attempts. The stored attempt
+    history is therefore read too, and the higher count is returned.
     """
     known = session.attempts if session is not None else 0
     if isinstance(row, Scheduled | Inboxed) or not row.progress.has_attempt_history:

@@ -102,12 +102,14 @@ class Journal(msgspec.Struct, frozen=True):
                     yield index, entry, message
 
     def find_command(self, completion: int) -> tuple[int, Entry, Any] | None:
-        """Returns ``(index, entry, message)`` for the command with this completion ID, if found.
+        """Searches the journal for the command that has the given completion ID.
 
-        Completion IDs increase along the journal, so this is a binary search. However, a probe can
-        land on an entry that rules out neither half, such as the result of an earlier command. The
-        search then keeps both halves, and probes the first, the last and the longest remaining
-        range in turn. It gives up after ``_PROBES_MAX`` reads.
+        Returns ``(index, entry, message)``, or None if it isn't found within ``_PROBES_MAX`` reads.
+
+        Commands appear in order of completion ID, so this is a binary search. However, some entries
+        don't reveal which half to search next, such as the result of an earlier command. Both
+        halves are then kept, so there can be several ranges left to search. The search takes turns
+        reading from the first, the last and the longest of them.
         """
         spans = [range(1, self.length)]
         for probe in range(_PROBES_MAX):
@@ -135,8 +137,9 @@ class Journal(msgspec.Struct, frozen=True):
 def waiting_for(journal: Journal, future: Future, entries_max: int) -> Waiting:
     """Returns the steps, calls and signals that a future is waiting for.
 
-    The last ``entries_max`` journal entries are scanned for the corresponding commands. Earlier
-    entries are searched only if no more than a few commands are still missing.
+    A future refers to steps and calls only by ID, so their details are looked up in the last
+    ``entries_max`` journal entries. If just a few aren't found there, the rest of the journal is
+    searched for them.
     """
     awaited, count = _name_leaves(journal, future, entries_max)
     future = _unwrap(future)
@@ -194,9 +197,9 @@ def has_output(journal: Journal, entries_max: int) -> bool:
 
 
 def last_steps(journal: Journal, entries_max: int) -> Waiting:
-    """Guesses what an invocation is waiting for from the unfinished commands that end its journal.
+    """Guesses what an invocation is waiting for, when its SDK hasn't reported that.
 
-    This is the fallback for when the SDK hasn't reported what the handler is waiting for.
+    The guess is based on the commands at the end of the journal that have no result yet.
     """
     steps: list[AwaitedStep] = []
     for index, entry, message in journal.commands_back(entries_max):
@@ -264,7 +267,10 @@ def _awakeable(id: InvocationId, index: int) -> AwaitedStep:
 
 
 def _leaves(future: Future) -> tuple[set[int], set[int], set[str]]:
-    """Returns a future's completions, signals and signal names, excluding the cancel signal."""
+    """Collects everything that a future and its nested futures are waiting for.
+
+    Returns ``(completion IDs, signal numbers, signal names)``. The cancel signal is left out.
+    """
     completions, signals, names = set[int](), set[int](), set[str]()
     nodes = [future]
     for node in nodes:

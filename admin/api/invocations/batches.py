@@ -182,8 +182,8 @@ async def apply_verb(
 ) -> BatchOutcome:
     """Applies the operation ``verb``, such as ``cancel``, to each invocation independently.
 
-    ``viewer`` comes from ``acting_viewer``. Invocations that it can't see are reported as not
-    found.
+    ``viewer`` limits which invocations may be changed (see ``acting_viewer``). Any others are
+    reported as not found.
 
     Raises:
         BadRequest: ``deployment`` is invalid.

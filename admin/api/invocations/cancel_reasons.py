@@ -38,9 +38,10 @@ CANCEL_PHRASES: dict[CancelReasonName, str] = {
 
 
 def cancel_reason_of(row: Invocation) -> CancelReasonName | None:
-    """Returns the reason for an invocation's ongoing or completed cancellation, if any.
+    """Returns why an invocation was cancelled or is being cancelled, or None if neither applies.
 
-    Cancellations from before apply version 7 have no stored reason.
+    Also returns None for a cancellation recorded by an older release (before apply version 7),
+    which didn't store the reason.
     """
     if isinstance(row, Scheduled | Inboxed) or row.progress.cancellation is None:
         return None

@@ -1,4 +1,4 @@
-"""Counts an invocation's children by status, and groups their problems by error."""
+"""Counts an invocation's children by status, and groups those that have similar errors."""
 
 import re
 from collections import Counter

@@ -57,10 +57,12 @@ _NOT_FOUND = "it is no longer retained, or has not been delivered yet"
 class Child(msgspec.Struct, kw_only=True):
     """An invocation that the parent called, sent a one-way call to, or attached to.
 
-    `index` is the position of that operation in the parent's journal, and `result_index` is the
-    position of its result, once there is one. A recorded result determines `status` and `reason`,
-    even if the child is no longer stored (`is_retained` is false). If there is no `status`,
-    `unknown` says why.
+    - `index` is the position of that operation in the parent's journal.
+    - `result_index` is the position of its result, once there is one.
+    - `is_retained` is false if the child is no longer stored.
+    - `status` and `reason` come from the result in the parent's journal, if there is one, so they
+      remain available after the child has been deleted.
+    - `unknown` explains why `status` is missing.
     """
 
     index: Count
@@ -163,9 +165,10 @@ class ChildReader:
             start = page.next_from
 
     async def read_links(self, ids: Iterable[str]) -> dict[str, Link]:
-        """Looks up invocations by ID, with one request per remote partition.
+        """Looks up the current status of several invocations, and returns the results by ID.
 
-        Invocations that don't exist are omitted, and unreadable ones are marked ``unknown``.
+        Invocations that don't exist are omitted. Each remote partition is sent a single request. If
+        it doesn't respond, its invocations are returned with an explanation in ``Link.unknown``.
         """
         reader, links = InvocationReader(self._context), dict[str, Link]()
         remote: dict[InvocationId, str] = {}

@@ -11,7 +11,7 @@ from perdure.node.invoker.session_statistics import SessionStatistics
 
 
 class DeploymentMove(msgspec.Struct, kw_only=True):
-    """The most recent time that an invocation switched from one deployment to another.
+    """An invocation's most recent switch from one deployment to another.
 
     `after_index` is the last journal entry before the switch. `cause` is `resume` if an operator
     chose the new deployment, and `automatic` if the previous one had no workers left.

@@ -122,7 +122,11 @@ async def explain_invocation(context: Context, request: Request) -> Why:
 async def _find_chain(
     context: Context, reader: InvocationReader, start: Link, row: Invocation
 ) -> tuple[Chain, bool]:
-    """Returns the chain to the root cause, and whether the search for it is still running."""
+    """Finds the chain of invocations that explains why ``start`` is waiting or has failed.
+
+    Returns ``(chain, is_partial)``. The search runs in the background. While it is still running,
+    ``is_partial`` is true and the chain is the best one found so far.
+    """
     key = ("why", start.id, row.spec.accepted_lsn, isinstance(row, Completed))
     if isinstance(row, Completed):
         causes = await context.scans.read(key, [start], trace_failure(context, start))
@@ -157,9 +161,10 @@ async def _walk_chain(
 
 
 async def _request(context: Context, partition: int, id: str, seconds: float) -> Link:
-    """Fetches a remote invocation's link in the wait chain from its partition's leader.
+    """Fetches an invocation's status from the node that leads its partition.
 
-    If the request fails or takes longer than ``seconds``, the link's ``unknown`` field says why.
+    If the request fails or takes longer than ``seconds``, the result has no status, and its
+    ``unknown`` field says why.
     """
     target = f"/perdure/invocations/{quote(id)}/why?{LINKS.name}={_ALONE}"
     request = ForwardRequest(partition, "GET", target, None, None, b"")

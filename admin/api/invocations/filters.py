@@ -182,10 +182,11 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
                 return False
 
     def admits_document(self, document: Mapping[str, object]) -> bool:
-        """Returns whether a row from another node matches the filter.
+        """Returns whether an invocation that another node sent as JSON matches the filter.
 
-        A row that can't be decoded comes from a later release, which has already applied every
-        filter. Its visibility can't be checked here, so only unrestricted callers receive it.
+        If the JSON can't be decoded, that node must be running a newer release, and has already
+        applied every filter. However, this node can't check who may see the invocation. It
+        therefore matches only if the API caller may see all services.
         """
         try:
             return self.admits_shown(msgspec.convert(document, Invocation))

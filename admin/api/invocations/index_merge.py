@@ -99,10 +99,10 @@ def sort_keys_of_outcomes(
 def sort_keys_of_target(
     store: PartitionStore, group: bytes, before: bytes, oldest: bytes
 ) -> Iterator[bytes]:
-    """Yields the sort keys in ``[oldest, before)`` of the invocations of one object or service.
+    """Yields the sort keys of one object's invocations, within the range ``[oldest, before)``.
 
-    ``group`` is the prefix in the ``targets`` index of the object, or of a service that has no
-    keys.
+    ``group`` is the object's key prefix in the ``targets`` index. A service without keys also has
+    such a prefix, which selects all of its invocations.
     """
     return (
         key[-TIME_AND_ID_BYTES:] for key in store.targets.keys_back(group + oldest, group + before)
@@ -120,11 +120,12 @@ def sort_keys_of_label(
 
 
 def sort_keys_in_all(indexes: Sequence[Index], before: bytes) -> Iterator[bytes]:
-    """Yields a superset of the intersection of several indexes, newest first.
+    """Yields the sort keys that may be present in all of ``indexes``, newest first.
 
-    Every common key is yielded, but so are some others, which the caller has to filter out. This
-    lets the caller stop early even if two large indexes have nothing in common. Each candidate
-    costs one seek per index, and there are no more candidates than keys in the smallest index.
+    No common key is missed, but the caller has to filter out false positives. These are deliberate:
+    they give the caller a chance to stop early, even if two large indexes have nothing in common.
+
+    Each key costs one seek per index. The number of keys is at most the size of the smallest index.
     """
     if len(indexes) == 1:
         yield from indexes[0](before)
@@ -173,10 +174,10 @@ def parse_sort_key(text: str) -> bytes:
 
 
 def _merge_runs(runs: Sequence[SortedPage]) -> SortedPage:
-    """Merges sorted pages from several partitions.
+    """Merges pages from several partitions into one page, newest first.
 
-    A partition that wasn't read to the end may hold more rows below its ``reached`` key. The result
-    therefore stops at the highest such key, so that it has no gaps.
+    Some partitions may have been read further back in time than others. The merged page goes back
+    only as far as all of them have been read. Beyond that point, it could have gaps.
     """
     reached = max((run.reached for run in runs if run.reached is not None), default=None)
     rows = [row for run in runs for row in run.rows if reached is None or row[0] >= reached]
@@ -189,7 +190,11 @@ def _sort_keys_under(
     before: bytes,
     oldest: bytes,
 ) -> Iterator[bytes]:
-    """Yields the sort keys under the given one-byte index prefixes, merged newest first."""
+    """Scans several sections of an index, and yields their combined sort keys, newest first.
+
+    Each section consists of the index keys that start with one of the bytes in ``prefixes``. That
+    byte stands for a status or an outcome.
+    """
     if oldest >= before:
         return iter(())
     scans = (keys_back(bytes((each,)) + oldest, bytes((each,)) + before) for each in prefixes)

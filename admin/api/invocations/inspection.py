@@ -1,6 +1,6 @@
 """An endpoint that shows an invocation's arguments and stack traces by replaying its journal.
 
-Recovering them takes the handler's code, so the server sends the journal to a worker. The worker
+A replay requires the handler's code, so the server sends the journal to a worker. The worker
 replays it without running any steps, and returns a report.
 """
 
@@ -134,7 +134,8 @@ async def _inspect_on(
 def _describe_history(context: Context, id: InvocationId, row: Started | Completed) -> list[str]:
     """Returns warnings about past events that could make the inspection report misleading.
 
-    These are a kill, an earlier run of the same invocation, and a move to another deployment.
+    The user is warned if the invocation was killed, had an earlier run, or has moved to another
+    deployment.
     """
     warnings = []
     if isinstance(row, Completed):

@@ -1,4 +1,4 @@
-"""Response bodies for inspection by replay."""
+"""Response bodies for the endpoint that shows an invocation's arguments and stack traces."""
 
 import msgspec
 from msgspec import UNSET
@@ -24,10 +24,16 @@ class InspectingWorker(msgspec.Struct, kw_only=True):
 
 
 class Inspection(msgspec.Struct, kw_only=True):
-    """The result of an inspection. One of `report`, `encoded_report` or `unavailable` is set.
+    """The result of replaying an invocation to recover its arguments and stack traces.
 
-    `encoded_report` is the report's JSON, encoded by the program's codec. `warnings` supplements
-    the report's own warnings with reasons why the replay may differ from the original run.
+    One of these fields is set:
+
+    - `report` is the worker's report.
+    - `encoded_report` is the same report as JSON, encoded by the program's codec.
+    - `unavailable` explains why there is no report.
+
+    `warnings` lists reasons why the replay may differ from the original run. The report can contain
+    further warnings.
     """
 
     report: Given[InspectionReport] = UNSET

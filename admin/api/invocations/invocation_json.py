@@ -73,7 +73,10 @@ class AwaitedResult(msgspec.Struct, kw_only=True):
 
 
 class TerminalFailure(msgspec.Struct):
-    """The terminal error of a handler or step, with exception details for Python steps."""
+    """The terminal error of a handler or step.
+
+    If a Python step raised the error, details of the exception are included.
+    """
 
     code: Count
     message: str
@@ -148,8 +151,8 @@ class Invocation(msgspec.Struct, kw_only=True):
 class Invocations(msgspec.Struct, kw_only=True):
     """A page of invocations. If `cursor` is set, pass it to get the next page.
 
-    `looked_until` is set if the page is short because older invocations were not searched.
-    `missing` lists partitions that were omitted because they have no leader.
+    The search may stop before the page is full. `looked_until` then says how far back in time it
+    got. `missing` lists partitions that were omitted because they have no leader.
     """
 
     invocations: list[Invocation]
@@ -420,7 +423,11 @@ def _add_notification(document: JournalEntry, message: pb.NotificationMessage) -
 
 
 def _add_subject(document: JournalEntry, message: Any) -> None:
-    """Adds a command's target, key, wake-up time or failure, depending on its type."""
+    """Copies the details of the journal command ``message`` into the API response ``document``.
+
+    The details depend on the command: a call has a target, a state operation has a key, and a sleep
+    has a wake-up time. If the command contains a failure, that is copied too.
+    """
     fields = message.DESCRIPTOR.fields_by_name
     if "service_name" in fields:
         key = f"/{message.key}" if message.key else ""

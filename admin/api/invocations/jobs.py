@@ -109,9 +109,11 @@ class JobPreview(msgspec.Struct, kw_only=True):
     """A preview of the invocations that a job would affect.
 
     `sample` lists the newest of them, and `services` counts them by service. `has_more` is true if
-    counting stopped early. `left_out` counts, by status, the selected invocations that the
-    operation doesn't apply to, such as completed ones for `cancel`. With a filter, it covers only
-    the newest matches.
+    counting stopped early.
+
+    The operation may not apply to every selected invocation. For example, a completed invocation
+    can't be cancelled. `left_out` counts such invocations by status. If the job selects by filter,
+    these counts cover only the newest matches.
     """
 
     count: Count
@@ -267,7 +269,11 @@ async def stop_job(context: Context, request: Request) -> JobStatus:
 
 
 def _is_visible(caller: Caller, permission: Permission, job: JobStatus) -> bool:
-    """Returns whether a caller started a job, or has the permission for the job's service."""
+    """Returns whether a caller may access a job.
+
+    The caller must either have started the job, or have ``permission`` for the service named in the
+    job's filter.
+    """
     service = job.filter.get(SERVICE.name)
     return caller.may(permission, service) or job.started_by == caller.name
 
@@ -291,10 +297,11 @@ def _own_partition(context: Context) -> PartitionId | None:
 
 
 def _query(context: Context, body: JobRequest) -> dict[str, str] | None:
-    """Validates a job request, and returns the query parameters that list its invocations.
+    """Validates a job request, and builds the query parameters for listing the job's invocations.
 
-    The query is narrowed to invocations that already exist, and to the statuses that the operation
-    applies to. Returns None if the job selects by ID, or if no status remains.
+    The query matches only invocations that already exist, and whose status allows the operation.
+    Returns None if there is nothing to query: either the request lists IDs, or its filter excludes
+    every suitable status.
     """
     if bool(body.filter) == bool(body.ids):
         raise BadRequest("select invocations by `filter` or by `ids`")

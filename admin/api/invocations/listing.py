@@ -283,9 +283,10 @@ def _sort_keys(
 
 
 def _groups(store: PartitionStore, criteria: Filter) -> list[bytes]:
-    """Returns the key prefixes of the ``targets`` index that cover the filter's service and key.
+    """Chooses which key prefixes to scan in the index of invocations by service and object key.
 
-    Returns an empty list if the filter doesn't narrow the index down to a few prefixes.
+    Returns an empty list if that index (``targets``) is of no use, because the filter's service and
+    key don't narrow the search down to a few prefixes.
     """
     if criteria.key is not None:
         services = [criteria.service] if criteria.service is not None else _services(store)

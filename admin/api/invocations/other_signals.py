@@ -13,10 +13,13 @@ _NAME_CHARACTERS_MAX = 200
 
 
 def describe_other_signals(store: PartitionStore, id: InvocationId, reason: Reason) -> str:
-    """Returns a clause such as "; it has received signal 'approved'", or an empty string.
+    """Lists the signals that an invocation has received, other than those it is waiting for.
 
-    The clause is appended to ``reason.sentence``, and names signals other than the awaited ones,
-    newest first. The handler may already have consumed them, which the journal doesn't record.
+    Returns a clause to append to ``reason.sentence``, such as "; it has received signal
+    'approved'", or an empty string if there is nothing to add. The newest signal comes first.
+
+    Signals that the handler has already consumed are included, because the journal doesn't
+    distinguish them.
     """
     waits = reason.waits_for or ()
     awaited = {named_signal_suffix(each.name or "") for each in waits if each.kind == "signal"}

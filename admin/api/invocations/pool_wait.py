@@ -113,9 +113,11 @@ def _known_rule(store: PartitionStore, pool: str) -> PoolWait:
 
 
 def _closed(store: PartitionStore, pool: str, now_ms: int) -> PoolWait:
-    """Describes the outermost pool without capacity, among ``pool`` and its ancestors.
+    """Finds the limit that prevents invocations in ``pool`` from starting.
 
-    If they all have capacity, the result's ``pool`` field is empty.
+    Pools are nested, so the limit may belong to ``pool`` or to a pool that contains it. The result
+    describes the outermost one that has no capacity. If they all have capacity, the result's
+    ``pool`` field is empty.
     """
     closed = find_closed(pool, store.ruleset.rules, store.pools.get, now_ms)
     if closed is None:
@@ -141,8 +143,9 @@ def _queue_position(
 ) -> tuple[int, int]:
     """Returns an invocation's 1-based position in a pool's queue, and the queue's length.
 
-    A queue consists of numbered lines, and the invocation is stored at ``position`` in line
-    ``number``. Returns ``(0, 0)`` if the queue doesn't exist.
+    The queue is divided into numbered sub-queues, called lines, and lower numbers come first.
+    ``number`` identifies the invocation's line, and ``position`` is where it is stored in that
+    line. Returns ``(0, 0)`` if the queue doesn't exist.
     """
     queue_row = store.pools.get(queue)
     if queue_row is None:

@@ -30,11 +30,14 @@ ROUTES = Routes("limits")
 
 
 class QueuePosition(msgspec.Struct, kw_only=True):
-    """An invocation's position in its queue, starting at 1, and the length of the queue.
+    """An invocation's position in a pool's queue, and the limit that is delaying it.
 
-    `pool` is the outermost pool that has no capacity, and is returned with its rule, usage and
-    limit. `next_at` is when its rate limit allows the next start or, if `is_held` is true, when its
-    hold ends.
+    - `place` is the position, starting at 1, and `length` is the length of the queue.
+    - `pool` is the pool that has no capacity. If several nested pools have none, it is the
+      outermost one.
+    - `rule`, `running` and `limit` are that pool's rule, current usage and concurrency limit.
+    - `is_held` is true if the pool is temporarily on hold.
+    - `next_at` is when the hold ends, or otherwise when the rate limit allows the next start.
     """
 
     place: Count

@@ -1,4 +1,7 @@
-"""Builds invocation summaries from this node's tables and invoker sessions."""
+"""Builds the invocation summaries that the API returns.
+
+A summary combines the data in this node's tables with the in-memory state of current attempts.
+"""
 
 from functools import partial
 
@@ -147,7 +150,10 @@ class InvocationReader:
         return [links[id] for id in (*chain.circle[index:], *chain.circle[:index])]
 
     def link(self, text: str) -> Link | None:
-        """Returns the ``Link`` for the invocation ID ``text``, or None if not found locally."""
+        """Looks up an invocation's target, status and status reason, given its ID as a string.
+
+        Returns None if the invocation doesn't exist, or if another node leads its partition.
+        """
         if text not in self._links:
             id = parse_invocation_id(text)
             key = partition_key_of(id)
@@ -235,9 +241,11 @@ def link_of(invocation: invocation_json.Invocation) -> Link:
 def _queue_of(store: PartitionStore, row: Inboxed) -> Queue | None:
     """Describes the queue in which an invocation is waiting for its object's lock.
 
-    Returns None if the object isn't locked. Only the front of the queue is checked for removed
-    entries, so a position further back may be overestimated. A scoped invocation is always reported
-    as being alone in the queue.
+    Returns None if the object isn't locked.
+
+    The position can be inexact. Invocations that are removed from the queue leave gaps, and only
+    the gaps near the front are subtracted, so a position further back may be too high. An
+    invocation that has a scope is always reported as being alone in the queue.
     """
     group = object_of(row.spec)
     lock, flow = store.locks.get(group), row.spec.flow
@@ -250,7 +258,10 @@ def _queue_of(store: PartitionStore, row: Inboxed) -> Queue | None:
 
 
 def _predecessor_of(store: PartitionStore, id: InvocationId, row: Scheduled) -> InvocationId | None:
-    """Returns the holder of the unique key that the given invocation is waiting for, if any."""
+    """Returns the invocation that must finish before ``id`` because both have the same unique key.
+
+    Returns None if ``id`` isn't waiting for such an invocation.
+    """
     holder = store.unique.get(row.spec.unique) if row.spec.unique else None
     return holder.invocation if holder is not None and holder.successor == id else None
 

@@ -1,8 +1,10 @@
-"""Determines whether retrying a caller would repeat one of its calls.
+"""Determines whether retrying an invocation would repeat a call that it made.
 
-A bulk retry uses this to avoid running a failed call twice: once directly, and once through its
-caller. Only the leader of the caller's partition has the necessary data, so other nodes query it
-over an internal route.
+Suppose that A called B, and both failed. A bulk retry of both could run B twice: once directly, and
+once when A calls it again. This module lets the bulk retry detect that case.
+
+Only the leader of the caller's partition has the necessary data, so other nodes query it over an
+internal route.
 """
 
 from collections.abc import Iterator
@@ -54,8 +56,11 @@ ROUTES = Routes("invocations")
 class Repetition(msgspec.Struct, frozen=True):
     """Whether retrying a caller would repeat one of its calls.
 
-    `state` is `never` if no retry repeats the call, `done` if such a retry has already started, and
-    `pending` if the invocations in `caller_ids` have to be retried first.
+    `state` is one of:
+
+    - `never`: No retry will repeat the call.
+    - `pending`: The call will be repeated once the invocations in `caller_ids` are retried.
+    - `done`: A retry that repeats the call has already started.
     """
 
     state: Literal["never", "pending", "done"]
@@ -127,9 +132,9 @@ async def find_repetition(
 ) -> Repetition:
     """Determines whether retrying a direct or indirect caller would repeat ``call``.
 
-    Callers that were cancelled or killed are ignored, unless ``is_stopped`` indicates that the
-    callee was cancelled or killed too. In that case, a bulk retry that selects the callee is
-    expected to select those callers as well.
+    Callers that were cancelled or killed are normally ignored. Set ``is_stopped`` if the callee
+    itself was cancelled or killed. Such callers are then considered too, because a bulk retry that
+    selects the callee is expected to select them as well.
 
     Raises:
         PerdureError: A caller's partition can't be read.
@@ -197,9 +202,10 @@ async def _examine_caller(context: Context, query: _Query) -> Repetition:
 
 
 def _by_own_retry(store: PartitionStore, row: Invocation, query: _Query) -> Repetition:
-    """Determines whether retrying the direct caller ``row`` repeats the call, or already has.
+    """Determines whether a retry of the invocation that made a call repeats that call.
 
-    Retries further up the call chain are left to ``_examine_caller``.
+    ``row`` is that invocation. Both its past retries and a future one are considered. Retries of
+    its own callers are left to ``_examine_caller``.
     """
     caller = query.call.caller
     if isinstance(row, Completed) and row.is_success and row.rerun_as is None and not row.spec.run:
@@ -260,7 +266,10 @@ def _command_number(
 
 
 def _is_discarded_in_place(store: PartitionStore, row: Invocation, query: _Query) -> bool:
-    """Returns whether a call was discarded when its caller was rerun under the same ID."""
+    """Returns whether a rerun has removed a call from the journal of its caller, ``row``.
+
+    This can happen when the rerun keeps the caller's invocation ID, and so replaces its journal.
+    """
     spec, call = row.spec, query.call
     if store.calls.get(call.caller, REPEATED) is not None:
         return store.calls.get(call.caller, REPEATED + call.id) is not None

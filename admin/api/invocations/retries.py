@@ -1,8 +1,10 @@
 """Retries failed invocations from the start, without running any call twice.
 
-Retrying a failed caller repeats its calls (see ``repeated_calls.py``), so those calls must not also
-be retried directly. An invocation is skipped if every call to it is repeated in this way. If only
-some of a batch's calls are repeated, the batch is rerun without their inputs.
+When a failed caller is retried, it makes its calls again (see ``repeated_calls.py``). Retrying one
+of the called invocations directly would run it a second time, so it is skipped.
+
+An invocation can serve several calls, as a batch does. It is skipped only if all of those calls are
+made again. If only some are, their inputs are removed from the batch, and the rest is rerun.
 """
 
 import msgspec
@@ -78,8 +80,10 @@ async def _find_repeated_calls(
     """Finds the calls to ``target`` that a retry of their caller will repeat, or has repeated.
 
     Returns ``(repeated, is_all)``. ``is_all`` is true if every call is repeated, in which case
-    ``target`` needs no retry. If only some are, they are returned only if their inputs can be
-    removed from the batch.
+    ``target`` needs no retry.
+
+    Otherwise, ``repeated`` holds the calls whose inputs should be left out of the retry. It is
+    empty unless ``target`` is a batch from which individual inputs can be removed.
     """
     store = context.gateway.store(partition_key_of(target))
     calls, is_all = calls_of(context, target, row)

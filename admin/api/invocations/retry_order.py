@@ -89,7 +89,11 @@ async def order_retries(
 
 
 def as_invocation(document: object) -> Invocation:
-    """Converts a ``read_by_id`` result to an ``Invocation``, if another node sent it as JSON."""
+    """Returns an invocation's summary as a struct, converting it from a dict if necessary.
+
+    This is needed because ``read_by_id`` returns structs for local invocations, but dicts for those
+    on other nodes.
+    """
     return document if isinstance(document, Invocation) else msgspec.convert(document, Invocation)
 
 

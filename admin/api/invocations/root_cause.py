@@ -1,8 +1,8 @@
-"""Root cause analysis, which finds the descendant that blocks an invocation or made it fail.
+"""Root cause analysis, which finds the nested call that blocks an invocation or made it fail.
 
-``wait_graph`` follows only the few awaited calls that a ``Reason`` lists, so it could miss one
-failing child among a thousand. The searches here read every call. That can be slow, so they run in
-``BackgroundScans``.
+The search in ``wait_graph`` follows only the few calls that an invocation's status reason lists, so
+it could miss one failing child among a thousand. The searches here read every call. That can be
+slow, so they run in the background (see ``BackgroundScans``).
 """
 
 from collections import deque
@@ -32,11 +32,13 @@ _BATCH = 100
 
 
 async def find_leads(context: Context, start: Link) -> AsyncGenerator[dict[str, str], None]:
-    """Searches for the descendant of ``start`` that most needs an operator's attention.
+    """Searches the nested calls of ``start`` for the one that most needs an operator's attention.
 
-    Repeatedly yields the best path found so far, as a mapping from each invocation's ID to the
-    next. ``traverse`` accepts this mapping as ``leads``. If there is a deadlock, the last path
-    leads to it.
+    Repeatedly yields the path to the best candidate so far. If there is a deadlock, the final path
+    leads to the deadlock instead.
+
+    A path through the invocations A, B and C is represented as ``{A: B, B: C}``, which is the form
+    that ``traverse`` accepts as ``leads``.
     """
     graph = _Descendants(start)
     async for _ in graph.explore(ChildReader(context)):
@@ -138,9 +140,9 @@ class _Descendants:
             yield
 
     async def drop_free(self) -> AsyncIterator[None]:
-        """Prunes ``_blockers`` until it contains only invocations that are blocked by a deadlock.
+        """Removes the invocations that can eventually continue from ``_blockers``.
 
-        Yields regularly so that other tasks can run.
+        Those that remain are blocked by a deadlock. Yields regularly so that other tasks can run.
         """
         free = [id for id in self._parents if id not in self._blockers]
         for count, id in enumerate(free, 1):
@@ -172,7 +174,11 @@ class _Descendants:
         return path
 
     def _needs_journal(self, link: Link) -> bool:
-        """Returns whether to search the journal for calls that ``link.reason`` omits."""
+        """Returns whether to read an invocation's journal to find more of its calls.
+
+        Only running and suspended invocations qualify. Once ``_JOURNALS_MAX`` journals have been
+        read, a journal is read only if the status reason doesn't list everything that is awaited.
+        """
         if link.status not in ("running", "suspended"):
             return False
         return has_unnamed_waits(link) or self._journals < _JOURNALS_MAX

@@ -1,8 +1,8 @@
 """Status reasons, which explain why an invocation is in its current state.
 
-A reason is derived from the invocation's rows and its invoker session. This is the only module that
-does so, which keeps lists, the web UI and the command line consistent. Times within sentences use
-RFC 3339, so that the web UI can find and reformat them.
+A reason is derived from the invocation's stored rows and the in-memory state of its attempts. All
+reasons are built here, so that lists, the web UI and the command line agree. Times within sentences
+use RFC 3339, so that the web UI can find and reformat them.
 """
 
 from typing import Literal
@@ -296,7 +296,7 @@ def _by_status(facts: ReasonInputs) -> Reason:
 
 
 def _error_of(facts: ReasonInputs, code: ReasonCode) -> str | None:
-    """Returns the message of the failed attempt that explains the state, if there is one."""
+    """Returns the error message to show if an invocation's status is due to a failed attempt."""
     session, event = facts.session, facts.last_event
     if session is None:
         failure = event.failure if event is not None and code in ("failing", "gave_up") else None
@@ -474,7 +474,10 @@ def _awaiting_retry(name: str, attempt: int, due_ms: int, session: SessionStatis
 
 
 def _awaiting_permit(permit: AwaitedPermit, report: StepReport) -> Reason:
-    """Explains that a step's retry is delayed by a pool's rate limit or a ``RetryLater`` hold."""
+    """Explains that a step is waiting for a pool to allow its retry.
+
+    The pool has either reached its rate limit, or been put on hold by a ``RetryLater`` exception.
+    """
     short = f"{'rate limit of' if permit.has_rate_limit else 'hold on'} {permit.pool}"
     text = f"waiting to retry step {_clip(permit.step, _SHORT_CHARACTERS)!r} because of the {short}"
     if permit.has_rate_limit and is_shared(permit.pool.encode()):
@@ -761,7 +764,10 @@ def waits(waiting: Waiting, since: Time) -> Reason:
 
 
 def _alone(awaited: AwaitedStep) -> tuple[str, str]:
-    """Returns the short text and the full sentence for a single awaited item."""
+    """Describes an invocation that is waiting for just one thing, such as a timer or a call.
+
+    Returns the values for ``Reason.short`` and ``Reason.sentence``.
+    """
     name = _name(awaited)
     match awaited.kind:
         case "timer":

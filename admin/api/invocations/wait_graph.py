@@ -90,7 +90,7 @@ def awaited_by(link: Link) -> list[str]:
 
 
 def has_unnamed_waits(link: Link) -> bool:
-    """Returns whether an invocation is waiting for more items than its reason lists."""
+    """Returns whether an invocation's status reason lists only part of what it is waiting for."""
     reason = link.reason
     if reason is UNSET:
         return False
@@ -98,9 +98,10 @@ def has_unnamed_waits(link: Link) -> bool:
 
 
 def must_wait(link: Link, id: str) -> bool:
-    """Returns whether ``link`` can't continue until the invocation ``id`` finishes.
+    """Returns whether the invocation ``link`` needs invocation ``id`` to finish before continuing.
 
-    If ``link.reason`` lists only some of the awaited items, ``id`` is assumed to be awaited too.
+    A status reason may list only part of what an invocation is waiting for. In that case, ``id`` is
+    assumed to be awaited even if it isn't listed.
     """
     reason = link.reason
     if reason is UNSET or not (reason.waits_for_count == 1 or reason.waits_for_all):
@@ -117,11 +118,13 @@ def without_ciphertext(message: str) -> str:
 
 
 def traverse(start: Link, leads: Mapping[str, str] | None = None) -> Search:
-    """Follows the waits from ``start`` to a deadlock, or else to the most likely root cause.
+    """Finds out what ``start`` is ultimately waiting for, by following one wait after another.
 
-    ``leads`` holds hints from the more thorough search in ``find_leads``. It maps an invocation's
-    ID to the ID to visit first from there, even if the invocation's status reason doesn't list that
-    one.
+    The resulting chain ends at a deadlock if one is found, and otherwise at the most likely root
+    cause.
+
+    ``leads`` holds hints from the more thorough search in ``find_leads``. An entry ``{A: B}`` means
+    that B is visited first after A, even if A's status reason doesn't mention B.
     """
     search = _Search(start, leads or {})
     circle = yield from search.visit([start.id])
@@ -130,7 +133,10 @@ def traverse(start: Link, leads: Mapping[str, str] | None = None) -> Search:
 
 
 def search_locally(start: Link, read: Callable[[str], Link | None]) -> Chain:
-    """Runs ``traverse`` synchronously, calling ``read`` to look up each invocation."""
+    """Finds the chain of invocations that ``start`` is waiting for, without querying other nodes.
+
+    This runs ``traverse`` synchronously, and calls ``read`` to look up each invocation.
+    """
     search = traverse(start)
     try:
         next_id = next(search)
@@ -142,9 +148,9 @@ def search_locally(start: Link, read: Callable[[str], Link | None]) -> Chain:
 
 
 def objects_of(links: Iterable[Link]) -> list[str]:
-    """Returns the names of the keys that the invocations in a cycle are waiting for.
+    """Returns display names for the objects and unique keys that are involved in a deadlock.
 
-    An object is named ``Service/key``, and a unique key is named after its handler.
+    An object is shown as ``Service/key``. A unique key is shown as the name of its handler.
     """
     links = list(links)
     waiting = (link for link in links if _waits_for_object(link))
@@ -242,7 +248,11 @@ def _waits_for_object(link: Link) -> bool:
 
 
 def _unique_handlers(links: Sequence[Link]) -> set[str]:
-    """Returns the target of each link that holds a unique key that another link is waiting for."""
+    """Returns display names for the unique keys that the given invocations are waiting for.
+
+    A key is shown as the target of the invocation that holds it, such as ``Service/handler``. Keys
+    whose holder isn't in ``links`` are omitted.
+    """
     holders = {each.invocation for link in links for each in _waits_of(link) if each.is_unique}
     return {link.target or OTHER_SERVICE for link in links if link.id in holders}
 
@@ -272,9 +282,10 @@ def _lead(link: Link, awaited: Link) -> str:
 
 
 def _may_await(link: Link, other: Link) -> bool:
-    """Returns whether ``link`` may be waiting for ``other``.
+    """Returns whether the invocation ``link`` may be waiting for the invocation ``other``.
 
-    The result is also true if some of the calls that ``link`` awaits are redacted or unlisted.
+    This is true if the status reason of ``link`` lists ``other``. It is also true if there is no
+    way to tell, because that list is incomplete or redacted.
     """
     has_hidden = any(each.kind == "call" and not each.invocation for each in _waits_of(link))
     is_hidden = not link.target or has_hidden

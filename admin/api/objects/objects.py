@@ -121,7 +121,8 @@ class ObjectDetail(ObjectSummary, kw_only=True):
 async def list_objects(context: Context, request: Request) -> Objects:
     """List a service's keys in byte order, one page at a time.
 
-    Within a scope, this lists keys that have state or promises, or are locked by an invocation.
+    If you pass `scope`, the list contains that scope's keys that have state, have promises or are
+    locked by an invocation.
     """
     service, limit = request.parameters["service"], request.get(LIMIT)
     if not request.caller.has_partial_access(Permission.LOOK, service):

@@ -146,7 +146,11 @@ def _summary(route: Route[Any]) -> str:
 
 
 def _responses(route: Route[Any]) -> str:
-    """Formats a route's response types and, unless it returns only 200, its status codes."""
+    """Describes a route's successful responses in Markdown.
+
+    Lists the body types, followed by each status code and its meaning. The status codes are left
+    out if the only one is 200.
+    """
     types = dict.fromkeys(f"`{_name(each.body)}`" for each in route.successes if each.body)
     meanings = [f"{each.status}: {each.describe()}" for each in route.successes]
     is_plain = len(meanings) == 1 and route.successes[0].status == 200

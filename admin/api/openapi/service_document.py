@@ -136,9 +136,11 @@ def _success(handler: Handler) -> Document:
 
 
 def _schema(name: str, text: bytes | None) -> object:
-    """Parses a handler's JSON schema, and adjusts its references for use as component ``name``.
+    """Parses a handler's JSON schema so that it can be embedded in an OpenAPI document.
 
-    If ``text`` is None, returns ``True``, the schema that accepts any value.
+    The schema's references to its own parts are rewritten to start with
+    ``#/components/schemas/<name>``. If ``text`` is None, returns ``True``, the schema that accepts
+    any value.
     """
     if text is None:
         return True

@@ -357,7 +357,7 @@ async def trigger_schedule(context: Context, request: Request) -> Runs:
     errors=_VERB_ERRORS,
 )
 async def backfill_schedule(context: Context, request: Request) -> Runs:
-    """Backfill past runs that didn't take place, up to 1,000 per request."""
+    """Run a schedule for the past times that it missed, up to 1,000 per request."""
     name, row = _find(context, request, Permission.ACT)
     _check(request, Permission.CALL, row.definition)
     body, times = request.json(BackfillRequest), row.definition.times
