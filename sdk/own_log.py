@@ -51,9 +51,10 @@ log.addFilter(_escape_record)
 
 @cache
 def warn_unsupported(subject: str, options: str) -> None:
-    """Warns that ``subject``, such as a handler, uses options that the server is too old for.
+    """Warns that the server will ignore ``options``, because it is too old to support them.
 
-    The cache ensures that each distinct warning is logged only once.
+    ``subject`` names whatever uses the options, such as a handler. This function is cached, so that
+    each distinct warning is logged only once.
     """
     log.warning(
         "%s uses %s, which this server ignores. Use perdure 0.6.0 or later on every node",

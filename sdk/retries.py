@@ -66,9 +66,10 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
             raise ValueError(f"jitter must be between 0 and 1, not {self.jitter!r}")
 
     def is_mistake(self, error: BaseException) -> bool:
-        """Returns whether an error is treated as a bug, because ``on`` is set and doesn't list it.
+        """Returns whether this policy treats an error as a bug in the code.
 
-        ``TimeoutError``, ``RetryLater`` and ``PauseForPeople`` never count as bugs.
+        If ``on`` is set, any exception that it doesn't list counts as a bug, apart from
+        ``TimeoutError``, ``RetryLater`` and ``PauseForPeople``. If it isn't set, none does.
         """
         return self.on != () and not isinstance(
             error, (*to_exceptions("on", self.on), *_ALWAYS_RETRIED)

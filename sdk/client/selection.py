@@ -203,9 +203,10 @@ class Selection:
                 unfinished[request] = key
 
     def _has_completed_in_range(self, row: "_Row") -> bool:
-        """Returns False if an invocation completed outside the requested time range.
+        """Returns whether a listed invocation satisfies the filters on completion time.
 
-        This detects older servers, which ignore the filters on completion time.
+        An unfinished invocation always does. This check detects older servers, which ignore those
+        filters.
         """
         after, before = self._query.get("completed_after"), self._query.get("completed_before")
         at = row.completed_at

@@ -86,9 +86,10 @@ def prune_step_table(
 
 
 async def _prune(opener: Opener, admin: Client | SyncClient, seconds: int) -> int:
-    """Deletes finished invocations' rows that are at least ``seconds`` old, and returns the count.
+    """Deletes old rows from the step table, and returns how many were deleted.
 
-    It uses short transactions, so that steps are never blocked for long.
+    A row is deleted if it is at least ``seconds`` old and its invocation has finished. The work is
+    split into short transactions, so that steps are never blocked for long.
     """
     deleted = kept = 0
     while ids := await opener.use(partial(_find_old, seconds=seconds, offset=kept)):
@@ -133,7 +134,10 @@ async def _check_token(admin: Client | SyncClient) -> None:
 
 
 async def _find_unfinished(admin: Client | SyncClient, ids: set[str]) -> set[str]:
-    """Returns the IDs of unfinished invocations. Purged invocations count as finished."""
+    """Asks the server which of the given invocations are unfinished, and returns their IDs.
+
+    Purged invocations count as finished.
+    """
     body = msgspec.json.encode({"ids": [*ids]})
     response = await resolve(admin.request("POST", "/perdure/invocations/lookup", body, _JSON))
     found = msgspec.json.decode(response)

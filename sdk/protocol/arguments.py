@@ -117,8 +117,9 @@ class _Group:
     def _may_be_chance(self, number: int) -> bool:
         """Returns whether the matching digests found so far could just be hash collisions.
 
-        ``number`` is the current command's position in the journal. If ``expected`` collisions
-        occur on average, the probability of seeing n of them is at most ``expected ** n / n!``.
+        ``number`` is the current command's position in the journal. The estimate is based on ``m``,
+        the average number of collisions among this many digests: the probability of seeing ``n``
+        collisions is at most ``m ** n / n!``.
         """
         # Few commands come right after the last difference, so one match among them is enough.
         if 0 < len(self._recorded) * (number - self._last_recorded) < _CHANCE_MAX * 2**self._bits:
@@ -182,10 +183,11 @@ class ArgumentComparison:
         return self._groups[key].add(*digests, position)
 
     def check_new(self, command: Command, fingerprint: bytes, position: Position) -> MixUp | None:
-        """Checks a command that isn't in the journal yet, and remembers its argument digest.
+        """Checks whether a new command has the arguments that were recorded for an earlier one.
 
-        Returns a ``MixUp`` if its arguments were recorded for an earlier command that has since
-        been replayed with different ones.
+        For example, the journal holds only ``charge(a)``, but the handler now runs ``charge(b)``
+        and then ``charge(a)``. The first of these gets the wrong result, so this returns a
+        ``MixUp`` for the second. The new command's argument digest is remembered for later checks.
         """
         if not self._groups or not commands.has_arguments(command):
             return None

@@ -237,7 +237,10 @@ def timed_run(completion: int, name: str, now_ms: int) -> Command:
 
 
 def called_at_ms(command: Command) -> int:
-    """Returns the timestamp added by ``timed_run``, or 0 for a plain run command."""
+    """Returns the time at which the handler called a step, as recorded in the step's command.
+
+    Only commands built by ``timed_run`` include the time. For others, this returns 0.
+    """
     found: int = dict(wire.fields(command.payload)).get(_CALLED_AT, 0)
     return found
 
@@ -259,7 +262,11 @@ def parse_fingerprint(decoded: bytes) -> bytes:
 
 
 def read_fingerprint(run: Command) -> tuple[bytes | None, bytes | None]:
-    """Returns a run command's plain and encoded fingerprints. At most one of them is set."""
+    """Reads the argument fingerprint from a step's command, as a ``(plain, encoded)`` pair.
+
+    A fingerprint is stored either as it is or encoded by the payload codec, so at least one of the
+    two values is None.
+    """
     fields = dict(wire.fields(run.payload))
     if (number := fields.get(_FINGERPRINT)) is None:
         return None, fields.get(_ENCODED_FINGERPRINT)
@@ -424,9 +431,10 @@ def as_compensation(call: Command) -> Command:
 
 
 def with_ending(output: Command, ending: bytes) -> Command:
-    """Returns an output command with an encoded ``Ending``, which tells the server how a run ended.
+    """Adds an encoded ``Ending`` message to the command that holds the handler's output.
 
-    The field is prepended, because the server expects it to come first.
+    The message tells the server how the run ended, for example with ``continue_as_new``. It is
+    prepended to the command's fields, because the server expects it to come first.
     """
     return Command(output.kind, wire.data(_ENDING, ending) + output.payload)
 

@@ -130,7 +130,10 @@ def _sample(text: Any) -> tuple[Any, ...]:
 
 @lru_cache(maxsize=4096)
 def _find_reader(kind: Any) -> Reader | None:
-    """Returns the ``Reader`` for a type, or None if fingerprints ignore the type's contents."""
+    """Returns a function that extracts the data to fingerprint from values of the given type.
+
+    Returns None if the contents of such values are left out of fingerprints.
+    """
     if issubclass(kind, Enum):
         # Inserting a member renumbers the others, but only a single flag always has a name.
         name = "_value_" if issubclass(kind, Flag) else "_name_"
@@ -193,11 +196,12 @@ def _read_dict(mapping: Any) -> tuple[Any, list[Any]]:
 
 
 def _sort(keys: list[Any]) -> list[int]:
-    """Returns the indexes of up to ``_ITEMS_MAX`` set members or dictionary keys, in sorted order.
+    """Sorts set members or dictionary keys, and returns the indexes of the first ``_ITEMS_MAX``.
 
-    The order is the same in every process, regardless of hash randomization. Sorting is expensive
-    unless the keys are all strings or all integers, so for other keys the result is empty if there
-    are more than ``_ITEMS_MAX``.
+    The order is the same in every process, regardless of hash randomization.
+
+    Sorting is only cheap if the keys are all strings or all integers. Any other collection with
+    more than ``_ITEMS_MAX`` keys is skipped, and the result is an empty list.
     """
     if {*map(type, keys)} not in ({str}, {int}):
         if len(keys) > _ITEMS_MAX:

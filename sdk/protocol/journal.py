@@ -273,10 +273,14 @@ class Journal:
     def _compare(
         self, recorded: Command, command: Command, fingerprint: bytes, position: "Position"
     ) -> None:
-        """Checks whether a replayed command is acceptable although it differs from the journal.
+        """Checks a replayed command that isn't identical to the recorded one.
 
-        Changed arguments are normally tolerated, and collected in ``arguments``. Raises
-        ``JournalMismatch`` if it is a different operation, or if results would be mixed up.
+        If only the arguments have changed, the difference is normally tolerated and noted in
+        ``self.arguments``.
+
+        Raises:
+            JournalMismatch: The command is a different operation, or its arguments show that one
+                command would receive another's result.
         """
         number, location, _ = position
         # A rerun may have a new invocation id, so the commands that it has retained can differ.

@@ -1,4 +1,4 @@
-"""The interface for writing an attempt's messages to the response that the server reads."""
+"""The interface through which an attempt writes its response to the server."""
 
 from typing import Protocol
 

@@ -35,9 +35,10 @@ def send_handler_report(invocation: "Invocation", error: BaseException | None = 
 def complete_report(
     report: AttemptReport, invocation: "Invocation", error: BaseException | None, logs: str
 ) -> AttemptReport:
-    """Returns a copy of a report with the error and log lines added, using the payload codec.
+    """Returns a copy of an attempt's report, with its error and log lines filled in.
 
-    The host and PID are added too, unless the server already knows them.
+    Both are passed through the payload codec. This process's host name and PID are added too,
+    unless the server already knows them.
     """
     if invocation.start.step_report is None:  # the server only knows the host and PID of workers
         host = os.environ.get("PERDURE_HOSTNAME") or socket.gethostname()

@@ -153,10 +153,10 @@ def guard_future(future: DurableFuture[Any], subject: str, **attributes: object)
 
 
 def watch_handle(future: object) -> None:
-    """Records that a future has been wrapped in an explicit handle, such as ``sync.Pending``.
+    """Records that the handler has received a future inside a handle, such as ``sync.Pending``.
 
-    The handler then knows that the result is pending, so the future no longer counts as discarded
-    by mistake.
+    Code that asks for a handle knows that the result isn't ready yet. The future is therefore no
+    longer treated as a result that the handler discarded by mistake.
     """
     if isinstance(future, DurableFuture):
         future.has_handle = True

@@ -74,8 +74,9 @@ def without_results(
 def find_fault(error: BaseException) -> BaseException:
     """Picks the error that represents an exception group in messages and retry decisions.
 
-    This is the first error that is neither a ``TerminalError`` nor a cancellation or, failing that,
-    the group's first error. An exception that isn't a group is returned unchanged.
+    This is the first error that is neither a ``TerminalError`` nor a cancellation. If there is no
+    such error, the group's first one is used. An exception that isn't a group is returned
+    unchanged.
     """
     found = [*_errors_in(error)]
     results = (TerminalError, CancelledError)

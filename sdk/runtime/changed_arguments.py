@@ -11,7 +11,11 @@ _reported_locations = set[str]()
 
 
 def warn_of_changed_arguments(invocation: str, differences: Iterable[ArgumentDifference]) -> None:
-    """Logs a warning for each unexpected difference, at most once per source location."""
+    """Logs a warning for each step or call that was replayed with different arguments.
+
+    Differences marked ``is_expected`` are skipped, and each source location is reported at most
+    once.
+    """
     for difference in differences:
         if difference.is_expected or difference.location in _reported_locations:
             continue

@@ -17,7 +17,11 @@ class _NoFuture(type):
 
 
 class _AsyncioCoroutine(metaclass=_NoFuture):
-    """Replaces ``Coroutine`` in ``asyncio.iscoroutine``, so that futures don't match."""
+    """A stand-in for ``Coroutine`` whose ``isinstance`` check excludes futures.
+
+    It is patched into ``asyncio.iscoroutine``, so that asyncio doesn't mistake the futures
+    registered by ``pass_as_coroutine`` for coroutines.
+    """
 
 
 _kinds: Any = vars(coroutines).get("_COROUTINE_TYPES", ())

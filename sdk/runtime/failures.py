@@ -88,9 +88,10 @@ def encode_error(
 def encode_description(
     error: BaseException, payloads: Payloads, characters_max: int | None = None
 ) -> str:
-    """Describes an exception for the server, encoding the text if the payload codec covers errors.
+    """Returns the error message to send to the server for an exception.
 
-    The exception's class and source location always stay readable.
+    If the payload codec applies to error text, the message is encoded with it. The exception's
+    class and source location always stay readable.
     """
     primary, message = find_fault(error), describe_error(error)[:characters_max]
     if not payloads.covers_text or isinstance(primary, UndecodablePayload):
@@ -141,9 +142,10 @@ _counts = dict[tuple[object, ...], int]()
 
 
 def _count(*cause: object) -> int:
-    """Increments and returns the number of failures with this cause, to throttle logging.
+    """Counts a failure, and returns how many have had the same cause so far.
 
-    Only the ``FAULTS_NOTED_MAX`` most recent causes are remembered.
+    The count is used to throttle logging. Only the ``FAULTS_NOTED_MAX`` most recent causes are
+    remembered.
     """
     # Reinserting the key keeps the dictionary in least-recently-used order.
     times = _counts[cause] = _counts.pop(cause, 0) + 1

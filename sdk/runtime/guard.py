@@ -116,11 +116,11 @@ def paused() -> Iterator[None]:
 
 
 def protect(loop: DurableLoop, on_nondeterminism: Callable[[str], None] | None = None) -> None:
-    """Rejects side effects on a single loop, without enabling the other development checks.
+    """Enables the side effect check for one loop, without the other development checks.
 
-    Reading a clock or a random number is allowed. If ``on_nondeterminism`` is given, it receives a
-    description of each such read. Detecting them slows the handler down, and can be stopped by
-    setting ``loop.watch`` to None.
+    The handler may still read clocks and generate random numbers. To find out when it does, pass
+    ``on_nondeterminism``, which is called with a description each time. This monitoring slows the
+    handler down. To stop it, set ``loop.watch`` to None.
     """
     _add_hook()
     _add_thread_hook()

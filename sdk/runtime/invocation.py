@@ -91,7 +91,11 @@ It is used when the server's copy may be stale, for example if it is from an ear
 
 
 class Invocation:
-    """One attempt of an invocation. ``main`` runs the handler and returns its encoded result."""
+    """Runs one attempt of an invocation.
+
+    The ``main`` argument is an async function that calls the handler and returns its encoded
+    result.
+    """
 
     # These are class-level defaults, because most attempts never change them.
     slots: HandlerSlots | None = None  # limits the concurrency of its steps
@@ -287,8 +291,8 @@ class Invocation:
     def can_be_recalled(self) -> bool:
         """True if the attempt can safely be ended now, for example to move it to another worker.
 
-        The handler must be waiting, with no output delayed by backpressure or by a step that is
-        stopping.
+        The handler must be waiting, and its output must not be held back. Output is held back
+        during backpressure, and while a cancelled step is still running.
         """
         is_busy = self.loop.is_paused or self._is_writing_paused or self.steps.are_stopping
         return self._task is not None and not (is_busy or self.is_over)
@@ -405,7 +409,10 @@ class Invocation:
             self._flush()
 
     def update_report(self) -> None:
-        """Schedules a new step report, unless the last one sent was empty or none has been sent."""
+        """Schedules an update to the report that tells the server about the running steps.
+
+        This does nothing if no report has been sent yet, or if the last one was empty.
+        """
         if self._reported is not NO_STEPS:
             self._report_later(0)
 
@@ -544,9 +551,9 @@ class Invocation:
         return live
 
     def add_to_history(self, source: int | str | None, content: bytes) -> None:
-        """Mixes a value that the handler has received into ``history_hash``.
+        """Adds a value to ``history_hash``, the running hash of all that the handler has received.
 
-        ``source`` identifies where it came from, such as a completion ID or a signal name.
+        ``source`` identifies where the value came from, such as a completion ID or a signal name.
         """
         self.history_hash = hash((self.history_hash, source, content))
 
@@ -661,7 +668,11 @@ class Invocation:
         return False
 
     def raise_shield(self) -> None:
-        """Defers the first cancellation until ``lower_shield``, so that cleanup can finish."""
+        """Protects cleanup code from cancellation until ``lower_shield`` is called.
+
+        Only the invocation's first cancellation is deferred. A second one still interrupts the
+        cleanup.
+        """
         self.shields += 1
 
     def lower_shield(self) -> None:
@@ -693,10 +704,12 @@ class Invocation:
         self.cancel()
 
     def _is_obsolete_cancel(self) -> bool:
-        """Counts one more cancel signal as seen, and returns whether it should be ignored.
+        """Returns whether the next cancel signal is left over from an earlier run and is obsolete.
 
-        A rerun can inherit cancel signals from an earlier run. Such a signal is obsolete once the
-        replay has passed the last command that could depend on it.
+        A rerun can inherit cancel signals. Such a signal should be ignored once the replay has
+        passed the last command that could depend on it.
+
+        Call this once per signal, because each call moves on to the next one.
         """
         limits = self.start.run.earlier_cancels if self.start.run is not None else ()
         number, self._cancels_seen = self._cancels_seen, self._cancels_seen + 1
@@ -907,10 +920,10 @@ class Invocation:
     # --- Ending the attempt -----------------------------------------------------------------------
 
     def _appends_in_flight(self) -> list[int]:
-        """Returns the completion IDs of the ``stream`` calls that ``continue_as_new`` waits for.
+        """Returns the completion IDs of unfinished stream writes, if the handler continues as new.
 
-        Without the wait, the next run could publish its own messages first, or even close the
-        stream before these arrive.
+        The run must wait for these writes before it ends. Otherwise the next run could publish its
+        own messages first, or even close the stream before these arrive.
         """
         if self.next_declaration is None or not self.appends or not self.runs_steps:
             return []

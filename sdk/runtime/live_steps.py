@@ -172,8 +172,9 @@ class LiveSteps:
     def stop_gracefully(self, done: Callable[[], None]) -> None:
         """Cancels all steps and waits for them to exit, then stops the attempt and calls ``done``.
 
-        Unlike ``stop_all``, this keeps the next attempt from overlapping with the old steps, since
-        the server retries a stopped attempt immediately.
+        The order matters because the server retries a stopped attempt immediately. ``stop_all``
+        stops the attempt without waiting, so the next one may start while the old steps are still
+        running.
         """
         for step in [*self.steps.values(), *self.unattended]:
             step.cancel()
@@ -209,9 +210,10 @@ class LiveSteps:
 class KeptResult:
     """A placeholder that temporarily holds a step's result for a later attempt to record.
 
-    Unlike the step, it doesn't keep the arguments or the old attempt alive. If the step has no
-    outcome yet, it holds only the failure count and the retry time, which the server may have
-    missed.
+    It takes the step's place so that the step's arguments and the old attempt can be freed.
+
+    A step that is waiting for a retry has no result yet. Its placeholder preserves the failure
+    count and the retry time instead, in case the server didn't receive them.
     """
 
     is_running = is_queued = is_awaiting_retry = False

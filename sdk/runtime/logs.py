@@ -80,7 +80,7 @@ def _wrap_call_handlers() -> None:
 
 
 def filter_all_handlers() -> None:
-    """Adds the replay filter to every existing log handler."""
+    """Adds ``ReplayFilter`` to every existing log handler, so that replays don't repeat logs."""
     loggers = [logging.getLogger(), *map(logging.getLogger, logging.root.manager.loggerDict)]
     handlers = {handler for each in loggers for handler in each.handlers}
     for handler in (*handlers, logging.lastResort):

@@ -141,10 +141,10 @@ class DurableFuture(NumberedFuture[T]):
         return True
 
     def close(self) -> None:
-        """Cancels the future, as the equivalent of a coroutine's ``close``.
+        """Cancels the future. This method exists so that the future can pass for a coroutine.
 
-        These futures are registered as coroutines, and a task group that has already finished
-        closes any coroutine that it is given.
+        These futures are registered as coroutines. If one is passed to a task group that has
+        already finished, the group calls ``close`` on it.
         """
         self.cancel()
 
@@ -190,9 +190,11 @@ executors: dict[str, HandlerExecutor] = {}
 
 
 class DurableLoop(asyncio.AbstractEventLoop):
-    """Runs the tasks of one invocation, whenever its owner calls ``run_until_idle``.
+    """A deterministic event loop for the tasks of one invocation.
 
-    ``with loop:`` makes it the running loop from within a callback or task of another loop.
+    It doesn't run by itself: tasks only make progress when its owner calls ``run_until_idle``. Use
+    ``with loop:`` to make it the running loop temporarily, even inside a callback or task of
+    another loop.
     """
 
     watch: Any = None  # the profile function that ``guard`` installs for handler code
@@ -261,7 +263,9 @@ class DurableLoop(asyncio.AbstractEventLoop):
                 set_profile(self.watch)
 
     def run_until_idle(self) -> None:
-        """Runs until all tasks are waiting, the handler's thread takes over, or ``hold`` is called.
+        """Runs the loop until all tasks are waiting.
+
+        It returns early if a synchronous handler's thread starts running, or if ``hold`` is called.
 
         Raises:
             RuntimeError: A task is in a busy loop.
@@ -349,7 +353,10 @@ class DurableLoop(asyncio.AbstractEventLoop):
         self._ready.append(timer)
 
     def close_generator(self, generator: Any) -> None:
-        """Closes an abandoned async generator, running the loop if the invocation has ended."""
+        """Schedules the cleanup of an async generator that is being garbage collected.
+
+        If the invocation has ended, nothing else will run the loop, so this method runs it.
+        """
         self.create_task(generator.aclose())
         if self.invocation is None:
             with self:

@@ -7,7 +7,10 @@ from perdure.sdk.errors import JournalMismatch
 
 
 class Observer(Protocol):
-    """Receives the events of one attempt. Handler middleware is skipped in observed attempts."""
+    """Callbacks that follow what a handler does during one attempt, in order to inspect it.
+
+    Handler middleware is skipped in an attempt that has an observer.
+    """
 
     def on_step(self, step: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         """Called just before a step is compared with the journal."""
@@ -46,5 +49,8 @@ class Observer(Protocol):
         ...
 
     def on_halt(self, main: "asyncio.Task[bytes] | None") -> None:
-        """Called when the attempt ends. Its tasks stay intact until ``end_observation``."""
+        """Called when the attempt ends.
+
+        The handler's tasks can still be inspected until ``Invocation.end_observation`` is called.
+        """
         ...

@@ -51,16 +51,17 @@ class Payloads:
         return content
 
     def encode_fingerprint(self, content: bytes) -> bytes:
-        """Encodes the fingerprint of a step. If the codec fails, the attempt is retried."""
+        """Encodes the hash of a step's arguments. If the codec fails, the attempt is retried."""
         try:
             return self.encode(content)
         except Exception as error:  # bulkhead: the codec is the program's code
             refuse(error)
 
     def decode_arguments(self, content: bytes) -> bytes | None:
-        """Decodes a fingerprint or the input of a call, or returns None if decoding fails.
+        """Decodes a call's input or the hash of a step's arguments, for comparison in a replay.
 
-        The handler doesn't need these values, so a failure must not pause the invocation.
+        Returns None if decoding fails. The handler doesn't need these values, so a failure must not
+        pause the invocation.
         """
         if self.codec is None:
             return content
@@ -125,22 +126,22 @@ class Payloads:
         return self.encode_json(content, "message") if self.covers_text else content
 
     def decode_messages(self, content: bytes) -> bytes:
-        """Decodes each token in a JSON array of stream messages, and returns the new array."""
+        """Reverses ``encode_message`` for each item of a JSON array, and returns the new array."""
         if self.codec is None or b'"[encoded ' not in content:
             return content
         return join_items([self.decode_json(each) or each for each in split_items(content) or ()])
 
     def encode_json(self, content: bytes, label: str) -> bytes:
-        """Passes a JSON value through the codec, and wraps the result in a JSON string token.
+        """Passes a JSON value through the codec, for places where the server requires JSON.
 
-        This is for places where the server requires JSON. If the codec leaves the value unchanged,
-        it isn't wrapped.
+        To keep it valid JSON, the result is wrapped in a string of the form ``"[encoded <label>:
+        <base64>]"``. If the codec leaves the value unchanged, it isn't wrapped.
         """
         encoded = self.encode(content)
         return content if encoded == content else b'"%b"' % make_token(label, encoded).encode()
 
     def decode_json(self, content: bytes) -> bytes | None:
-        """Reverses ``encode_json``. Returns None if the value isn't a token."""
+        """Reverses ``encode_json``. Returns None if the value isn't an ``"[encoded …]"`` string."""
         is_string = content.startswith(b'"[encoded ')
         token = TOKEN.fullmatch(content[1:-1].decode("latin-1")) if is_string else None
         return None if token is None else self._read(token[1])
@@ -184,10 +185,11 @@ def payloads_for(codec: PayloadCodec | None) -> Payloads:
 
 
 def refuse(error: Exception) -> NoReturn:
-    """Raises a payload codec's error or, in a handler, fails the attempt with it.
+    """Raises an error from the payload codec. Inside a handler, it fails the attempt instead.
 
-    A handler must not be able to catch the error. It would go on to record commands that a replay
-    wouldn't repeat once the codec has been fixed, for example by adding a missing key.
+    A handler that could catch the error would go on to record commands for its error path. Once the
+    codec was fixed, for example by adding a missing key, a replay would take a different path and
+    no longer match the journal.
     """
     loop = asyncio._get_running_loop()
     if isinstance(loop, DurableLoop) and loop.invocation is not None:
@@ -196,7 +198,10 @@ def refuse(error: Exception) -> NoReturn:
 
 
 def _call_unwatched(function: Callable[[bytes], bytes], content: bytes) -> bytes:
-    """Calls a codec with determinism checks disabled, so that it can use nonces or fetch keys."""
+    """Calls a payload codec's function without checking for side effects or non-determinism.
+
+    Unlike a handler, a codec is allowed to generate random nonces and fetch keys.
+    """
     loop = asyncio._get_running_loop()
     if not isinstance(loop, DurableLoop) or not (strict_mode.is_enabled or loop.is_guarded):
         return function(content)

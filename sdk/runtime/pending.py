@@ -69,8 +69,9 @@ class PendingResult(PendingHandle):
     def _refuse(self) -> None:
         """Raises ``TypeError`` if a synchronous handler is using this object as a value.
 
-        Replays are exempt, so that journals from releases without this check still work. Because a
-        replay wouldn't raise the error, the attempt fails even if the handler catches it.
+        The check is skipped during a replay, so that journals from releases without it still work.
+        A handler that caught the error would therefore behave differently when replayed. To prevent
+        that, this also fails the attempt.
         """
         package = sys._getframe(2).f_globals.get("__name__", "").partition(".")[0]
         if not is_in_sync_handler() or package in _EXEMPT_PACKAGES:
@@ -143,7 +144,10 @@ for _name in _UNSUPPORTED:
 
 
 class PendingFuture(PendingResult, asyncio.Future[Any]):
-    """A mixin for futures in sync handlers that explains why an early ``result()`` fails."""
+    """A future that raises a helpful error if a synchronous handler calls ``result()`` too early.
+
+    This class is used as a mixin.
+    """
 
     def result(self) -> Any:
         if is_in_sync_handler() and not self.done():
@@ -160,9 +164,10 @@ def _guarded_gather(kind: type) -> type:
 
 
 def guard_gather(creator: FrameType) -> None:
-    """Guards a future created by ``asyncio.gather`` against use as a value in sync handlers.
+    """Stops a synchronous handler from using an ``asyncio.gather`` future as if it were a value.
 
-    ``creator`` is the frame that is constructing a future. Any other kind of future is left alone.
+    ``creator`` is the stack frame that is constructing a future. If that future doesn't come from
+    ``gather``, this does nothing.
     """
     if creator.f_code.co_qualname == "_GatheringFuture.__init__":
         future = creator.f_locals["self"]
@@ -198,7 +203,10 @@ def guard_coroutine(coroutine: Coroutine[Any, Any, Any], subject: str) -> Corout
 
 
 def guarded(function: F) -> F:
-    """Decorator that applies ``guard_coroutine`` to the coroutines of an async function."""
+    """Decorates an async function so that sync handlers can't mistake its coroutine for a value.
+
+    See ``guard_coroutine``.
+    """
 
     @wraps(function)
     def call(*args: Any, **kwargs: Any) -> Any:

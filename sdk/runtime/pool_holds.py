@@ -1,4 +1,4 @@
-"""Places a temporary hold on a shared pool when a ``RetryLater`` error requests one."""
+"""Implements ``RetryLater(hold=...)``, which temporarily stops new work in a shared pool."""
 
 from perdure.core.limits import POOL_HOLD_MS_MAX
 from perdure.proto.pool_holds import HOLD, Hold, encode_hold

@@ -1,7 +1,8 @@
 """A thread-safe ``sys.setprofile``.
 
 Python 3.11 raises ``RuntimeError`` if two threads are inside ``sys.setprofile`` at the same time.
-That can happen once the guard is installed, because its audit hook may release the GIL.
+That can happen once the ``guard`` module has installed its audit hook, because ``sys.setprofile``
+calls the hook, which may release the GIL.
 """
 
 import os

@@ -26,7 +26,8 @@ class _Source(Protocol):
 def read_result(codec: Codec, notification: Notification, payloads: Payloads | None = None) -> Any:
     """Decodes a handler's or step's result, raising its error if it failed.
 
-    Pass ``payloads`` if the value wasn't encoded with the invocation's own codec.
+    The bytes pass through the invocation's payload codec, and ``codec`` then converts them to a
+    Python value. Pass ``payloads`` if they were encoded with a different payload codec.
     """
     if notification.kind == VALUE:
         content = wire.read_value(notification.content)

@@ -27,9 +27,9 @@ class WaitingStep(Protocol):
 
 
 class RetryDelays:
-    """Tracks the steps that are waiting for a retry, and decides where they wait.
+    """Decides whether the worker or the server waits out the delay before a step is retried.
 
-    Delays of up to ``wait_ms_max`` are spent in this process. If all steps have longer to wait, or
+    The worker handles delays of up to ``wait_ms_max`` itself. If all steps have longer to wait, or
     the worker is shutting down, the attempt can end so that the server schedules the retry.
     """
 
@@ -64,7 +64,10 @@ class RetryDelays:
             self._loop.call_soon_threadsafe(self._update)
 
     def close(self) -> None:
-        """Stops all waiting steps, retaining their failure counts in case the server missed any."""
+        """Stops all steps that are waiting for a retry.
+
+        Their failure counts are kept for the next attempt, in case the server didn't receive them.
+        """
         while self._errors:
             step, _ = self._errors.popitem()
             step.stop_waiting()
@@ -87,10 +90,11 @@ class RetryDelays:
 
     @property
     def _is_idle(self) -> bool:
-        """True if the attempt can end and leave the retry to the server, delaying no other work.
+        """True if the attempt has nothing to do until one of its steps is retried.
 
-        While the server waits to retry an invocation, only a cancellation wakes it early. Timers,
-        signals and the results of calls don't.
+        Only an idle attempt should leave the delay to the server. While the server waits to retry
+        an invocation, only a cancellation wakes it early, so timers, signals and the results of
+        calls would be handled late.
         """
         invocation = self._invocation
         is_cut_off = invocation.journal.is_input_closed and invocation.start.step_report is None

@@ -24,11 +24,13 @@ class _Waiter(NamedTuple):
 class RetryPermits:
     """A queue of steps that need the server's permission to retry, because of a pool's limits.
 
-    Permits are requested one at a time. Starting the attempt has already counted against any rate
-    limit, so one step that failed in an earlier attempt may retry without a permit.
+    Permits are requested one at a time. If the pool has a rate limit, the start of this attempt has
+    already counted against it. The start therefore serves as the permit for one step that failed in
+    an earlier attempt.
 
-    No permit can arrive once the server's request body has ended. A rate-limited attempt then ends
-    as soon as all of its steps are waiting, and they are retried in later attempts.
+    Permits arrive in the body of the server's request, so there can be no more once that body has
+    ended. In that case, a rate-limited attempt ends as soon as all of its steps are waiting for a
+    permit. Later attempts then retry those steps.
     """
 
     def __init__(self, invocation: "Invocation") -> None:

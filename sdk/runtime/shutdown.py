@@ -34,7 +34,10 @@ _interrupted = set[LiveStep]()
 
 
 def watch_signals() -> None:
-    """Wraps the program's stop signal handlers in order to count the signals."""
+    """Starts counting shutdown signals, such as SIGTERM, in ``signal_count``.
+
+    It does so by wrapping the signal handlers that the program has already installed.
+    """
     global _initial_child_usage
     for number in STOP_SIGNALS:
         handler = signal.getsignal(number)
@@ -75,7 +78,10 @@ async def has_caused(error: BaseException, earlier_signals: int) -> bool:
 
 
 async def wait_for_signal(earlier_signals: int, timeout_ms: int) -> bool:
-    """Waits for ``signal_count`` to exceed ``earlier_signals``. Returns False on timeout."""
+    """Waits for a new shutdown signal, and returns False if none arrives in time.
+
+    A signal is new if it takes ``signal_count`` above ``earlier_signals``.
+    """
     await _poll(lambda: signal_count > earlier_signals, timeout_ms)
     return signal_count > earlier_signals
 
@@ -121,7 +127,10 @@ def _read_child_usage() -> object:
 
 
 def _reports_signal(error: BaseException) -> bool:
-    """Returns whether an error, or any chained error, reports an exit due to a stop signal."""
+    """Returns whether an error shows that a subprocess was killed by a shutdown signal.
+
+    This checks the ``returncode`` attribute of the error, and of any chained or grouped errors.
+    """
     pending, seen = [error], set[int]()
     while pending:
         error = pending.pop()

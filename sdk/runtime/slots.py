@@ -29,7 +29,7 @@ def thread_limit() -> int:
 
 
 class Limit:
-    """A concurrency limit, which is unbounded if ``size`` is None."""
+    """Counts the slots in use against a maximum, ``size``. A size of None means no limit."""
 
     __slots__ = ("owner", "running", "size")
 
@@ -109,8 +109,9 @@ class HandlerSlots:
     def free(self) -> int:
         """The number of additional attempts of this handler that the server may start here.
 
-        A handler that has never run a step may not need a slot, so even a full worker accepts some
-        attempts of it. That case is indicated by negating the number. See ``SLOTS_PATH``.
+        A negative value, ``-n``, means that the worker is full but accepts ``n`` attempts anyway.
+        This only happens if the handler has never run a step, because it may not need a slot at
+        all. See ``SLOTS_PATH``.
         """
         free = min(self._total.free, self._service.free, FREE_SLOTS_MAX)
         with_threads = min(free, self.threads.free)
@@ -149,10 +150,11 @@ class HandlerSlots:
             self.release(self.reserved.pop(invocation), None)
 
     def request(self, in_thread: bool, invocation: bytes = b"") -> "asyncio.Future[None] | None":
-        """Acquires a slot and returns None, or joins the queue if no slot is free.
+        """Requests a slot for a step.
 
-        In the latter case, it returns a future that resolves once a slot has been acquired. Either
-        way, the caller must later pass the return value to ``release``.
+        If a slot is free, this acquires it and returns None. Otherwise it returns a future that
+        resolves once the step has been given a slot. Either way, the caller must later pass the
+        return value to ``release``.
         """
         self._has_steps = True
         if in_thread:

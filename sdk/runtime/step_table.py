@@ -43,7 +43,7 @@ class Step(Protocol):
         ...
 
     def forget(self) -> None:
-        """Removes the step from the live steps, once the server has recorded its result."""
+        """Removes the step from ``LiveSteps``, once the server has recorded its result."""
         ...
 
 
@@ -85,7 +85,10 @@ class StepTable:
 
     @property
     def are_stopping(self) -> bool:
-        """True while a cancelled step is still running, which holds back the journal's output."""
+        """True while a cancelled step is still running.
+
+        The journal's output isn't sent to the server until the step has stopped.
+        """
         return self.live is not None and bool(self.live.stopping)
 
     @property
@@ -100,7 +103,10 @@ class StepTable:
 
     @property
     def announcements(self) -> Iterable[int]:
-        """The completion IDs of the entries that ``once`` steps wait for. See ``announce``."""
+        """The completion IDs of the journal entries that ``once`` steps are waiting for.
+
+        Such a step can't start until the server has stored its entry. See ``announce``.
+        """
         return self._held
 
     def add(self, step: Step) -> None:
@@ -214,7 +220,7 @@ class StepTable:
         return self._proposed.pop(completion, notification)
 
     def end_input(self) -> None:
-        """Marks the server's input as ended, and closes the stream channel.
+        """Records that the server has finished sending, and closes the channel for stream writes.
 
         No more results or acknowledgements can arrive after this.
         """
