@@ -170,7 +170,7 @@ def apply_plans(context: ApplyContext, command: PlanSchedules) -> None:
 
 
 def is_current(row: Schedule, plan: SchedulePlan) -> bool:
-    """Returns whether a plan is based on the schedule's current state."""
+    """Returns whether a schedule's timing is unchanged since the leader computed ``plan``."""
     return row.plan_lsn == plan.seen_lsn
 
 
@@ -311,11 +311,11 @@ class Runs:
         self._row = msgspec.structs.replace(self._row, ran=ran)
 
     def _spans(self, plan: SchedulePlan) -> tuple[tuple[int, int], ...]:
-        """Returns the time ranges whose runs have happened, including the runs in ``plan``.
+        """Returns ``Schedule.ran``, extended to cover the runs in ``plan``.
 
-        This is the new value of ``Schedule.ran``. If there are too many ranges, the earliest is
-        dropped. Ranges are never dropped merely for being old, because a clock that is ahead would
-        make recent ones look old.
+        That field lists the time ranges in which the planned runs have already happened. If there
+        are too many ranges, the earliest is dropped. Age alone is never a reason to drop one,
+        because a clock that is ahead would make recent ranges look old.
         """
         spans, until_ms = list(self._row.ran), self._row.planned_until_ms
         times = [run.planned_ms for run in plan.runs if run.call is not None or run.reason]
@@ -339,7 +339,7 @@ class Runs:
         )
 
     def resume(self) -> None:
-        """Resumes planning from the current time, and starts the next queued run."""
+        """Unpauses the schedule as of the current time, and starts the next queued run."""
         self._failures = 0
         self._row = msgspec.structs.replace(self._row, paused_at_ms=0, pause_reason="")
         self.plan_again(self._context.now_ms)
@@ -488,10 +488,10 @@ class Runs:
         self._context.send(call.id, call)
 
     def _note_unique_key(self, planned_ms: int, call: Invoke) -> bytes:
-        """Marks the runs that a call replaces as ``CANCELING``, and returns the call's unique key.
+        """Returns a new run's unique key, and marks any runs that it replaces as ``CANCELING``.
 
-        Only a call with the ``replace`` policy replaces earlier runs with the same key. Returns
-        empty bytes if the call has no unique key.
+        If ``call`` has the ``replace`` policy, it replaces the earlier runs that have the same key.
+        Returns empty bytes if the call has no unique key.
         """
         options, version = call.coalescing, self._context.store.apply_version
         if options is None or not options.on_conflict or version < TRIGGER_OPTIONS:

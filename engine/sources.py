@@ -82,10 +82,10 @@ def ingest(context: ApplyContext, command: Ingest) -> Ingested:
 
 
 def _count_samples(command: Ingest, era: int) -> int:
-    """Returns the number of calls in a batch that were sampled for backpressure.
+    """Counts the calls in a batch that will report their completion for backpressure.
 
-    Calls prepared before the source partition's sample count was last reset have an older ``era``,
-    and are excluded.
+    ``era`` changes whenever the source partition's count of such calls is reset. Calls that were
+    prepared in an earlier era aren't counted.
     """
     return sum(call.sink is not None and call.sink.completion_id == era for call in command.calls)
 
@@ -99,9 +99,9 @@ def is_stopped(row: SourcePartition, subscription: Subscription) -> bool:
 
 
 def release_parked(context: ApplyContext, command: ReleaseParked) -> OperatorResult:
-    """Retries or discards parked records.
+    """Retries or discards source records that were parked because they couldn't become calls.
 
-    Each record is deleted. If the command pairs it with a call, that call is sent.
+    The records are deleted in both cases. To retry one, the command supplies the call to send.
     """
     key, store = source_partition_key(command.subscription, command.part), context.store
     row = store.sources.get(key)

@@ -1,9 +1,11 @@
-"""Drains the outboxes of a snapshot's partitions, so that the partitions can be split.
+"""Delivers the pending messages between a snapshot's partitions, so that they can be split.
 
-A message doesn't record its sender's partition key. If it stayed in an outbox, a later message from
-the same invocation could overtake it on another channel: for example, a slot could be released
-before it was requested. The outboxes are therefore drained first, by applying ordinary records.
-This always terminates, because no handlers are running.
+An outbox can't be split, because its messages don't record their senders' partition keys. A message
+could end up in a different partition than its sender, whose later messages could then overtake it.
+For example, a slot could be released before it was requested.
+
+The outboxes are therefore drained first, by applying each message as an ordinary record. This
+always terminates, because no handlers are running.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -76,9 +78,9 @@ class _Partitions:
         self.delivered_count = 0
 
     def align_versions(self) -> None:
-        """Raises every partition to the highest apply version that any of them has.
+        """Upgrades all partitions to the newest state machine version that any of them uses.
 
-        Otherwise, a message could require a newer version than its receiver has.
+        Otherwise, a partition could receive a message that its apply version doesn't support.
         """
         latest = max(self._stores, key=lambda store: store.apply_version)
         version, release = latest.apply_version, latest.apply_release

@@ -54,8 +54,8 @@ class KeyMaker:
     def make(self, service: str, now_ms: int) -> str:
         """Returns a new idempotency key for a request that is about to be sent.
 
-        Don't generate keys in advance: their format depends on what the server has recently
-        confirmed.
+        The key contains a timestamp only if the server has recently confirmed that it supports such
+        keys. That confirmation expires, so don't generate keys in advance.
         """
         confirmed_at_ms = self._confirmed_at_ms
         is_timed = confirmed_at_ms is not None and 0 <= now_ms - confirmed_at_ms < CONFIRMATION_MS
@@ -85,10 +85,11 @@ def is_automatic(key: str) -> bool:
 def make_key(
     random_bits: Callable[[int], int], buckets: int = 0, time_ms: int | None = None
 ) -> str:
-    """Returns a new random key, preferably in one of the buckets in the ``buckets`` bitmap.
+    """Generates a random idempotency key.
 
-    A key has 128 random bits, or 80 if it includes ``time_ms``. Discarding keys that fall into
-    other buckets reduces the entropy by at most 7 bits.
+    ``buckets`` is a bitmap of preferred hash buckets. Keys are drawn until one falls into such a
+    bucket, up to a limited number of tries. This reduces the entropy by at most 7 bits. A key has
+    128 random bits, or 80 if it includes ``time_ms``.
     """
     draws = 0
     while True:
@@ -102,9 +103,10 @@ def make_key(
 
 
 def bucket_of(key: str) -> int:
-    """Returns the hash bucket of a key from ``make_key``, which determines its partition.
+    """Returns the hash bucket that determines which partition an automatic key is routed to.
 
-    This implements XXH3-64 for that one key length, so that clients don't need the xxhash package.
+    The hash is XXH3-64, implemented here so that clients don't need the xxhash package. It works
+    only for keys of the length that ``make_key`` generates.
     """
     text = key.encode() + b"\xff"
     words = _WORDS.unpack(text[:16] + text[-16:] + text[16:32] + text[-32:-16])
@@ -123,7 +125,7 @@ def encode_buckets(buckets: Iterable[int]) -> bytes:
 
 
 def decode_buckets(value: bytes) -> int:
-    """Parses ``BUCKETS_HEADER`` into a bitmap. Returns 0 if the value is malformed."""
+    """Parses the header that lists a node's hash buckets into a bitmap, or 0 if it is malformed."""
     try:
         return int(value, 16) % (1 << _BUCKETS)
     except ValueError:

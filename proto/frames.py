@@ -91,7 +91,7 @@ class Frame(msgspec.Struct, frozen=True):
 
 
 class Oversize(msgspec.Struct, frozen=True):
-    """The header of a frame that is too large."""
+    """The type and declared length of a frame that was rejected for being too large."""
 
     type: int
     length: int

@@ -79,18 +79,19 @@ def find_in_input(body: bytes, pointer: str) -> str | None:
 
 
 def find_default(body: bytes, pointer: str, defaults: Defaults) -> str | None:
-    """Returns the default for a JSON Pointer if the corresponding argument was omitted.
+    """Returns the default value of the handler argument that ``pointer`` refers to.
 
-    Returns None if the argument is present or has no default.
+    Returns None if the input, ``body``, supplies that argument, or if the argument has no default.
     """
     default = next((each for each in defaults if each.pointer == pointer), None)
     return default.text if default is not None and _is_omitted(body, default) else None
 
 
 def read_defaults(metadata: Mapping[str, str]) -> Defaults:
-    """Returns the argument defaults that a handler's metadata declares for its templates.
+    """Reads the default values of a handler's arguments from the handler's metadata.
 
-    The result is empty if the metadata entry is missing or malformed.
+    The metadata lists only the defaults that ``{input:/pointer}`` templates refer to. The result is
+    empty if that list is missing or malformed.
     """
     text = metadata.get(DEFAULTS_METADATA)
     try:
@@ -134,11 +135,11 @@ def find_in_header(headers: Mapping[str, str], pointer: str) -> str | None:
 
 
 def is_missing_in_header(headers: Mapping[str, str], pointer: str) -> bool:
-    """Returns whether the caller looked up ``pointer`` in the input and found no value.
+    """Returns whether the caller has reported that its input has no value at ``pointer``.
 
-    Callers list such pointers in the ``x-perdure-input-values`` header. Release 0.6.0 omits the
-    list, in which case every pointer counts as missing. Returns False if the header itself is
-    absent or malformed.
+    Callers list such pointers in the ``x-perdure-input-values`` header. If that header is absent or
+    malformed, the result is False. Release 0.6.0 sends the header without the list, in which case
+    the result is True for every pointer.
     """
     try:
         values = _VALUES.decode(headers.get(HEADER, ""))
@@ -150,8 +151,8 @@ def is_missing_in_header(headers: Mapping[str, str], pointer: str) -> bool:
 def is_json(body: bytes) -> bool:
     """Returns whether ``body`` is valid JSON.
 
-    Up to ``TEMPLATE_INPUT_BYTES_MAX`` bytes, this is as lenient as ``parse_json``. A larger body is
-    only scanned by msgspec, without being decoded.
+    A body of up to ``TEMPLATE_INPUT_BYTES_MAX`` bytes is checked with the lenient ``parse_json``.
+    For a larger one, msgspec checks the syntax without decoding any values.
     """
     try:
         if len(body) > TEMPLATE_INPUT_BYTES_MAX:

@@ -75,7 +75,7 @@ class WorkerReply(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def can_recur(error_code: str) -> bool:
-    """Returns whether an error came from the program itself, so a replay may reproduce it."""
+    """Returns whether an error came from the user's code, and so might occur again in a replay."""
     return error_code in ("", HandlerFailed.code, JournalMismatch.code)
 
 

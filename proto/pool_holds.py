@@ -1,7 +1,7 @@
 """The protocol extension that lets a handler put a shared pool on hold.
 
-The server advertises it by listing ``holdable_pools`` in the Start message. The payload is
-MessagePack.
+Nothing starts in the pool until the hold expires. The server advertises the extension by listing
+``holdable_pools`` in the Start message. A handler's request is a ``Hold``, encoded as MessagePack.
 """
 
 import msgspec

@@ -112,10 +112,11 @@ class PoolTree:
     def find_full_queue(
         self, pools: tuple[bytes, ...], queue: bytes
     ) -> tuple[bytes, str, int] | None:
-        """Checks whether a new invocation would have to wait in a full queue.
+        """Finds a pool whose queue limit leaves no room for a new invocation to wait.
 
-        If so, returns the pool, the pattern of its rule, and the milliseconds until its rate limit
-        or hold allows the next start. Otherwise, returns None.
+        Returns ``(pool, pattern, delay_ms)``, where ``pattern`` identifies the pool's rule and
+        ``delay_ms`` is the time until its rate limit or hold allows the next start. Returns None if
+        there is room to wait, or if the invocation could start right away.
         """
         for pool in pools:
             matched = rule_of(self._store.ruleset, pool)
@@ -233,8 +234,9 @@ class PoolTree:
     def refresh(self, key: bytes) -> None:
         """Updates the scheduler's view of a pool or queue after its state has changed.
 
-        The parent has a FIFO for each priority and kind of work. The branch ``key`` joins each FIFO
-        for which it has work ready, and leaves the others. Any change is propagated up to the root.
+        To be scheduled, it has to be listed in its parent's FIFOs, of which there is one per
+        priority and kind of work. This adds ``key`` to the FIFOs for which it has work ready, and
+        removes it from the others. If anything changes, the parent is refreshed in turn.
         """
         while (parent := parent_of(key)) is not None:
             row = self._store.pools.get(key) or EMPTY
@@ -304,10 +306,10 @@ class PoolTree:
         self.open[root_of(pool)] = None
 
     def plan_wakeups(self) -> list[int]:
-        """Works out when to next check each rate-limited or held pool that this record touched.
+        """Schedules wake-ups for pools that are rate-limited or on hold.
 
-        The times are stored in ``pool_times``. Returns those that have changed, for which the
-        caller must set timers.
+        Only pools affected by the current log record are considered. Their wake-up times are stored
+        in ``pool_times``. Returns the times that have changed, so that the caller can set timers.
         """
         store = self._store
         times = []
@@ -337,10 +339,11 @@ class PoolTree:
     # --- The walk ---------------------------------------------------------------------------------
 
     def _walk(self, root: bytes) -> tuple[list[bytes], FifoRange] | None:
-        """Finds the next queue to serve, or returns None if nothing can start.
+        """Descends the pool tree to the next queue to serve. Returns None if nothing can start.
 
-        Returns the keys on the path from the root to the queue, and the FIFO within that queue. Any
-        stale branches found along the way are refreshed.
+        The result holds the keys on the path from the root to the queue, and the FIFO to serve
+        within that queue. If a rule change or rate limit has blocked a branch on the path, the
+        branch is refreshed and the search starts over.
         """
         store = self._store
         while (row := store.pools.get(root)) is not None:
@@ -366,10 +369,10 @@ class PoolTree:
         return None
 
     def _startable(self, key: bytes, row: Pool) -> tuple[int, ...]:
-        """Returns the numbers of the parent's FIFOs in which a branch should be queued.
+        """Returns the priorities and kinds of work that a node of the pool tree could start now.
 
-        Each number identifies a priority and a kind of work that the branch could start now. If the
-        branch is blocked by its rate limit, it is also marked as needing a wake-up.
+        Each combination is given as the number of the matching FIFO in the node's parent. If the
+        node is blocked by its rate limit, it is also marked as needing a wake-up.
         """
         if not row.lines or row.held_until_ms:
             return ()
@@ -455,9 +458,10 @@ class PoolTree:
         return counts == [1]
 
     def _stays_first(self, key: bytes, row: Pool) -> bool:
-        """Counts a started invocation, and returns whether the pool stays ahead of its siblings.
+        """Returns whether a pool that has just started an invocation may start the next one too.
 
-        A pool with weight n starts up to n invocations in a row.
+        A pool with weight n starts up to n invocations in a row before its siblings get a turn.
+        Each call to this method counts as one of those starts.
         """
         matched = rule_of(self._store.ruleset, key) if is_pool(key) else None
         weight = matched[1].weight if matched is not None else 1

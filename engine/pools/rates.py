@@ -15,12 +15,12 @@ def next_start_ms(arrival_us: int, rule: Rule) -> int:
 
 
 def after_start(arrival_us: int, rule: Rule, now_ms: int) -> int:
-    """Returns the new theoretical arrival time after an invocation has started."""
+    """Charges one start to a rate limit, and returns the new value of ``arrival_us``."""
     return max(arrival_us, now_ms * 1000) + _interval_us(rule)
 
 
 def latest_arrival_us(arrival_us: int, rule: Rule, now_ms: int) -> int:
-    """Returns the theoretical arrival time to use after a pool's rule has changed to ``rule``.
+    """Adapts a rate limiter's state, ``arrival_us``, to a changed rule and returns the new value.
 
     A slower previous rate may have pushed ``arrival_us`` far into the future. The result is capped
     so that the next start waits for at most one interval of the new rate.

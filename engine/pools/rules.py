@@ -1,9 +1,12 @@
 """Finds the rule that applies to a scope, limit key or shared pool.
 
-A pattern has the same number of segments as the pools that it matches, and each segment is either a
-literal or ``*``. If several patterns match, the one with a literal in the leftmost differing
-segment wins. It wins even if it sets no limit, so a single scope can be exempted from a ``*`` rule.
-The first segment of a shared pool, such as ``@openai``, must be a literal.
+A rule selects pools with a pattern such as ``acme/*``. Each segment is either a literal or ``*``,
+which matches exactly one segment of the pool's name. A pattern for a shared pool must start with a
+literal, such as ``@openai``.
+
+If several patterns match, they are compared from left to right, and a literal beats ``*``. For
+example, ``acme/*`` wins over ``*/growth``. The winning rule applies even if it sets no limit, so a
+single scope can be exempted from a ``*`` rule.
 """
 
 from collections.abc import Mapping

@@ -1,15 +1,17 @@
-"""Shared pools: distributed semaphores that invocations in any partition acquire by message.
+"""Shared pools: semaphores that limit invocations across all partitions.
 
-::
+Each pool is stored in one partition, its *home*. Invocations acquire and release slots by sending
+messages to that partition::
 
     invocation's partition                              pool's home
     wants to run             ── AcquireSlot(ticket) ─→  grants a slot, or queues the request
     runs, or asks next pool  ←─ SlotDecision(ticket) ─  slot granted
     ends, suspends, …        ── ReleaseSlot(ticket) ─→  grants the slot to the next request
 
-A response is valid only for the invocation's current ticket. Every request is followed by exactly
-one ``ReleaseSlot``, even if no response has arrived. Messages are delivered exactly once and in
-order, so a crash can't leak a slot.
+A numbered *ticket* tracks an invocation's requests, and a response is valid only if it carries the
+current ticket's number. Every request is followed by exactly one ``ReleaseSlot``, even if no
+response has arrived. Messages are delivered exactly once and in order, so a crash can't leak a
+slot.
 """
 
 from msgspec.structs import replace
@@ -96,11 +98,13 @@ def confirm_call(context: ApplyContext, target: InvocationId, spec: Spec) -> Non
 
 
 def prevent_rejection(context: ApplyContext, target: InvocationId) -> None:
-    """Accepts a client's call that a shared pool could otherwise still reject.
+    """Ensures that no shared pool can reject an invocation, and confirms the client's call.
 
-    This is needed when a call that must not be rejected, such as a handler's, joins the invocation.
-    A rejection may already be on its way, so the slots are requested again under a new ticket
-    number, which invalidates earlier responses.
+    A pool may reject a call from a client, but some calls, such as those from handlers, must never
+    be rejected. Use this when such a call joins an invocation that a client started.
+
+    A rejection may already be on its way. The slots are therefore requested again under a new
+    ticket number, so that responses to the earlier requests are ignored.
     """
     store = context.store
     ticket = store.pool_tickets.get(target)
@@ -133,9 +137,11 @@ def last_number(store: PartitionStore) -> int:
 def entry_order(ruleset: RuleTable, pools: tuple[str, ...]) -> tuple[str, ...]:
     """Sorts shared pools into the order in which an invocation must acquire their slots.
 
-    All invocations use the same order, by rank and then by name, which prevents deadlock. Every
-    rule for a shared pool has a rank, so if there are no ranks, no pool can block and the order
-    doesn't matter.
+    To prevent deadlock, all invocations use the same order: by the ``rank`` in each pool's rules,
+    and then by name.
+
+    Sorting is skipped if no pool has a rank. Every rule for a shared pool sets one, so in that case
+    the pools have no limits and can't block.
     """
     ranks = ruleset.ranks
     if len(pools) < 2 or not ranks:

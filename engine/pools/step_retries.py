@@ -39,7 +39,7 @@ def request_permit(context: ApplyContext, target: InvocationId, spec: Spec, pool
 
 
 def queue_request(context: ApplyContext, request: AcquirePermit) -> None:
-    """Queues a permit request in the partition that stores the pool.
+    """Queues a request for permission to retry a step. Runs in the partition that has the pool.
 
     If the pool's limits allow it, the permit is granted while the same log record is being applied.
     """

@@ -1,6 +1,8 @@
-"""Renews invocations' slot requests after data loss or a change in the order of shared pools.
+"""Repeats invocations' requests for slots in shared pools, which is called *renewing* a ticket.
 
-Many invocations may be affected, so each record processes one batch and sets a timer for the next.
+A ticket (``PoolTicket``) tracks the slots that an invocation has requested and acquired. Tickets
+are renewed after data loss, and when the order in which slots must be acquired changes. Many
+invocations may be affected, so each log record renews one batch and sets a timer for the next.
 """
 
 from msgspec.structs import replace
@@ -58,7 +60,7 @@ def on_order_changed(context: ApplyContext) -> None:
 
 
 def continue_renewal(context: ApplyContext, target: InvocationId, reason: int, last: int) -> None:
-    """Renews the next batch of tickets, starting after ``target``."""
+    """Renews the slot requests of the next batch of invocations, starting after ``target``."""
     _renew(context, context.store.pool_tickets.after(target), reason, last)
 
 
@@ -83,9 +85,11 @@ def _partitions_to_inform(context: ApplyContext, lost: int) -> list[int]:
 
 
 def _renew(context: ApplyContext, lower: bytes, reason: int, last: int) -> None:
-    """Renews a batch of tickets, starting at key ``lower``, and sets a timer if more may remain.
+    """Renews the slot requests of a batch of invocations, starting at the key ``lower``.
 
-    Tickets numbered above ``last`` are skipped, because they were issued after the renewal began.
+    ``reason`` is either ``_NEW_ORDER`` or the number of the partition that lost data. Tickets
+    numbered above ``last`` are skipped, because they were issued after the renewal began. If more
+    tickets may remain, a timer is set for the next batch.
     """
     store = context.store
     rows = store.pool_tickets.scan(lower, POOLS_PER_RECORD_MAX)

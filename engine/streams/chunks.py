@@ -88,10 +88,11 @@ def knows_writers(store: PartitionStore) -> bool:
 
 
 def claim_chunk(context: ApplyContext, stream: Stream, append: StreamAppend) -> Stream:
-    """Assigns a chunk to the attempt that made ``append``, and returns the updated stream row.
+    """Makes the attempt that sent ``append`` the owner of the chunk that it is writing to.
 
-    What earlier attempts wrote to the chunk is removed, unless the append continues the same
-    writer's output (it has the same non-empty ``edition``).
+    Output that earlier attempts wrote to the chunk is normally removed. An attempt can continue
+    that output instead by sending the same non-empty ``edition``, which identifies a version of the
+    chunk. Returns the updated stream row.
     """
     writers = context.store.stream_writers
     group, suffix = stream_group(stream.spec.number), chunk_suffix(append.chunk)
@@ -153,7 +154,7 @@ def remove_items(
 def scan_items(
     store: PartitionStore, stream: Stream, begin: int
 ) -> Iterator[tuple[int, StreamItem]]:
-    """Yields ``(start position, item)`` pairs, starting at ``begin``."""
+    """Yields a stream's items from position ``begin`` on, as ``(start position, item)`` pairs."""
     group = stream_group(stream.spec.number)
     for suffix, item in scan_pages(store.stream_items.scan_from, group, position_suffix(begin + 1)):
         yield int.from_bytes(suffix) - item.count, item

@@ -71,7 +71,7 @@ def fork(context: ApplyContext, command: ForkStream) -> None:
 
 
 def fork_end(source: Stream, command: ForkStream) -> int:
-    """Returns the position in the source at which the fork's inherited content ends."""
+    """Returns the position at which a fork branches off from its source stream."""
     at = command.origin.at
     return (source.tail if at is None else at.position) + command.origin.further
 

@@ -213,10 +213,10 @@ def _call_of(context: ApplyContext, append: StreamAppend) -> str:
 
 
 def _is_discarded(context: ApplyContext, stream: Stream, call: str) -> bool:
-    """Returns whether a rerun has discarded a call to ``perdure.Streams``.
+    """Returns whether a call to the ``perdure.Streams`` service was discarded by a rerun.
 
-    Such calls need their own check. A step's appends are rejected as soon as a later attempt or run
-    takes over, but a call's appends are not.
+    Appends from such a call must be rejected. Steps don't need this check, because their appends
+    are rejected as soon as a later attempt or run takes over.
     """
     owner = split_stream_name(stream.spec.name)
     main = context.store.streams.get(invocation_streams(owner[0])) if owner is not None else None

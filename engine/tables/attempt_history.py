@@ -4,8 +4,9 @@
 | --- | --- | --- |
 | ``attempt_histories`` | id, u32 completion id of a step, or 0 for the handler | its history |
 
-Attempts aren't stored as events, because the invoker and the status depend on an invocation's last
-event, and because one failing step would evict the history of all other steps.
+The ``events`` table isn't used for this, for two reasons. Adding rows there would change an
+invocation's last event, which the invoker and the invocation's status depend on. Also, one step
+that keeps failing would evict the history of all other steps.
 """
 
 from enum import IntEnum
@@ -54,7 +55,7 @@ class EndedAttempt(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class AttemptHistory(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A step's or handler's first attempt, followed by a limited number of its latest attempts."""
+    """The recorded attempts of a step or handler. Only the first and the latest few are kept."""
 
     # The step's name. In a handler's history, this is the step whose failure ended the latest
     # attempt, if any.

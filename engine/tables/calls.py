@@ -40,7 +40,9 @@ class CallSummary(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False)
 
 
 class HandlerCall(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
-    """Records that a handler called this invocation, and would do so again if it were retried.
+    """Records a handler's call to a unique, debounced or batched invocation.
+
+    A call is recorded only if retrying the calling handler would repeat it.
 
     Attributes:
         id: The call's ID in the caller's journal.
@@ -59,10 +61,11 @@ class Mark(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
 
 
 class KeyClaim(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
-    """Maps an idempotency key to the first call that used it, for calls that have a unique key.
+    """Records which call was the first to use an idempotency key.
 
-    Such calls are routed by their unique key, so two calls with the same idempotency key could
-    otherwise run in different partitions (see ``invocations/key_claims.py``).
+    This is needed only for calls that also have a unique key, which determines their partition.
+    Without this row, two calls with the same idempotency key could both run, in different
+    partitions (see ``invocations/key_claims.py``).
     """
 
     call: InvocationId

@@ -61,7 +61,7 @@ class CoalescingRow(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=Tru
 
     @property
     def is_off(self) -> bool:
-        """True if coalescing is disabled, regardless of what the code declares."""
+        """True if this rule turns off debouncing and batching, whatever the handler declares."""
         return not self.wait_ms
 
 

@@ -9,7 +9,10 @@ import msgspec
 
 
 class Combinator(IntEnum):
-    """The rule by which a ``Future`` waits for its children. Values match protocol version 7."""
+    """How a ``Future`` combines its children, such as waiting for the first or for all of them.
+
+    The values match those in version 7 of the service protocol.
+    """
 
     UNKNOWN = 0
     FIRST_COMPLETED = 1
@@ -19,7 +22,11 @@ class Combinator(IntEnum):
 
 
 class Future(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A node in an await tree. Leaves are completion ids, signal indices and signal names."""
+    """A set of results that a suspended invocation is waiting for.
+
+    It can contain completions, numbered signals, named signals and nested futures. ``combinator``
+    determines how many of them have to complete.
+    """
 
     combinator: int
     completions: tuple[int, ...] = ()

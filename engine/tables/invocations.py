@@ -103,9 +103,9 @@ class Lineage(msgspec.Struct, frozen=True, array_like=True, gc=False):
     ancestors: tuple["Lineage", ...] = ()
 
     def reruns(self) -> tuple["Lineage", ...]:
-        """Returns a lineage for each rerun in the call chain, from this run up through its callers.
+        """Returns the lineages of the reruns among this run and its direct and indirect callers.
 
-        The result is truncated to ``_RERUNS_MAX`` entries.
+        They are listed nearest first, up to a maximum of ``_RERUNS_MAX``.
         """
         own = (Lineage(self.origin, self.accepted_lsn),) if self.accepted_lsn else ()
         return (*own, *self.ancestors)[:_RERUNS_MAX]
@@ -129,17 +129,17 @@ class Source(msgspec.Struct, frozen=True, array_like=True, gc=False):
     is_cleanup: bool = False
 
     def caller_lineage(self) -> Lineage | None:
-        """Returns the calling run's lineage, or None if the caller isn't a handler."""
+        """Identifies the run that made the call. Returns None if the caller isn't a handler."""
         if self.lineage is None and self.kind in FROM_SERVICES and self.invocation is not None:
             return Lineage(self.invocation, 0)
         return self.lineage
 
 
 class SinkType(IntEnum):
-    """The ``CallerSink.type`` values for callers that aren't invocations.
+    """Marks a ``CallerSink`` as belonging to a schedule or subscription, rather than a handler.
 
-    Schedules and subscriptions are told how a call ended, but don't receive its result. All other
-    sinks use a completion's type code, which is always less than these values.
+    These callers are told how a call ended, but don't receive its result. For all other callers,
+    ``CallerSink.type`` is the type code of a completion, which is always less than these values.
     """
 
     SCHEDULE = 0x10000
@@ -199,9 +199,10 @@ class Pin(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Prefix(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Describes the journal entries that a run starts with.
+    """Describes the entries that are already in a run's journal when the run starts.
 
-    They are either copied from an earlier run, or are the input and any signals that arrived early.
+    These may have been copied from an earlier run. Otherwise, they consist of the run's input and
+    any signals that arrived early.
     """
 
     journal_length: int
@@ -217,10 +218,10 @@ class Prefix(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Spec(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The properties that are fixed when an invocation is accepted.
+    """An invocation's target, caller and options, which are set when it is accepted.
 
-    ``labels`` and ``host`` can be changed later by ``relabel`` and ``move``. Timestamps are in
-    milliseconds since the epoch, or 0 if unset.
+    They stay fixed, except that ``relabel`` can change ``labels`` and ``move`` can change ``host``.
+    Timestamps are in milliseconds since the epoch, or 0 if unset.
     """
 
     # Identifies the invocation uniquely, whereas an ID that is derived from a key can be reused.
@@ -524,7 +525,7 @@ def filed_service(service: str, flow: FlowControl | None) -> str:
 
 
 def split_filed_service(name: str) -> tuple[str, str | None]:
-    """Splits a name returned by ``filed_service`` into the service and scope."""
+    """Splits a scope-qualified name (see ``filed_service``) into the service and scope."""
     service, mark, scope = name.partition(SCOPE_MARK)
     return service, scope if mark else None
 
@@ -535,9 +536,11 @@ def object_of(spec: Spec) -> bytes:
 
 
 def lock_of(spec: Spec) -> bytes:
-    """Returns the key that an invocation holds exclusively while it runs, or empty bytes.
+    """Identifies the lock that an invocation holds while it runs.
 
-    This is the key prefix of its object or workflow, or else the digest of its unique key.
+    For an exclusive handler or a workflow's main handler, returns the key prefix of the object or
+    workflow. Otherwise, returns the digest of the invocation's unique key, or empty bytes if it has
+    none.
     """
     has_key = spec.target.kind in (HandlerKind.EXCLUSIVE, HandlerKind.WORKFLOW_RUN)
     return object_of(spec) if has_key else spec.unique

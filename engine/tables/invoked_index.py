@@ -1,4 +1,4 @@
-"""The ready queues: an index of Invoked invocations in the order in which they became runnable.
+"""The ready queues, which list runnable invocations in the order in which they became runnable.
 
 | table | key | row |
 | --- | --- | --- |
@@ -6,8 +6,12 @@
 | ``invoked_counts`` | queue | the queue's number of rows in ``invoked_order`` |
 | ``invoked_hosts`` | id | the host, if the invocation is in a per-host queue |
 
-Each handler has a queue and, since apply version ``HOST_QUEUES``, another for each host. The leader
-reads them a few rows at a time. The tables are empty before ``INVOKED_INDEX``.
+An invocation is listed while its status is ``Invoked``. Its *session* number is the LSN at which it
+entered that status.
+
+Each handler has a queue, which the leader reads a few rows at a time. Since apply version
+``HOST_QUEUES``, a handler also has a queue for each host. The tables are empty before apply version
+``INVOKED_INDEX``.
 
 Most invocations end before anything reads the index, so new entries are buffered in the memtable
 and are written as rows only before the next read or flush.
@@ -49,7 +53,10 @@ def split_queue(queue: str) -> tuple[str, str]:
 
 
 class InvokedIndex:
-    """A partition's ready queues, named ``Service/handler`` or ``Service/handler@host``."""
+    """Lists a partition's runnable invocations in per-handler queues, oldest first.
+
+    A queue is named ``Service/handler``, or ``Service/handler@host`` if it is for a specific host.
+    """
 
     def __init__(self, store: Layers, statuses: Rows[int]) -> None:
         self._store = store

@@ -47,7 +47,7 @@ class CallInfo(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def own_child(self) -> InvocationId | None:
-        """The child invocation, or None if it may be shared with other calls."""
+        """The invocation that this call started, or None if other calls may share it."""
         return self.child if self.coalescing is None else None
 
 
@@ -107,15 +107,19 @@ def named_signal_suffix(name: str) -> bytes:
 
 
 def joined_suffix(shared: InvocationId) -> bytes:
-    """Returns the ``notifications`` key suffix that records a call to a shared invocation.
+    """Returns the ``notifications`` key suffix that records a handler's calls to ``shared``.
 
-    The row belongs to the caller, and counts how many of its calls to ``shared`` were cancelled.
+    ``shared`` is an invocation that several calls can join, such as a batch. The row belongs to the
+    calling invocation, and counts how many of its calls to ``shared`` were cancelled.
     """
     return _JOINED + shared
 
 
 def start_count_suffix(digest: bytes) -> bytes:
-    """Returns the ``notifications`` key suffix for a reusable workflow's start counter."""
+    """Returns the key suffix of the row that counts a run's starts of a reusable workflow.
+
+    The row is in ``notifications``, and ``digest`` is the digest of the workflow's key.
+    """
     return b"w" + digest
 
 

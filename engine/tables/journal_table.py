@@ -89,9 +89,10 @@ class JournalTable:
         ]
 
     def put(self, invocation: bytes, suffix: bytes, entry: Entry) -> None:
-        """Writes an entry, splitting a large state value into shared chunks.
+        """Writes a journal entry. A large state value is split into chunks for deduplication.
 
-        Only an Input entry may be overwritten, because it never has chunks.
+        Don't overwrite an existing entry, because its chunks wouldn't be released. The Input entry
+        is an exception, since it never has any.
         """
         size = len(entry.payload)
         if (
@@ -119,7 +120,11 @@ class JournalTable:
         self._roots.clear(invocation)
 
     def _retain(self, prefix: bytes, id: bytes, chunks: dict[bytes, bytes]) -> None:
-        """Increments a chunk's reference count. A new chunk is stored, and retains its children."""
+        """Adds a reference to a chunk.
+
+        If this is the first one, the chunk is stored and each of its children gains a reference
+        too.
+        """
         key = prefix + id
         count = self._counts.get(key) or 0
         self._counts.put(key, count + 1)
@@ -131,7 +136,11 @@ class JournalTable:
                 self._retain(prefix, child, chunks)
 
     def _release(self, prefix: bytes, id: bytes) -> None:
-        """Releases a reference to a chunk, and deletes unreferenced chunks recursively."""
+        """Removes a reference to a chunk.
+
+        If this was the last one, the chunk is deleted and each of its children loses a reference
+        too.
+        """
         key = prefix + id
         count = self._counts.get(key)
         if count is None:

@@ -41,21 +41,22 @@ class Memtable:
     def sorted_keys_from(
         self, table: int, lower: bytes, encode_key: Callable[[bytes], bytes]
     ) -> Iterator[bytes]:
-        """Yields the encoded keys of a plain table in ascending order, beginning at ``lower``."""
+        """Yields an ungrouped table's encoded keys in ascending order, beginning at ``lower``."""
         keys = self._sorted_keys(table, encode_key)
         return islice(keys, bisect_left(keys, lower), None)
 
     def sorted_keys_back(
         self, table: int, lower: bytes, upper: bytes, encode_key: Callable[[bytes], bytes]
     ) -> Iterator[bytes]:
-        """Yields a plain table's encoded keys within ``[lower, upper)``, in descending order."""
+        """Yields an ungrouped table's encoded keys in ``[lower, upper)``, in descending order."""
         keys = self._sorted_keys(table, encode_key)
         return reversed(keys[bisect_left(keys, lower) : bisect_left(keys, upper)])
 
     def next_key(self, table: int, lower: bytes, is_grouped: bool) -> bytes | None:
-        """Returns the first key or group at or after ``lower``.
+        """Returns a table's first buffered key at or after ``lower``, or None if there is none.
 
-        This works only for tables whose keys are stored without further encoding.
+        For a grouped table, the result is a group's key prefix. Keys are compared as they are, so
+        don't use this for a table that encodes its keys before storing them.
         """
         rows = self.groups[table] if is_grouped else self.rows[table]
         keys = self._ordered[table]
@@ -66,7 +67,7 @@ class Memtable:
         return keys[index] if index < len(keys) else None
 
     def _sorted_keys(self, table: int, encode_key: Callable[[bytes], bytes]) -> list[bytes]:
-        """Returns a plain table's encoded keys in sorted order.
+        """Returns an ungrouped table's encoded keys in sorted order.
 
         Keys are never removed from a memtable, so the list is cached and only new keys are added to
         it. This keeps paginated scans cheap.

@@ -62,7 +62,8 @@ def read_meta(env: KeyValueStore, fingerprint: bytes, partition: int) -> Meta:
 def drop_partial(env: KeyValueStore) -> None:
     """Deletes incomplete tables left by an interrupted copy.
 
-    Such tables have no metadata row, so the whole log would otherwise be replayed on top of them.
+    Such tables contain data but no metadata row. If they were kept, they would be mistaken for
+    empty tables, and the whole log would be replayed on top of them.
     """
     if env.get(META_KEY) is None and next(env.scan(_FIRST_KEY, _AFTER_KEYS), None) is not None:
         env.commit([(_FIRST_KEY, _AFTER_KEYS)], [], [])

@@ -22,7 +22,7 @@ from perdure.engine.tables.invocations import Result
 
 
 class Lock(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A virtual object's lock, which records its holder and the range of waiters in the inbox."""
+    """A virtual object's lock. Those waiting for it are queued in the ``inbox`` table."""
 
     holder: InvocationId
     acquired_at_ms: int
@@ -46,9 +46,10 @@ class WaitingMutation(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=Fa
 
 
 class WaitingQueue(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
-    """An inbox entry that waits for the object's lock on behalf of a flow control queue.
+    """A placeholder that waits for an object's lock on behalf of the calls in a pool's queue.
 
-    Exclusive calls in a scope wait in their pool's queue, rather than in the inbox itself.
+    Calls normally wait for the lock in the object's inbox. Exclusive calls that have a scope wait
+    in their pool's queue instead, so this entry represents that queue in the inbox.
     """
 
     # The queue's key in ``pools``.
@@ -59,14 +60,20 @@ Waiting = WaitingInvocation | WaitingMutation | WaitingQueue
 
 
 class StateEntry(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A state value and its full key, which is needed because row keys may be hashed."""
+    """A key-value pair in an object's state.
+
+    The key is repeated here because a long key is hashed when it is used in the table key.
+    """
 
     key: bytes
     value: bytes
 
 
 class InitialValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A state key's value as of the workflow's last ``continue_as_new``, or None if unset."""
+    """A saved value from a workflow's state, which a rerun uses to undo later changes.
+
+    ``value`` is what ``key`` held at the last ``continue_as_new``, or None if the key wasn't set.
+    """
 
     key: bytes
     value: bytes | None

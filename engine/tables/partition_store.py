@@ -107,7 +107,10 @@ class Flush:
 
 
 class PartitionStore(Layers):
-    """A partition's state: one attribute per table, and the LSNs applied and flushed so far."""
+    """Provides access to all of a partition's tables, each of which is an attribute.
+
+    It also tracks how much of the log has been applied, and how much of that has been flushed.
+    """
 
     def __init__(self, env: KeyValueStore, fingerprint: bytes, partition: int) -> None:
         super().__init__(env)
@@ -175,7 +178,10 @@ class PartitionStore(Layers):
         self.ruleset.clear()
 
     def reload(self) -> None:
-        """Discards the memtable and rereads the metadata and rules from newly copied tables."""
+        """Resets the in-memory state after the tables in LMDB have been replaced with a copy.
+
+        The memtable is discarded, and the metadata and rules are read again.
+        """
         invariant(self.frozen is None, "no flush is running", partition=self.opened_meta.partition)
         self.kv_store.refresh()
         self.active = Memtable(TABLE_COUNT)
@@ -230,7 +236,7 @@ class PartitionStore(Layers):
         return min((each for each in groups if each is not None), default=None)
 
     def _next_group(self, table: TableId, lower: bytes, upper: bytes) -> bytes | None:
-        """Like ``_next_of``, but searches a single table."""
+        """Returns the lowest object key prefix in ``[lower, upper)`` in one table, or None."""
         prefix = bytes([table])
         stored = next(self.kv_store.scan(prefix + lower, prefix + upper), None)
         keys = [stored[0][1:]] if stored is not None else []

@@ -115,7 +115,7 @@ class PoolTicket(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return self.order or flow.pools
 
     def current_pool(self, flow: FlowControl) -> str | None:
-        """Returns the pool being waited for, or None if all slots have been granted."""
+        """Returns the shared pool that the invocation is waiting for, or None if there is none."""
         pools = self.pools(flow)
         return pools[self.granted] if self.granted < len(pools) else None
 
@@ -141,7 +141,11 @@ EMPTY = Pool()
 
 @lru_cache(maxsize=4096)
 def pools_of(flow: FlowControl) -> tuple[bytes, ...]:
-    """Returns the nested pool keys for an invocation's scope and limit key, outermost first."""
+    """Returns the keys of the pools that an invocation's scope and limit key place it in.
+
+    The outermost pool comes first. For example, scope ``acme`` and limit key ``growth`` give
+    ``(b"acme", b"acme/growth")``.
+    """
     return path_of(f"{flow.scope}/{flow.limit_key}" if flow.limit_key else flow.scope)
 
 
@@ -180,7 +184,10 @@ def shared_queue(pool: str, service: str) -> bytes:
 
 
 def member_key(root: bytes, invocation: bytes) -> bytes:
-    """Returns a member's key in ``pool_members``, given a root pool such as ``@openai``."""
+    """Returns the ``pool_members`` key for an invocation that uses a shared pool.
+
+    ``root`` is the first segment of the pool's name, such as ``@openai``.
+    """
     return root + b"/" + invocation
 
 
@@ -220,10 +227,11 @@ def queue_and_line_of(row: Inboxed | Queued) -> tuple[bytes, int]:
 
 
 def branch_line(line: int) -> int:
-    """Returns the FIFO number that a queue's ancestors use for the queue's FIFO ``line``.
+    """Converts the number of a FIFO in a queue to the matching number in the queue's ancestors.
 
-    A queue numbers its FIFOs as described in ``line_of``. Branches and pools use the priority for
-    new invocations, and the priority plus ``STARTED`` for resuming ones.
+    Both have separate FIFOs for new and resuming invocations at each priority, but number them
+    differently. Queues use the scheme in ``line_of``. Branches and pools use ``priority`` for new
+    invocations and ``priority + STARTED`` for resuming ones.
     """
     return line >> 1 if line & 1 else (line >> 1) + STARTED
 
@@ -259,7 +267,10 @@ def pool_of_queue(key: bytes) -> bytes:
 
 
 def lock_of_queue(key: bytes) -> bytes | None:
-    """Returns the ``locks`` key for a queue of exclusive calls, or None for any other queue."""
+    """Returns the key of the object lock that a queue's calls need.
+
+    Returns None unless the queue holds exclusive calls.
+    """
     name = key.partition(_QUEUE_MARK)[2]
     return name if b"\0" in name else None
 
@@ -270,7 +281,10 @@ def root_of(key: bytes) -> bytes:
 
 
 def turn_key(key: bytes, line: int, position: int) -> bytes:
-    """Returns the ``pool_turns`` key for a position in a FIFO of a pool, branch or queue."""
+    """Returns the key under which an entry of a FIFO is stored in ``pool_turns``.
+
+    ``key`` is the pool, branch or queue that owns the FIFO, and ``line`` is the FIFO's number.
+    """
     return key + line.to_bytes(1) + position.to_bytes(8)
 
 

@@ -76,7 +76,10 @@ class RuleTable:
         self._replace(dict(sorted(rows.items())), changed)
 
     def _replace(self, rows: dict[str, RuleRow], changed: list[RuleRow]) -> None:
-        """Replaces the cached rows, and rebuilds the lookups for the row types in ``changed``."""
+        """Replaces the cached rows, and updates the dictionaries that are derived from them.
+
+        A dictionary is rebuilt only if ``changed`` contains a row of the type that it depends on.
+        """
         self.rows = rows
         version = rows.get(VERSION_KEY)
         self.version = version.version if isinstance(version, RulesVersion) else 0

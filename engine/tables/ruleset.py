@@ -4,8 +4,9 @@
 | --- | --- | --- |
 | ``book`` | kind and name, such as ``rule:acme/*`` | ``RuleRow`` |
 
-These rows are encoded as maps, both here and in the register that they are copied from. This lets
-an older node preserve unknown fields when it updates the register.
+Each partition copies these rows from the ``book`` register in the cluster's metadata. In both
+places, they are encoded as maps rather than arrays. This lets an older node preserve fields that it
+doesn't know when it updates the register.
 """
 
 from collections.abc import Iterable
@@ -129,7 +130,10 @@ class Connection(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, 
 class Subscription(
     msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="subscription"
 ):
-    """Calls the handler ``sink`` for each record in ``source``. Subscriptions are keyed by id."""
+    """A rule that calls a handler for each record from an external source, such as a Kafka topic.
+
+    ``sink`` names the handler. Subscriptions are keyed by id.
+    """
 
     source: str
     sink: str
@@ -195,7 +199,7 @@ def memberships_in(rows: dict[str, RuleRow]) -> dict[str, Membership]:
 def ranks_in(
     rules: Iterable[tuple[str, Rule]], memberships: Iterable[Membership]
 ) -> dict[str, int]:
-    """Returns each shared pool's position in the order in which slots are acquired.
+    """Returns each shared pool's rank, which determines the order in which slots are acquired.
 
     The keys are root pools, such as ``@openai``. Pools without a rank are omitted.
     """

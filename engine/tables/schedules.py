@@ -184,9 +184,10 @@ def schedule_address(name: str) -> InvocationId:
 
 
 def is_schedule_address(address: InvocationId) -> bool:
-    """Returns whether a caller's id is a ``schedule_address`` rather than a real invocation id.
+    """Returns whether a call's return address refers to a schedule rather than an invocation.
 
-    Only the length is checked, so this is also true for a ``source_partition_address``.
+    This only checks that the address is longer than an invocation id, so it also returns True for
+    the address of a source partition.
     """
     return len(address) > INVOCATION_ID_BYTES
 

@@ -92,5 +92,5 @@ def source_partition_address(subscription: str, source_partition: str) -> Invoca
 
 
 def split_source_partition_address(address: InvocationId) -> bytes:
-    """Extracts a source partition's table key from its address."""
+    """Extracts the ``sources`` key from an address built by ``source_partition_address``."""
     return address[INVOCATION_ID_BYTES:]

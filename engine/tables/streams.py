@@ -138,7 +138,11 @@ class Stream(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class StreamItem(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The content of one append: ``count`` bytes, or ``count`` comma-separated messages."""
+    """The content that one append added to a stream.
+
+    In a JSON stream, ``payload`` holds ``count`` comma-separated messages. In any other stream, it
+    holds ``count`` bytes.
+    """
 
     payload: bytes
     count: int
@@ -170,7 +174,7 @@ class StreamWriter(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 def media_type(content_type: str) -> str:
-    """Strips the parameters from a content type, because they may differ between appends."""
+    """Returns a content type without parameters such as ``charset``, which may vary by append."""
     return content_type.partition(";")[0].rstrip()
 
 
@@ -263,19 +267,21 @@ def step_of_chunk(chunk: str) -> tuple[int, int] | None:
 
 
 def discarded_call_suffix(call: str) -> bytes:
-    """Returns the ``stream_writers`` key suffix that blocks a call to ``perdure.Streams``.
+    """Returns the key suffix of the row that marks a call to ``perdure.Streams`` as discarded.
 
-    When a rerun discards such a call, it adds this row to the invocation's main stream so that the
-    call's append is rejected if it arrives later.
+    When a rerun discards such a call, the call's append may still be on its way. The rerun adds
+    this row to ``stream_writers``, under the invocation's main stream, so that the append is
+    rejected.
     """
     return b"d" + _fitted(call.encode(), _KEY_BYTES_MAX)
 
 
 def is_attempt_producer(suffix: bytes) -> bool:
-    """Returns whether a ``stream_writers`` key suffix is for a producer created by an attempt.
+    """Returns whether a ``stream_writers`` key suffix belongs to a handler attempt's producer.
 
-    Returns False for other kinds of row, and for the producers that represent calls to
-    ``perdure.Streams``.
+    A producer is a writer that numbers its appends so that duplicates can be detected. Calls to
+    ``perdure.Streams`` have producers too. This returns False for those, and for all other kinds of
+    row.
     """
     return suffix.startswith(b"p") and not suffix.startswith(producer_suffix(0, "inv_"))
 

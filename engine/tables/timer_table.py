@@ -45,10 +45,10 @@ class TimerTable:
         self.shared: Rows[int] = Rows(store, TableId.TIMERS, int)
 
     def begin_queues(self, lsn: int) -> None:
-        """Records that per-handler timer queues were enabled at ``lsn``.
+        """Switches from a single shared timer queue to per-handler queues, as of ``lsn``.
 
-        This keeps runs that were accepted earlier on the shared queue. If that queue is empty,
-        nothing is recorded, and all runs use the new queues.
+        If the shared queue still has timers, ``lsn`` is stored so that runs accepted before it keep
+        using that queue. Otherwise, all runs use the new queues.
         """
         if self.shared.scan(b"", 1):
             self._sequences.put(SHARED_TIMERS_UNTIL, lsn)

@@ -20,9 +20,10 @@ class OnConflict(IntEnum):
 
 
 class KeyHolder(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The invocation that holds a unique key, and the one that is waiting for it, if any.
+    """The invocation that holds a unique key, and the ``successor`` that is waiting for it, if any.
 
-    The ``successor`` has a ``Scheduled`` row, but its start timer is set only when it gets the key.
+    The successor waits in the ``Scheduled`` status. Its start timer isn't set until it gets the
+    key.
     """
 
     invocation: InvocationId

@@ -43,20 +43,25 @@ class Use(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 def handler_kind(kind: int) -> int:
-    """Converts a call's kind, which may be a ``ReusableKind``, to a ``HandlerKind``."""
+    """Returns the ``HandlerKind`` for a call.
+
+    Calls to reusable workflows carry a ``ReusableKind``, which is mapped to the equivalent kind of
+    workflow handler. Any other value is returned unchanged.
+    """
     if kind < ReusableKind.START:
         return kind
     return HandlerKind.WORKFLOW_RUN if kind == ReusableKind.START else HandlerKind.WORKFLOW_SHARED
 
 
 def latest_key(key_id: InvocationId) -> bytes:
-    """Returns the row key under which a workflow key's latest ``Use`` is stored."""
+    """Returns the key of the row that identifies the latest workflow to use a reusable key."""
     return key_id + b"k"
 
 
 def pending_key(key_id: InvocationId) -> bytes:
-    """Returns the key of the row that reserves a workflow key for a new workflow.
+    """Returns the key of the row that holds a new workflow's reservation of a reusable key.
 
-    The reservation lasts until no shared pool can reject the call that started the workflow.
+    A shared pool may reject the call that starts the workflow, so the reusable key is only reserved
+    until that call has been accepted.
     """
     return key_id + b"p"
