@@ -373,7 +373,10 @@ class AdminApplication:
         return self._warnings.attach(match.route, response, warnings)
 
     async def _serve(self, forwarded: ForwardRequest) -> Response:
-        """Handles a request from the forwarder, whether it originated here or on another node."""
+        """Routes and handles a request that ``LeaderForwarder`` has delivered to this node.
+
+        The client may have sent the request either to this node or to another one.
+        """
         return await self._handle(self._router.match(forwarded.method, forwarded.target), forwarded)
 
     async def _handle(

@@ -49,9 +49,10 @@ class GrantedPermissions(msgspec.Struct, kw_only=True):
 
 
 class KeyLimits(GrantedPermissions, kw_only=True):
-    """An API key's permissions and its request limits, which apply per port and node.
+    """An API key's permissions and request limits.
 
-    `rate` is in requests per second. `at_once` is the maximum number of concurrent requests.
+    `rate` is the maximum number of requests per second, and `at_once` is the maximum number of
+    concurrent requests. Each port of each node enforces these limits separately.
     """
 
     rate: Given[_Count] = UNSET
@@ -59,9 +60,10 @@ class KeyLimits(GrantedPermissions, kw_only=True):
 
 
 class Secret(msgspec.Struct, kw_only=True):
-    """One of an API key's secrets. `start` is the first few characters after the `pdk_` prefix.
+    """A description of one of an API key's secrets, without the secret itself.
 
-    `last_used_at` is accurate to a minute for the responding node, and to an hour for other nodes.
+    `start` is the first few characters after the `pdk_` prefix. `last_used_at` is accurate to a
+    minute if the secret was last used on the responding node, and to an hour otherwise.
     """
 
     start: str

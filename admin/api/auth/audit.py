@@ -90,7 +90,10 @@ async def export_audit_log(context: Context, request: Request) -> AuditPage:
 
 
 def _decode(raw_lines: list[bytes]) -> list[Line]:
-    """Decodes audit log lines. Malformed lines are skipped, and left for verification to report."""
+    """Decodes audit log lines, skipping any that are malformed.
+
+    Malformed lines are reported when the audit log is verified.
+    """
     lines = list[Line]()
     for line in raw_lines:
         with suppress(msgspec.DecodeError):

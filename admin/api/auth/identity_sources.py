@@ -36,7 +36,7 @@ _CHANGE_ERRORS = (400, 409, 415, 422, 503)
 
 
 class NewRule(GrantedPermissions, kw_only=True):
-    """A request to add a rule.
+    """A request to add an access rule to an identity source.
 
     The rule grants its permissions to callers that have all the claims in `when`, such as
     `{"groups": "shop"}`.
@@ -57,10 +57,13 @@ class IdentityRule(NewRule, kw_only=True):
 
 
 class SourceSettings(msgspec.Struct, kw_only=True):
-    """An issuer's settings, or the headers that a proxy uses to identify users.
+    """The settings of a token issuer or an authenticating proxy.
 
-    An issuer requires `url` and `audience`, which must match its tokens. Set `jwks_url` if it has
-    no discovery document, and `client_id` and `scope` to enable web UI sign-in.
+    For an issuer, `url` and `audience` are required, and must match the values in its tokens. Set
+    `jwks_url` if the issuer has no discovery document. Set `client_id` and `scope` to let users
+    sign in to the web UI.
+
+    For a proxy, the fields that end in `_header` name the headers that identify the user.
     """
 
     url: Given[str] = UNSET

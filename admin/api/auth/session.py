@@ -171,7 +171,10 @@ def note_sign_in(context: Context, request: Request, who: str, status: int) -> N
 
 
 def note_rejection(context: Context, request: Request, error: PerdureError) -> None:
-    """Audits a failed sign-in if ``error`` is an authentication or authorization error."""
+    """Records a rejected sign-in in the audit log.
+
+    Does nothing unless ``error`` is an authentication or authorization error.
+    """
     if context.audit is not None and isinstance(error, REJECTIONS):
         rejected = AuditedRequest(
             caller="", source=request.address, operation=REJECTED, subject=error.code

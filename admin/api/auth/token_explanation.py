@@ -25,8 +25,8 @@ class Token(msgspec.Struct):
 class RuleMatch(msgspec.Struct, kw_only=True):
     """The result of checking a token against one access rule.
 
-    `fits` is true if the rule matches. Otherwise, `missed` lists the claims that differ from
-    `when`.
+    `when` holds the claims that the rule requires, and `fits` is true if the token matches them
+    all. Otherwise, `missed` lists the claims that don't match.
     """
 
     when: dict[str, Any]

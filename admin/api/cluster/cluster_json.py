@@ -85,8 +85,10 @@ class Replica(msgspec.Struct, kw_only=True):
 class Partition(msgspec.Struct, kw_only=True):
     """A partition, with its replicas and the nodes that store its log.
 
-    `pinned` is the preferred leader. `waits_for` and `waits_because` describe what is blocking a
-    takeover. `is_moving` is true during a planned change of leader.
+    - `pinned` is the preferred leader.
+    - `waits_for` lists the nodes that a new leader is waiting for before it can take over, and
+      `waits_because` gives the reason.
+    - `is_moving` is true during a planned change of leader.
     """
 
     partition: Count

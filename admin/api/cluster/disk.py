@@ -12,11 +12,14 @@ ROUTES = Routes("node")
 
 
 class PartitionDisk(msgspec.Struct, kw_only=True):
-    """The file size of a partition's tables, and how much of it is live data.
+    """The disk space that a partition's tables use, and the progress of compacting them.
 
-    `is_compacting` is true while a compaction is requested or running, and `copied_bytes` is how
-    much live data it has copied. `failure` explains why the tables can't be compacted.
-    `is_migrating` is true until a compaction has converted the tables of an earlier release.
+    - `file_bytes` is the file size, of which `live_bytes` is data that is still in use.
+    - `is_compacting` is true if a compaction has been requested or is running.
+    - `is_migrating` is true if the tables are still in an earlier release's format. A compaction
+      converts them.
+    - `copied_bytes` is how much live data the compaction has copied so far.
+    - `failure` explains why the tables can't be compacted.
     """
 
     partition: Count

@@ -106,9 +106,10 @@ class TablesDifference(msgspec.Struct):
 class LogVerification(msgspec.Struct, kw_only=True):
     """The progress and results of verifying a log's replicas and the tables built from it.
 
-    `tables_failure` explains why the tables could not be compared. `is_passing` is true if the
-    problem is temporary: every missing record has already been applied to all tables, so the next
-    trim will resolve it.
+    If the copies of the tables could not be compared, `tables_failure` is the reason.
+
+    `is_passing` is true if the verification found only a temporary problem: records are missing,
+    but all tables have already applied them. The next trim of the log resolves this.
     """
 
     partition: Count
@@ -124,7 +125,11 @@ class LogVerification(msgspec.Struct, kw_only=True):
 
 
 class LogSeal(msgspec.Struct, kw_only=True):
-    """The result of sealing a segment: which replicas sealed it, and which didn't respond."""
+    """The result of sealing a log segment, which stops its leader from writing to it.
+
+    `sealed` lists the replicas that sealed the segment, and `absent` lists those that didn't
+    respond.
+    """
 
     partition: Count
     segment: Count
@@ -142,7 +147,10 @@ class RemainingReplica(msgspec.Struct):
 
 
 class RemainingTables(msgspec.Struct):
-    """A live node's copy of the tables, with the LSN of the last applied record."""
+    """A copy of a partition's tables that remains on a live node after disk loss.
+
+    `applied_lsn` identifies the last log record that was applied to it.
+    """
 
     name: str
     applied_lsn: Count
@@ -189,7 +197,7 @@ def log_json(part: PartitionStatus, status: ClusterStatus) -> Log:
 
 
 def log_detail(part: PartitionStatus, status: ClusterStatus) -> LogDetail:
-    """Returns a log's summary, plus its segments and unsafe closes."""
+    """Returns a log's summary, plus its segments and a list of any that were forced closed."""
     return LogDetail(
         **msgspec.structs.asdict(log_json(part, status)),
         chain=[_segment(segment, status) for segment in part.meta.chain],

@@ -1,9 +1,11 @@
 """Endpoints for inspecting, verifying, sealing and closing partition logs.
 
 A log is a chain of segments, and only the last one is open for writing. These endpoints don't edit
-the chain themselves. They trigger a leader takeover, which opens the next segment. They write to
-the metadata store only when an operator forces a segment closed after disk loss (an unsafe close),
-so that the takeover can proceed without the lost replicas.
+the chain themselves. Instead, they make a leader take over the log, and it opens the next segment.
+
+After disk loss, too few replicas may remain for a takeover. An operator can then force the segment
+closed without the lost replicas, which is called an unsafe close. This is the only case in which
+these endpoints write to the metadata store.
 """
 
 import asyncio
@@ -148,7 +150,10 @@ async def reconfigure_log(context: Context, request: Request) -> Response:
     "GET", "/perdure/logs/{partition}/unsafe-close", permission=Permission.OWN, errors=_CHANGED
 )
 async def examine_unsafe_close(context: Context, request: Request) -> LogUnsafeClose:
-    """Inspect what remains of an open segment after disk loss, and whether it can be closed."""
+    """Check whether a log's open segment can be forced closed after disk loss.
+
+    The response also shows what remains of the segment.
+    """
     plane = plane_of(context)
     logs, part = await _refreshed(context, request)
     examination = await _examine(plane, logs, part)
@@ -217,7 +222,10 @@ def _is_reopened(part: PartitionStatus, before: int) -> bool:
 
 
 async def _refreshed(context: Context, request: Request) -> tuple[LogMaintenance, PartitionStatus]:
-    """Returns the node's ``LogMaintenance`` and the requested partition's refreshed status."""
+    """Reloads the cluster's metadata, and looks up the partition named in the request.
+
+    Returns this node's ``LogMaintenance`` along with the partition's status.
+    """
     if context.cluster.control_plane is not None:
         find_partition(context.cluster.status(), request)
         await context.cluster.control_plane.membership.refresh()

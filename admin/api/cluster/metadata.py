@@ -1,4 +1,4 @@
-"""Read-only endpoints for the metadata store's status, registers and backups."""
+"""Read-only endpoints for inspecting and backing up the metadata store."""
 
 import base64
 

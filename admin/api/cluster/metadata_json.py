@@ -44,7 +44,7 @@ class Register(msgspec.Struct):
 
 
 class Registers(msgspec.Struct):
-    """Registers, sorted by key."""
+    """The metadata store's registers (versioned key-value entries), sorted by key."""
 
     registers: list[Register]
 

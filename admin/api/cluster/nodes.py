@@ -123,7 +123,7 @@ async def get_partition(context: Context, request: Request) -> Partition:
 
 @ROUTES.add("PATCH", "/perdure/nodes/{node}/drain", permission=Permission.RUN, errors=_CHANGED)
 async def drain_node(context: Context, request: Request) -> NodeDetail:
-    """Drain a node by moving its leaderships, tables and log records to other nodes."""
+    """Drain a node, so that other nodes take over its partitions, tables and log records."""
     plane = plane_of(context)
     seen = context.cluster.status()
     status = find_node(seen, request.parameters["node"])

@@ -27,7 +27,7 @@ _AT = "/perdure/cluster/split"
 
 
 class Split(msgspec.Struct):
-    """The latest split, and the current number of partitions.
+    """The current partition count, and the progress of the latest split to increase it.
 
     `phase` is `none`, `pausing`, `switching`, `committed`, `done` or `cancelled`. Calls are
     rejected during the `pausing`, `switching` and `committed` phases. `progress` describes the
@@ -83,7 +83,7 @@ async def start_split(context: Context, request: Request) -> Split:
 
 @ROUTES.add("DELETE", _AT, permission=Permission.OWN, errors=(409, 503))
 async def cancel_split(context: Context, request: Request) -> Split:
-    """Cancel the split that is in progress, and resume calls with the old partitions."""
+    """Cancel the partition split in progress, so that the old partitions accept calls again."""
     edited = await edit_register(
         context.metadata,
         SPLIT_KEY,

@@ -1,7 +1,8 @@
 """Merges the problems detected by each node, so that all nodes report the same status.
 
-Most problems can be derived from the registers and gossip. The rest are visible to only one node,
-so the node that receives the request collects them before grouping problems by cause.
+Any node can detect most problems, from the metadata store and from gossip. However, some problems
+are visible to only one node. The node that receives a status request therefore collects a report
+from each of the others, and then groups all the problems by cause.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -37,7 +38,10 @@ class NodeReport(msgspec.Struct):
 
 
 def own_report(status: ClusterStatus) -> Cluster:
-    """Returns this node's view of the cluster, with ungrouped problems for a peer to merge."""
+    """Returns this node's view of the cluster, for another node to merge with its own.
+
+    The problems aren't grouped by cause, because the other node does that after merging.
+    """
     name = status.name_of(status.seen_by)
     detected = sorted(detect_problems(status), key=lambda problem: problem.severity)
     listed = [problem_json(problem, name) for problem in detected]
@@ -77,9 +81,10 @@ def merged_status(
 
 
 def _with_silence(node: NodeStatus, reports: Mapping[NodeId, NodeReport]) -> NodeStatus:
-    """Returns ``node`` with ``silence`` set to the longest outage that any node has measured.
+    """Returns a copy of ``node`` with the best estimate of how long it has been unreachable.
 
-    A node that restarted during the outage has seen only part of it.
+    This is the longest time that any node reports, because an observer that restarted during the
+    outage has seen only part of it.
     """
     measured = [
         Silence(each.silent_ms, each.is_silence_exact)

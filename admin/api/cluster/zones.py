@@ -1,4 +1,7 @@
-"""Endpoints for configuring the zone quorum, and for continuing after the loss of a zone."""
+"""Endpoints for configuring the zone quorum, and for continuing after the loss of a zone.
+
+While the zone quorum is enabled, a log record is committed only once it is stored in two zones.
+"""
 
 import msgspec
 
@@ -24,7 +27,11 @@ _VOTERS = 3
 
 
 class ZoneQuorumChanged(msgspec.Struct):
-    """Whether records must reach two zones to be committed, and which zones store the log."""
+    """The result of enabling or disabling the zone quorum.
+
+    `state` shows whether a record must now be stored in two zones before it is committed. `zones`
+    lists the zones that store the log.
+    """
 
     state: str
     zones: list[str]
@@ -98,7 +105,10 @@ async def continue_in_zone(context: Context, request: Request) -> ZoneContinued:
 
 
 async def give_up_nodes(context: Context, lost: Nodes) -> None:
-    """Forcibly removes the ``lost`` nodes, first choosing new voters if any of them is a voter."""
+    """Forcibly removes the ``lost`` nodes from the cluster.
+
+    If any of them is a metadata voter, new voters are chosen first.
+    """
     plane = plane_of(context)
     if any(plane.membership.nodes[node].metadata is MemberState.VOTER for node in lost):
         await _move_metadata(context)

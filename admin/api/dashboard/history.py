@@ -71,10 +71,10 @@ class SlowInvocation(msgspec.Struct, kw_only=True):
 
 
 class Sampled(TimeSpent, kw_only=True):
-    """A breakdown of where time was spent, summed over `count` invocations of similar duration.
+    """A breakdown of how a group of sampled invocations spent their time.
 
-    The invocations are a sample. `duration_class` is the index of their bucket in the handler's
-    `durations` histogram.
+    The group has `count` invocations of similar duration, and each time is the sum over all of
+    them. `duration_class` is the index of their bucket in the handler's `durations` histogram.
     """
 
     duration_class: Count
@@ -166,7 +166,7 @@ async def get_history(context: Context, request: Request) -> History:
 
 
 async def _collect(context: Context, request: Request) -> History:
-    """Collects and merges the histories of all nodes."""
+    """Collects every node's statistics on finished invocations, and merges them."""
     local, viewer = _read(context, request), limited_viewer(request.caller)
     remote = await query_other_nodes(context, _HISTORY_AT, History, request.query, viewer)
     history = merge([local, *remote.results.values()])
@@ -175,7 +175,7 @@ async def _collect(context: Context, request: Request) -> History:
 
 
 def _read(context: Context, request: Request) -> History:
-    """Returns this node's history, limited to the handlers that the caller may see."""
+    """Returns this node's statistics on finished invocations, for handlers the caller may see."""
     now_ms, history = context.clock.now_ms(), context.activity.history
     is_day = request.get(RANGE) == "24h"
     step_ms, count = (COARSE_MS, COARSE_COUNT) if is_day else (FINE_MS, FINE_COUNT)
@@ -234,7 +234,10 @@ def _count(totals: HandlerTotals, history: HandlerHistory, start_ms: int) -> Non
 
 
 def _sampled(samples: Iterable[Sample], start_ms: int) -> list[Sampled]:
-    """Groups the samples taken since ``start_ms`` by duration, and sums each group's timings."""
+    """Sums up how the invocations sampled since ``start_ms`` spent their time.
+
+    Invocations in the same bucket of the duration histogram are combined into one entry.
+    """
     by_class: dict[int, Sampled] = {}
     for sample in samples:
         if sample.at_ms >= start_ms:

@@ -77,7 +77,8 @@ async def poll_forever(context: Context) -> None:
 async def _record_point(context: Context) -> None:
     """Adds the cluster's current in-flight invocation counts to this node's history.
 
-    Other leaders include their own histories in their responses, which are used to fill any gaps.
+    The counts come from the partition leaders. Each remote leader also sends its own history, from
+    which this node fills in any samples that it missed.
 
     Raises:
         PerdureError: A partition has no leader, or its leader runs an older release.
@@ -106,7 +107,11 @@ async def _shared_count(context: Context, partition: int) -> dict[PublicStatus, 
 
 
 async def _count(context: Context, partition: int) -> dict[PublicStatus, int]:
-    """Counts in-flight invocations by status, with the same cap as the overview."""
+    """Counts a partition's in-flight invocations by status.
+
+    For each stored status, counting stops at the partition's share of ``OVERVIEW_COUNT_MAX``, as it
+    does in the overview endpoint.
+    """
     store = store_of(context, partition)
     count_max = max(
         OVERVIEW_COUNT_MAX // context.gateway.partition_count, INSPECTION_ROWS_PER_ITERATION
@@ -131,7 +136,8 @@ def _shown_status(
 ) -> PublicStatus:
     """Maps an invocation's stored status to the status shown to users.
 
-    Only queued and invoked invocations need an extra lookup, to tell whether they are failing.
+    The stored statuses ``QUEUED`` and ``INVOKED`` don't say whether the invocation is failing, so
+    they require an extra lookup.
     """
     if status is Status.QUEUED and (row := store.invocations.get(id)) is not None:
         return status_of(row, None)

@@ -79,7 +79,10 @@ async def find_streams(context: Context, text: str, caller: Caller) -> list[tupl
 def find_in_partition(
     store: PartitionStore, text: str, caller: Caller
 ) -> Iterator[tuple[Kind, str]]:
-    """Yields a partition's matching schedules, pools and stream subscriptions."""
+    """Searches the names of a partition's schedules, pools and stream subscriptions for ``text``.
+
+    Yields the kind and name of the best matches that the caller may see.
+    """
     small = text.lower()
     schedules = map(split_schedule_key, _near(store.schedules, text))
     fitting = (name for name in schedules if small in name.lower())
@@ -94,7 +97,10 @@ def find_in_partition(
 
 
 def _best(names: Iterable[str], text: str) -> list[str]:
-    """Returns the top case-insensitive substring matches for ``text``, prefix matches first."""
+    """Returns up to ``FIND_KIND_MAX`` names that contain ``text``, ignoring case.
+
+    Names that start with ``text`` come first.
+    """
     small = text.lower()
     lowered = {name: name.lower() for name in names}
     fitting = (name for name, lower in lowered.items() if small in lower)

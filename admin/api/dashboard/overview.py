@@ -201,8 +201,9 @@ def _connected_workers(context: Context, viewer: Caller | None) -> list[Connecte
 async def _count(context: Context, partition: int, viewer: Caller | None) -> Totals:
     """Counts the unfinished invocations in a partition that this node leads, up to a limit.
 
-    If ``viewer`` is given, only the invocations visible to that caller are counted. That requires
-    reading each invocation's row, so counting stops at the limit on rows read.
+    If ``viewer`` is given, only the invocations visible to that caller are counted. Checking this
+    requires each invocation's row, so the limit is based on ``OVERVIEW_ROWS_MAX`` instead of
+    ``OVERVIEW_COUNT_MAX``.
     """
     store = store_of(context, partition)
     partitions = context.gateway.partition_count
@@ -248,10 +249,12 @@ async def _count(context: Context, partition: int, viewer: Caller | None) -> Tot
 def _inspect_holders(
     context: Context, tally: TotalsAccumulator, viewer: Caller | None
 ) -> list[Deadlock]:
-    """Annotates queues in ``tally`` with what their lock holders are doing, and returns deadlocks.
+    """Inspects the invocations that hold object locks or unique keys, and returns any deadlocks.
 
-    A deadlock is a cycle of invocations, each of which holds an object lock or unique key that
-    another is waiting for. At most ``_HOLDERS_MAX`` holders of each kind are inspected.
+    A deadlock is a cycle of invocations, each of which holds a lock or key that another is waiting
+    for. At most ``_HOLDERS_MAX`` holders of each kind are inspected.
+
+    This also updates the queues in ``tally`` to show what their lock holders are doing.
     """
     deadlocks: dict[tuple[str, ...], Deadlock] = {}
     reader = InvocationReader(context)
@@ -282,7 +285,10 @@ def _inspect_holders(
 
 
 async def _keys_back(store: PartitionStore, status: Status) -> AsyncIterator[list[bytes]]:
-    """Yields batches of status index keys, newest first, letting other tasks run in between."""
+    """Yields the index keys of the invocations that have ``status``, newest first.
+
+    The keys come in batches, and other tasks can run between batches.
+    """
     lower, before = bytes((status,)), bytes((status + 1,))
     while True:
         keys = list(islice(store.statuses.keys_back(lower, before), INSPECTION_ROWS_PER_ITERATION))
@@ -301,7 +307,10 @@ def _inspect(
     status: PublicStatus,
     session: SessionStatistics | None,
 ) -> None:
-    """Adds an invocation's service, deployment, failure and queue to the totals."""
+    """Adds an invocation to the totals by service, deployment and failure in ``tally``.
+
+    If the invocation is waiting for an unscoped object's lock, that object's queue is recorded too.
+    """
     failure, since_ms, failed_at_ms = None, 0, 0
     if session is not None and (session.is_backing_off or session.is_incompatible):
         failure, failed_at_ms = session.failure, session.last_start_at_ms

@@ -1,7 +1,8 @@
 """Global search, which looks up a term as an ID, object key, idempotency key or name.
 
-Search never scans invocations. It looks up the term as a key in each keyed service, and computes
-the ID that each handler would derive from it as an idempotency key.
+Search uses direct lookups, and never scans invocations. To find an object, it tries the term as a
+key in each keyed service. To find an idempotent call, it computes the invocation ID that the term
+would produce as an idempotency key for each handler, and looks up those IDs.
 """
 
 import asyncio
@@ -204,7 +205,7 @@ def _hits(names: Iterable[tuple[Kind, str]], text: str) -> list[Hit]:
 
 
 def _find_in_partition(context: Context, partition: int, text: str, caller: Caller) -> list[Hit]:
-    """Finds a partition's objects by exact key, and its other resources by substring."""
+    """Searches a partition for objects with the key ``text``, and for names that contain it."""
     hits = _hits(find_in_partition(store_of(context, partition), text, caller), text)
     if partition == partition_of(key_partition_key(text), context.gateway.partition_count):
         hits += _objects(context, context.registry.registry, text, caller)

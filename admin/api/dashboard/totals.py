@@ -70,8 +70,8 @@ class FailureGroup(msgspec.Struct, kw_only=True):
 class KeyQueue(msgspec.Struct, kw_only=True):
     """The queue of invocations waiting for one virtual object's lock.
 
-    `holder` is the ID of the invocation that holds the lock, `held_by` is its target, and `why`
-    briefly explains why it hasn't finished.
+    `holder` is the ID of the invocation that holds the lock, and `held_by` names the handler that
+    it is running. `why` briefly explains why that invocation hasn't finished.
     """
 
     service: str
@@ -131,7 +131,9 @@ class CountedInvocation(msgspec.Struct, frozen=True, kw_only=True):
 class TotalsAccumulator:
     """Builds one partition's ``Totals`` while its unfinished invocations are being scanned.
 
-    Every invocation is passed to ``count``. Those whose rows were read are also passed to ``add``.
+    Call ``count`` for every invocation, to update the totals by status. The other totals need the
+    invocation's row, which the scan reads only for a sample. Call ``add`` as well for each
+    invocation in that sample.
     """
 
     def __init__(self) -> None:
@@ -328,10 +330,11 @@ def _add_group(known: FailureGroup, other: FailureGroup) -> None:
 
 
 def _counts_of(group: FailureGroup) -> dict[str, int]:
-    """Returns the number of a failure group's invocations on each deployment.
+    """Returns how many of the invocations in ``group`` are on each deployment.
 
-    Older releases report only the group's total. That total is used if the group has a single
-    deployment. Otherwise, the missing counts are 0.
+    Nodes that run an older release send only the group's total, without this breakdown. If such a
+    group has a single deployment, the total is that deployment's count. If it has several, their
+    counts are unknown, and are returned as 0.
     """
     total = group.count if len(group.deployments) == 1 else 0
     return {id: group.by_deployment.get(id, total) for id in group.deployments}

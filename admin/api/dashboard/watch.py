@@ -97,8 +97,9 @@ async def _visible(context: Context, caller: Caller, topics: list[Topic]) -> lis
 async def events(change_feed: ChangeFeed, topics: list[Topic]) -> AsyncGenerator[bytes, None]:
     """Yields change notifications as server-sent events, with keep-alive comments when idle.
 
-    The ``overview`` and ``service`` topics change with every invocation, so the delay between
-    batches grows while they keep changing. A change to any other topic cuts the delay short.
+    Notifications are sent in batches. The ``overview`` and ``service`` topics change with every
+    invocation, so they are throttled: the longer they keep changing, the longer the delay between
+    batches. A change to any other topic cuts the delay short.
     """
     changed, is_urgent = asyncio.Event(), asyncio.Event()
 

@@ -51,7 +51,11 @@ ROUTES = Routes("deployments")
 
 
 class DeploymentUses(msgspec.Struct, kw_only=True):
-    """A deployment's remaining services and invocation count, and whether it can be removed."""
+    """What still depends on a deployment, and whether the deployment can be removed.
+
+    `latest_of` lists the services whose new calls are routed to it. `pinned_invocations` is the
+    number of unfinished invocations that need it.
+    """
 
     id: str
     latest_of: list[str]
@@ -94,7 +98,10 @@ class Uses(msgspec.Struct, frozen=True):
 
 
 class _PinnedCount(msgspec.Struct):
-    """The part of a leader's `DeploymentUses` response that is summed over all partitions."""
+    """The number of invocations in one partition that still need a deployment.
+
+    This is decoded from the `DeploymentUses` response of the partition's leader.
+    """
 
     pinned_invocations: int
 

@@ -41,7 +41,10 @@ class DeploymentUsage(msgspec.Struct, kw_only=True):
 
 
 async def count_uses(context: Context, partition: int) -> DeploymentUsage:
-    """Returns each deployment's invocation count in ``partition`` and its workers on this node."""
+    """Counts the unfinished invocations in ``partition`` that use each deployment.
+
+    The result also lists each deployment's workers, but only those connected to this node.
+    """
     uses = {
         id: DeploymentUse(id=id, unfinished=count, latest_of=[])
         for id, count in (await count_pinned(context, partition)).items()

@@ -57,7 +57,11 @@ async def retire(context: Context) -> None:
 
 
 async def _deployments_in_use(context: Context) -> set[str]:
-    """Returns the deployments that have pinned invocations, or workers connected to a leader."""
+    """Returns the IDs of the deployments that are still in use.
+
+    A deployment is in use if an unfinished invocation needs it, or if one of its workers is
+    connected to a partition's leader.
+    """
     count_local = partial(count_uses, context)
     parts = await query_partitions(
         context, DEPLOYMENTS_AT, DeploymentUsage, {}, read_local=count_local, wait_for_leader=True

@@ -32,7 +32,7 @@ class OldestStep(msgspec.Struct, kw_only=True):
 
 
 class ServiceLimit(msgspec.Struct, kw_only=True):
-    """A service's concurrency limit and number of running steps on one worker."""
+    """How many of a service's steps a worker is running, and how many it may run at once."""
 
     name: str
     running_steps: Count

@@ -78,12 +78,12 @@ class Erasure(msgspec.Struct, kw_only=True):
 
 
 class Redaction(msgspec.Struct):
-    """An internal request for a node to redact erased values and schedule a scrub of its files.
+    """An internal request for a node to remove erased data from its audit log, jobs and files.
 
-    `values` are the object keys and label values to remove from the audit log and from jobs. `lsns`
-    gives the erasure's log position in each partition, because a node knows this only for the
-    partitions that it replicates. The node removes the erased data from its files within
-    `delay_ms`.
+    - `values` lists the object keys and label values to redact from the audit log and from jobs.
+    - `lsns` gives the erasure's log position in each partition. Without it, a node would know the
+      position only for the partitions that it replicates.
+    - `delay_ms` is how long the node may wait before it removes the data from its files.
     """
 
     values: list[str]

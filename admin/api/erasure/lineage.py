@@ -19,10 +19,12 @@ class Lineage:
     """The set of invocations and objects being erased, which grows as descendants are found.
 
     Attributes:
-        erased: The IDs of those invocations, even expired ones, and the hashes of those objects.
-        shared: Invocations that combine several calls, and may hold data from an erased one.
+        erased: The set itself, as invocation IDs and object hashes (see ``hash_object``). It
+            includes invocations that have already expired.
+        shared: Invocations that combine several calls, and may hold data from an erased call.
         cleaned: Batches that haven't started, so the erased inputs can be removed from them.
-        has_dropped_links: Whether the current search has exceeded ``LINKS_MAX``.
+        has_dropped_links: Whether the current search has found more than ``LINKS_MAX`` links, and
+            so couldn't keep them all.
     """
 
     def __init__(self, objects: Iterable[ErasedObject]) -> None:
@@ -43,7 +45,10 @@ class Lineage:
         self._waiting_count, self.has_dropped_links = 0, False
 
     def add_erased(self, names: Iterable[str]) -> None:
-        """Marks the given invocation IDs or object hashes as erased, along with all descendants."""
+        """Adds invocations or objects to ``erased``, along with all their known descendants.
+
+        Each name is either an invocation ID or a result of ``hash_object``.
+        """
         pending = [*names]
         while pending:
             if (name := pending.pop()) not in self.erased:
@@ -52,11 +57,11 @@ class Lineage:
                     pending += self._follow(link)
 
     def add_link(self, link: ErasureLink) -> None:
-        """Adds the link's invocation to the erasure if it descends from anything erased.
+        """Adds the invocation that ``link`` describes to the erasure, if it has an erased ancestor.
 
-        Links arrive in any order, so each one is checked again when an invocation or object that it
-        refers to is added to the erasure. At most ``LINKS_MAX`` links are retained for this
-        purpose.
+        A link may arrive before its parent is known to be erased. It is therefore kept, and checked
+        again whenever an invocation or object that it refers to is added to the erasure. At most
+        ``LINKS_MAX`` links are kept.
         """
         names = {*link.origins, *link.callers, *(owner for _, owner in link.owners)}
         if link.workflow is not None:
@@ -75,12 +80,13 @@ class Lineage:
         return found
 
     def take_calls(self) -> tuple[list[ErasedCall], list[ErasedCall]]:
-        """Dequeues the descendants that are waiting to be erased, as two lists.
+        """Dequeues the descendants that are waiting to be erased, as lists ``(before, after)``.
 
-        Erase the first list before the invocations that match the request, because an interrupted
-        erasure can find descendants again only through their ancestors. Erase the second list
-        afterwards. Its calls are still being awaited, so if they were erased first, their callers
-        would resume and handle the failure.
+        Erase ``before`` first, then the invocations that match the request, and then ``after``.
+
+        Descendants normally go first, because an interrupted erasure can find them again only
+        through their ancestors. The exceptions, in ``after``, are calls that are still being
+        awaited. If they were erased first, their callers would resume and handle the failure.
         """
         calls = [*reversed(self._calls.items())]
         calls.sort(key=lambda item: item[1].has_started)  # so that a freed lock starts none of them
@@ -129,10 +135,11 @@ class Lineage:
         return bool(callers) and len(callers) == len(link.callers)
 
     def _may_hold(self, link: ErasureLink) -> bool:
-        """Returns whether a shared invocation may hold data from an erased caller.
+        """Returns whether an invocation with several callers may hold data from an erased caller.
 
-        A caller that has expired can no longer be traced to its object, so any caller with the same
-        partition key as an erased object counts too.
+        This errs on the side of True. Once a caller has expired, there is no record of which object
+        it ran on. Any caller that has the partition key of an erased object is therefore assumed to
+        have run on that object.
         """
         return any(
             id in self.erased or partition_key_of(parse_invocation_id(id)) in self._partition_keys

@@ -14,7 +14,7 @@ class ErasedObject(msgspec.Struct, frozen=True, order=True):
 
 
 class ErasedCall(msgspec.Struct, frozen=True, omit_defaults=True):
-    """An invocation found indirectly, through an erased invocation or workflow.
+    """An invocation that an erasure visits because it is related to something being erased.
 
     - `parent` is the erased invocation that caused this one.
     - `is_shared` is true if the invocation may have other callers.
@@ -31,13 +31,14 @@ class ErasedCall(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class ErasureStep(msgspec.Struct, kw_only=True):
-    """A request for a partition's leader to process the next batch of an erasure, from `cursor`.
+    """A request for a partition's leader to process one page of rows during an erasure.
 
     If `table` is set, the leader searches that table. Otherwise, it erases the invocations selected
     by `calls`, `object` or `label`, in that order of precedence.
 
-    `values` contains the label value and object keys being erased. `pools` lists the pools named
-    after those values.
+    - `cursor` is where the page starts. It comes from the previous response.
+    - `values` contains the label value and object keys being erased.
+    - `pools` lists the pools named after those values.
     """
 
     partition: Count
@@ -78,11 +79,12 @@ class ErasureLink(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class ErasedPage(msgspec.Struct, kw_only=True):
-    """A partition leader's response to an `ErasureStep`: what it found in one batch.
+    """A partition leader's response to an `ErasureStep`, with what it found in one page of rows.
 
-    `ids` are the invocations that the step erases. `callers`, `callees`, `object_calls`, `shared`,
-    `objects`, `workflows` and `pools` list what those invocations interacted with. `links` and
-    `warnings` come from searching a table.
+    A step that erases invocations lists them in `ids`. It also reports what they interacted with,
+    in `callers`, `callees`, `object_calls`, `shared`, `objects`, `workflows` and `pools`.
+
+    A step that searches a table reports its findings in `links` and `warnings`.
     """
 
     count: Count = 0

@@ -22,10 +22,12 @@ ROUTES = Routes("invocations")
 
 
 class NodeErasure(msgspec.Struct, kw_only=True):
-    """The locations on one node that may still contain erased data.
+    """The progress of removing erased data from one node's files.
 
-    `pending` gives the estimated completion time for each location, or null if it is unknown.
-    `lsns` gives the position of the last erasure in each of the node's partitions.
+    `pending` has an entry for each location that may still hold the data: `tables`, `log` or
+    `snapshots`. Its value is when the data is expected to be gone, or null if that is unknown.
+
+    `lsns` gives the log position of the last erasure in each of the node's partitions.
     """
 
     node: str

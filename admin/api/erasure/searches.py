@@ -44,9 +44,9 @@ V = TypeVar("V")
 
 
 class SearchContext(msgspec.Struct):
-    """The arguments of a search function, and the place where it collects its results.
+    """The inputs and results of searching one page of a partition's rows for data to erase.
 
-    A context covers one page of rows in one partition.
+    Each search function in this module takes a context, and adds its results to it.
     """
 
     store: PartitionStore
@@ -62,10 +62,10 @@ Search = Callable[[SearchContext], None]
 
 
 def find_links(search: SearchContext) -> None:
-    """Reads a page of invocations, and records how each of them is related to others.
+    """Reads a page of invocations, and records the parents of each in an ``ErasureLink``.
 
-    ``Lineage`` uses these links to find descendants. Invocations with the erased label are skipped,
-    because they match the erasure directly.
+    ``Lineage`` uses these links to find the descendants of erased invocations. An invocation that
+    has the label being erased needs no link, because the erasure finds it directly.
     """
     label = search.step.label
     for key, row in _read_page(search, search.store.invocations):
@@ -117,7 +117,10 @@ def find_schedules(search: SearchContext) -> None:
 
 
 def find_streams(search: SearchContext) -> None:
-    """Warns about streams that may still contain erased data, such as standalone streams."""
+    """Adds warnings about streams that may still contain the data after the erasure.
+
+    For example, a standalone stream belongs to no invocation, so it isn't deleted with one.
+    """
     for _, stream in _read_page(search, search.store.streams):
         owner = split_stream_name(stream.spec.name)
         if owner is None and mentions(stream.spec.name, search.step.values):
@@ -168,11 +171,14 @@ def _hash(partition_key: int, name: str) -> str:
 
 
 def _owners(sender: InvocationId, target: str | None) -> list[tuple[str, str]]:
-    """Returns ``(sender ID, object hash)`` pairs that identify the object ``sender`` ran on.
+    """Works out which object the calling invocation ``sender`` ran on.
 
-    ``target`` is the sender's handler, in the form ``Service/key/handler``. This normally gives one
-    pair, or none for a service without keys. Long targets are stored truncated and may have lost
-    their ``/handler`` part, so for those the whole text is also tried as ``Service/key``.
+    Returns ``(sender ID, object hash)`` pairs for ``ErasureLink.owners``. There is normally one
+    pair, or none if the sender's service has no keys.
+
+    ``target`` names the sender's handler, in the form ``Service/key/handler``. Long targets are
+    stored truncated, and may have lost their ``/handler`` part. For those, the whole text is also
+    tried as ``Service/key``.
     """
     text = target or ""
     names = [text.rpartition("/")[0]]
@@ -247,16 +253,20 @@ def _add_callers(
 
 
 def _as_invocation(caller: InvocationId, shared: InvocationId) -> InvocationId:
-    """Returns ``caller`` if it is an invocation ID, or otherwise the ID of the shared invocation.
+    """Returns the invocation ID that represents ``caller`` in ``ErasureLink.callers``.
 
-    This treats calls from schedules and subscriptions like calls from clients, which are already
-    recorded under the shared invocation's own ID.
+    ``shared`` is an invocation that combines several calls, and ``caller`` made one of them.
+    Schedules and subscriptions have no invocation ID, so ``shared`` stands in for them. Calls from
+    clients are already recorded in the same way.
     """
     return caller if len(caller) == len(shared) else shared
 
 
 def _read_page(search: SearchContext, table: Rows[V]) -> list[tuple[bytes, V]]:
-    """Returns the rows at the step's cursor, and sets the cursor of the next page."""
+    """Returns one page of rows from ``table``, starting at ``search.step.cursor``.
+
+    If there may be more rows, ``search.page.cursor`` is set to the start of the next page.
+    """
     rows = table.scan(parse_cursor(search.step), SEARCH_PAGE_ROWS)
     if len(rows) == SEARCH_PAGE_ROWS:
         search.page.cursor = table.after(rows[-1][0]).hex()

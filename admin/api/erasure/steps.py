@@ -65,10 +65,10 @@ _WRITERS = (HandlerKind.EXCLUSIVE, HandlerKind.WORKFLOW_SHARED)
 
 
 async def run_step(context: Context, step: ErasureStep) -> ErasedPage:
-    """Reads one page of rows and erases the matches. A dry run only reads them.
+    """Reads one page of a partition's rows, and erases those that ``step`` selects.
 
-    After the last page, this also erases the state of the step's object, if any, and waits for the
-    messages in the outbox to be delivered.
+    After the last page, this also erases the state of ``step.object``, if it is set. It then waits
+    for the partition's outgoing messages to be delivered. A dry run only reads the rows.
     """
     if step.partition >= context.gateway.partition_count:
         raise BadRequest(f"there is no partition {step.partition}")
@@ -101,8 +101,8 @@ async def run_step(context: Context, step: ErasureStep) -> ErasedPage:
 def _read_matches(search: SearchContext) -> None:
     """Finds a page of invocations by object or label, and queues the commands to erase them.
 
-    The newest invocations come first. If a lock holder were erased before the invocations queued
-    behind it, the next one would start running.
+    The newest invocations come first, so that those waiting for an object's lock are erased before
+    the one that holds it. Otherwise, the lock would be released and the next one would start.
     """
     store, step = search.store, search.step
     if (named := step.object) is not None:
@@ -198,10 +198,10 @@ def _describe(search: SearchContext, id: InvocationId, row: Invocation) -> None:
 
 
 def _is_use_erased(search: SearchContext, id: InvocationId) -> bool:
-    """Returns whether a shared handler's invocation belongs to a workflow run that is erased too.
+    """Returns whether a call to a workflow's shared handler belongs to a run that is being erased.
 
     A reusable workflow can run several times with the same key, and each run is called a "use".
-    This checks whether the use that the invocation belongs to has the label being erased.
+    This looks up the use that invocation ``id`` belongs to, and checks it for the erased label.
     """
     use = search.store.workflow_uses.get(id)
     row = None if use is None else search.store.invocations.get(use.id)
@@ -254,7 +254,7 @@ def _has_other_value(step: ErasureStep, call: CallInfo) -> bool:
 
 
 async def _wait_until_delivered(store: PartitionStore, partition_count: int) -> None:
-    """Waits until all messages that are currently in the outbox have been delivered.
+    """Waits until the messages that this partition has sent so far have all been delivered.
 
     Raises:
         PartitionUnavailable: A message wasn't delivered in time.

@@ -93,9 +93,10 @@ class Traversal:
         return False
 
     async def search_other_tables(self, *, dry_run: bool) -> None:
-        """Runs the searches in ``inventory.py`` on every table except ``invocations``.
+        """Erases or reports the matching data outside invocations, such as in pools and schedules.
 
-        Call this after the invocations have been erased.
+        This runs every search listed in ``inventory.py``, except that of the ``invocations`` table.
+        Call it after the invocations have been erased.
         """
         self.found.warnings |= self._link_warnings
         pools = sorted(self.found.pools)
@@ -110,10 +111,10 @@ class Traversal:
                         merge_page(self.found, page)
 
     async def find_kept(self, *, dry_run: bool) -> tuple[list[str], list[str]]:
-        """Returns ``(callers, shared)``, the IDs of related invocations that aren't erased.
+        """Finds the invocations that survive the erasure, but may hold copies of the erased data.
 
-        The first list has the callers of erased invocations. The second has invocations that an
-        erased call may have shared with other calls, such as batches.
+        Returns two lists of IDs. The first has the callers of erased invocations. The second has
+        invocations, such as batches, that may have combined an erased call with other calls.
         """
         shared = (self.found.shared - self._lineage.cleaned) | self._lineage.shared
         callers = self.found.callers
@@ -175,9 +176,10 @@ class Traversal:
         self._lineage.add_erased((*page.ids, *map(hash_object, page.workflows)))
 
     async def _look_up(self, ids: set[str]) -> tuple[set[str], set[str]]:
-        """Splits ``ids`` into ``(existing, absent)``.
+        """Checks which of the given invocations exist, and returns ``(existing, absent)``.
 
-        IDs in unreachable partitions are omitted, and a warning is added to ``found``.
+        If a partition is unreachable, its IDs appear in neither set, and a warning is added to
+        ``self.found``.
         """
         existing, absent = set[str](), set[str]()
         for chunk in _chunks(sorted(ids), ERASURE_PAGE_ROWS):

@@ -30,8 +30,8 @@ ROUTES = Routes("limits")
 class ListedCoalescing(CoalescingSettings, frozen=True, kw_only=True):
     """A handler's debounce or batch settings.
 
-    `modified_at` is set if an operator has overridden the settings in code. `problem` explains why
-    the settings have no effect.
+    `modified_at` is present if an operator has overridden the settings that the code declares. If
+    the settings have no effect, `problem` explains why.
     """
 
     service: str
@@ -68,9 +68,9 @@ async def list_gatherings(context: Context, request: Request) -> CoalescingList:
     errors=(400, 404, 415, 422, 501, 503),
 )
 async def put_gathering(context: Context, request: Request) -> ListedCoalescing:
-    """Configure debouncing or batching for new calls, overriding the settings in code.
+    """Configure debouncing or batching for new calls, overriding any settings declared in code.
 
-    With `off`, every call runs individually.
+    Set `off` to run every call individually.
     """
     service_name, name = request.parameters["service"], request.parameters["handler"]
     settings = read_settings(request.json(CoalescingSettings))

@@ -25,8 +25,8 @@ class LimitRule(msgspec.Struct, kw_only=True):
     - `burst` is how many invocations the rate limit allows to start together.
     - `queue` is the maximum queue length. Further calls are rejected with status 429.
     - `weight` is the pool's share of capacity, relative to its sibling pools.
-    - `rank` sets the order in which a call enters its shared pools.
-    - `idle` is the time after which waiting attempts are suspended.
+    - `rank` matters if a call belongs to several shared pools. It enters them lowest rank first.
+    - `idle` is how long an invocation may be idle before it is suspended to free its slot.
     """
 
     pattern: str
@@ -45,8 +45,8 @@ class ListedRule(LimitRule, kw_only=True):
     """A limit rule with its version and modification time.
 
     If the rule comes from code, `declared_by` lists the services that declare it. If an operator
-    has replaced such a rule, `overrides` lists those services instead. Removing the operator's rule
-    restores theirs.
+    has replaced such a rule, `overrides` lists those services instead. When the operator's rule is
+    removed, the rule from code applies again.
     """
 
     version: Count
@@ -56,11 +56,11 @@ class ListedRule(LimitRule, kw_only=True):
 
 
 class PoolMember(msgspec.Struct, kw_only=True):
-    """A membership, which counts calls to the matching handlers towards a shared pool.
+    """A setting that makes calls to certain handlers count towards a shared pool's limits.
 
-    `handlers` is a pattern such as `Agent/*`, and `pool` a template such as
-    `@openai/{header:x-tenant}`. `urgency` is a priority from 0 (highest) to 7 that overrides the
-    caller's.
+    - `handlers` is a pattern that selects the handlers, such as `Agent/*`.
+    - `pool` is a template for the pool's name, such as `@openai/{header:x-tenant}`.
+    - `urgency` is a priority from 0 (highest) to 7. It overrides the priority set by the caller.
     """
 
     handlers: str
@@ -114,7 +114,10 @@ def listed_rule(pattern: str, rule: Rule, declared: Rule | None = None) -> Liste
 
 
 def member_from(member: PoolMember) -> Membership:
-    """Converts a request body to a membership, which ``put_membership`` validates later."""
+    """Converts a request body to a shared pool membership.
+
+    The membership is validated later, by ``put_membership``.
+    """
     return Membership(
         handlers=member.handlers,
         pool=member.pool,
@@ -125,7 +128,7 @@ def member_from(member: PoolMember) -> Membership:
 
 
 def pool_member(membership: Membership) -> PoolMember:
-    """Converts a membership to its API representation."""
+    """Converts a shared pool membership to its API representation."""
     return PoolMember(
         handlers=membership.handlers,
         pool=membership.pool,

@@ -30,7 +30,7 @@ ROUTES = Routes("limits")
 
 
 class Limits(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A rule's limits. Without `concurrency`, concurrency is unlimited."""
+    """The concurrency limit that a rule sets. If `concurrency` is omitted, there is no limit."""
 
     concurrency: _Concurrency | None = None
 
@@ -129,7 +129,11 @@ async def delete_rules(context: Context, request: Request) -> list[str]:
 
 
 def _change(pattern: str, update: RuleToPut, known: dict[str, Rule]) -> RuleChange:
-    """Builds a rule change, preserving the fields that Restate's clients don't know about."""
+    """Converts a request from a Restate client to a change to the rule for ``pattern``.
+
+    These clients don't know about some settings, such as rate limits. If ``known`` already has a
+    rule for the pattern, those settings are copied from it.
+    """
     rule = msgspec.structs.replace(
         known.get(pattern, Rule()),
         concurrency=update.limits.concurrency,

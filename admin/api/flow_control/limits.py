@@ -59,10 +59,13 @@ _ROWS_PER_ITERATION = 1_000
 class PoolUse(msgspec.Struct, kw_only=True):
     """A pool's usage, limit and queue length.
 
-    A pool is a scope, a shared pool, or a key within either. `rule` is the pattern of the
-    applicable rule. `waits_for` is the pool that is blocking the queued invocations, which may be
-    this pool. `next_at` is when the rate limit allows the next start. If `is_held` is true, it is
-    instead the end of a hold requested with `RetryLater`.
+    A pool is a scope, a shared pool, or a key within either.
+
+    - `rule` is the pattern of the rule that applies to the pool.
+    - `waits_for` is the pool that is blocking the queued invocations. It may be this pool.
+    - `is_held` is true if the pool has been put on hold with `RetryLater`.
+    - `next_at` is when that hold ends. Without a hold, it is when the rate limit allows the next
+      invocation to start.
     """
 
     pool: str
@@ -155,7 +158,10 @@ async def remove_limit(context: Context, request: Request) -> None:
 async def _read_uses(
     store: PartitionStore, rules: Mapping[str, Rule], scope: str | None, now_ms: int
 ) -> list[PoolUse]:
-    """Returns a partition's busiest pools, optionally in one scope, reading them in batches."""
+    """Returns the usage of a partition's busiest pools, limited to ``scope`` if it is given.
+
+    The pools are read in batches, so that other tasks can run in between.
+    """
     uses: list[PoolUse] = []
     scope_key = scope.encode() if scope is not None else None
     lower = scope_key or b""

@@ -41,7 +41,10 @@ class ScanResult(msgspec.Struct, Generic[T], frozen=True):
 
 
 class _Scan:
-    """The scan state for one key. ``result`` is partial until the first scan finishes."""
+    """A cache entry, which holds a scan's latest result and the task that refreshes it.
+
+    ``result`` is partial until the first scan finishes.
+    """
 
     def __init__(self, initial: Any) -> None:
         self.result = initial
@@ -79,7 +82,7 @@ class _Scan:
 
 
 class BackgroundScans:
-    """Starts scans on demand and caches their results, evicting the least recently used."""
+    """Runs table scans in the background on demand, and keeps their results in an LRU cache."""
 
     def __init__(self) -> None:
         self._scans: dict[Hashable, _Scan] = {}
@@ -87,12 +90,13 @@ class BackgroundScans:
     async def read(
         self, key: Hashable, initial: T, progress: AsyncGenerator[T, None]
     ) -> ScanResult[T]:
-        """Returns the latest result for a key, waiting briefly for a refresh if it is stale.
+        """Returns the cached result for ``key``, waiting briefly for a new scan if it is stale.
 
         Args:
-            initial: The result before the scan has yielded one.
-            progress: Yields the result so far after each small piece of work. It is only started
-                if no scan is running for this key, and the last result is too old.
+            initial: The value to return until the first scan has yielded something.
+            progress: A generator that performs the scan, and yields the result so far after each
+                small piece of work. It is unused if the cached result is fresh, or if a scan is
+                already running for this key.
         """
         scan = self._find(key, initial)
         is_stale = scan.requested_at >= scan.fresh_until
