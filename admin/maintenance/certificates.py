@@ -100,7 +100,10 @@ class CertificateReader:
         self._checked: dict[CertificateFile, tuple[tuple[FileStamp, ...], str | None]] = {}
 
     def read(self) -> tuple[CertificateExpiry, ...]:
-        """Returns each file's expiry, using the last known value if the file is unreadable."""
+        """Returns when each certificate file expires.
+
+        If a file has become unreadable, its last known expiry time is used.
+        """
         now_ms = self._clock.now_ms()
         for file in self._files:
             try:

@@ -63,7 +63,10 @@ class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def has_tables(self) -> bool:
-        """True if the replica is running, and could lead once it has caught up."""
+        """True if the replica is running as a leader, candidate or follower.
+
+        Such a replica is able to lead the partition once it has caught up.
+        """
         return self.role in ("leader", "candidate", "follower")
 
 
@@ -175,7 +178,7 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def own(self) -> NodeStatus | None:
-        """The reporting node, or None if it has been removed from the cluster."""
+        """The node that produced this status, or None if it has been removed from the cluster."""
         return next((node for node in self.nodes if node.node == self.seen_by), None)
 
     def is_up(self, node: NodeStatus) -> bool:
@@ -183,7 +186,10 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
         return node.node == self.seen_by or not node.state.is_gone
 
     def name_of(self, node: NodeId) -> str:
-        """Returns the name of a current or former member, falling back to one such as "node 3"."""
+        """Returns the name of a current or former member of the cluster.
+
+        If the node is unknown, the result is a placeholder such as "node 3".
+        """
         for known in self.nodes:
             if known.node == node:
                 return known.value.name

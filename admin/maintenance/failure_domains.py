@@ -100,9 +100,12 @@ def down_domains(status: ClusterStatus) -> list[Domain]:
 def cut_off_domain(status: ClusterStatus) -> Domain | None:
     """Returns this node's zone or host if it appears to be cut off from the rest of the cluster.
 
-    That is the case if this node can't reach any node outside the domain, and the reachable nodes
-    make up a minority of the nodes, voters, zones or hosts. This node then can't tell whether the
-    others are down or have continued without it.
+    A zone or host appears to be cut off if both of the following are true:
+
+    - This node can't reach any node outside it.
+    - The reachable nodes are a minority, counted by nodes, metadata voters, zones or hosts.
+
+    This node then can't tell whether the others are down or have continued without it.
     """
     up, nodes = up_nodes(status), nodes_in_use(status)
     around = (each for each in find_domains(status) if status.seen_by in up and up <= each.nodes)

@@ -35,7 +35,8 @@ class Incompatibility(msgspec.Struct, frozen=True):
 class MissingHost(msgspec.Struct, frozen=True):
     """A group of invocations that are waiting for a worker on a specific host.
 
-    ``example`` and ``pools`` are looked up only for the hosts with the longest queues.
+    ``example`` identifies one of the invocations. Both ``example`` and ``pools`` are filled in only
+    for the hosts with the most waiting invocations.
     """
 
     host: str
@@ -78,7 +79,7 @@ def find_incompatibilities(sessions: Iterable[InvocationSession]) -> tuple[Incom
 
 
 def find_missing_hosts(waits: Iterable[HostWait]) -> tuple[MissingHost, ...]:
-    """Groups waiting invocations by host, longest queue first."""
+    """Groups invocations by the host that they are waiting for, with the largest group first."""
     counts, groups = Counter[str](), defaultdict[str, list[HostWait]](list)
     for wait in waits:
         counts[wait.host] += wait.count

@@ -69,7 +69,11 @@ class Verification(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def lacks_only(self, below_lsn: int) -> bool:
-        """Returns whether the only problem is that replicas lack records below ``below_lsn``."""
+        """Returns whether the only problem found is that some copies of old records are missing.
+
+        A record is old if its LSN is below ``below_lsn``. The result is False if no copies are
+        missing.
+        """
         lacking = [
             finding.upper
             for report in self.reports
@@ -190,11 +194,14 @@ class LogMaintenance:
         return result
 
     async def run(self, interval_ms: int, led: Callable[[], Mapping[int, PartitionMeta]]) -> None:
-        """Verifies the log of each partition returned by ``led`` periodically, until cancelled.
+        """Periodically verifies the logs of the partitions that this node leads, until cancelled.
 
-        An unreachable replica's records would appear to be missing, so such a result is discarded,
-        unless it also shows diverging records. A log is verified again soon if its result was
-        discarded, or if the problem that was found is probably transient.
+        ``led`` returns those partitions. If a replica is unreachable, its records appear to be
+        missing. The result is then discarded, unless it also shows that replicas disagree about a
+        record.
+
+        A log is normally verified every ``interval_ms``. It is verified again sooner if the result
+        was discarded, or if the problem that was found is probably transient.
         """
         compared: dict[int, float] = {}
         while True:
@@ -211,7 +218,11 @@ class LogMaintenance:
     async def _compare_in_background(
         self, partition: int, led: Callable[[], Mapping[int, PartitionMeta]]
     ) -> bool:
-        """Runs a throttled verification, and returns whether it recorded a result."""
+        """Verifies a partition's log, pausing between reads to limit the load.
+
+        Returns True if a result was recorded, and False if the verification was skipped, couldn't
+        be completed or was inconclusive.
+        """
         began_at_ms = self._clock.now_ms()
         meta = led().get(partition)
         if meta is None or partition in self._under_way:

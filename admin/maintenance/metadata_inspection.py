@@ -84,7 +84,7 @@ class MetadataInspector:
         self.latest = MetadataStatus()
 
     async def run(self) -> None:
-        """Refreshes ``latest`` periodically, until cancelled."""
+        """Polls the metadata store's health until cancelled, keeping the result in ``latest``."""
         while True:
             self.latest = await self.status()
             is_well = all(member.has_leader for member in self.latest.members)
@@ -92,7 +92,7 @@ class MetadataInspector:
             await asyncio.sleep(pause_ms / 1000)
 
     async def status(self) -> MetadataStatus:
-        """Asks all members for their status, and checks whether the registers can be read."""
+        """Asks the store's members for their status, and checks that its entries can be read."""
         members = (
             tuple(await self._store.member_statuses())
             if isinstance(self._store, ReplicatedStore)
@@ -126,9 +126,9 @@ class MetadataInspector:
         return _register(key, stored)
 
     async def backup(self) -> bytes:
-        """Returns a consistent snapshot of the registers, encoded as a backup file.
+        """Returns a consistent snapshot of the metadata store, encoded as a backup file.
 
-        Session secrets are left out.
+        The secrets for sign-in sessions are left out.
 
         Raises:
             MetadataUnavailable: The metadata can't currently be read.

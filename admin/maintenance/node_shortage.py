@@ -34,9 +34,10 @@ def missing_disks(status: ClusterStatus, part: PartitionStatus) -> tuple[Member,
 
 
 def is_log_unrecoverable(status: ClusterStatus, part: PartitionStatus) -> bool:
-    """Returns whether too few disks remain for a new leader to find the end of the log.
+    """Returns whether too few disks remain for a new leader to find the end of a partition's log.
 
-    This is derived from the registers, so all nodes agree, whichever of them is taking over.
+    The answer is derived from the cluster's shared metadata. Every node therefore reaches the same
+    conclusion, even if it isn't the one that is trying to become the leader.
     """
     opened = open_segment(part.meta)
     if opened is None or status.is_single_node:

@@ -55,7 +55,10 @@ def partition_problems(status: ClusterStatus) -> Iterator[Problem]:
 
 
 def replica_problems(status: ClusterStatus) -> Iterator[Problem]:
-    """Yields problems that only this node can see: blocked takeovers and broken tables."""
+    """Yields problems with this node's own replicas, which other nodes can't see.
+
+    Either the replica's tables are broken, or something prevents it from taking over as leader.
+    """
     waits, broken = dict[Wait, list[int]](), dict[str, list[int]]()
     for part in status.partitions:
         if part.waiting is not None and not is_log_unrecoverable(status, part):
@@ -76,10 +79,10 @@ def replica_problems(status: ClusterStatus) -> Iterator[Problem]:
 
 
 def _is_damaged(status: ClusterStatus, part: PartitionStatus) -> bool:
-    """Returns whether this node's replica of a partition is broken by an unreadable tables file.
+    """Returns whether this node's replica has an unreadable tables file that can be replaced.
 
-    A cluster node repairs this by fetching a new copy. A standalone node can't, so the result is
-    always False there.
+    A node in a cluster repairs such damage by fetching a new copy of the tables. A standalone node
+    can't do that, so the result is always False there.
     """
     reason = part.broken_because or ""
     return not status.is_single_node and reason.startswith(f"[{StoreUnreadable.code}]")
@@ -301,7 +304,10 @@ def _starting_nodes(status: ClusterStatus) -> tuple[str, ...]:
 
 
 def _is_blocked(status: ClusterStatus, part: PartitionStatus) -> bool:
-    """Returns whether too few of the open segment's nodes are up to form a write quorum."""
+    """Returns whether writes to a partition's log are blocked because too few of its nodes are up.
+
+    A write needs a quorum of the nodes that store the log's open segment.
+    """
     opened = open_segment(part.meta)
     if opened is None or status.is_single_node:
         return False
@@ -321,10 +327,11 @@ def _is_under_replicated(status: ClusterStatus, part: PartitionStatus) -> bool:
 
 
 def _has_no_spare(status: ClusterStatus, part: PartitionStatus) -> bool:
-    """Returns whether one more node failure would block log writes, even though spare nodes exist.
+    """Returns whether a log has no spare node to write to, even though the cluster has one.
 
-    That is the case if the cluster has more usable nodes than the replication factor, but the log's
-    open segment doesn't. Always returns False for an unreplicated log.
+    Records are written only to the nodes of the log's open segment. If the number of usable nodes
+    among them doesn't exceed the replication factor, one more failure would block writes. Always
+    returns False for an unreplicated log.
     """
     opened = open_segment(part.meta)
     storing = {node.node for node in status.nodes if node.value.may_store and status.is_up(node)}

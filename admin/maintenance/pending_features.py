@@ -1,4 +1,8 @@
-"""Features that are unavailable until all nodes are upgraded, or the upgrade is finalized."""
+"""Features that are unavailable until all nodes are upgraded, or the upgrade is finalized.
+
+Each feature requires a certain *apply version*, which is the version of the state machine that
+applies log records. The cluster can't use a version until every node supports it.
+"""
 
 from collections.abc import Callable, Iterator, Sequence
 
@@ -56,9 +60,10 @@ def features_after(version: int) -> list[str]:
 def find_held(held_version: int, nodes: Sequence[NodeMeta]) -> tuple[HeldBack, ...]:
     """Describes an upgrade that is on hold until an operator runs ``perdure cluster finalize``.
 
-    The result has one entry, for the apply version after ``held_version``. During the hold, even
-    upgraded nodes advertise ``held_version``, so the nodes that still need an upgrade are
-    identified by their release number instead.
+    Until then, the cluster stays on the apply version ``held_version``. The result has a single
+    entry, for the next version, which names the nodes that still need an upgrade. They are
+    identified by their release number, because even upgraded nodes advertise ``held_version``
+    during the hold.
     """
     return (HeldBack(held_version + 1, _not_upgraded(nodes), is_held=True),)
 
@@ -106,8 +111,9 @@ def held_back_problems(
 ) -> Iterator[Problem]:
     """Yields notes that list the unavailable features and the nodes that still need an upgrade.
 
-    ``starting`` names the live nodes that already run this release. A version that is waiting only
-    for those nodes isn't reported, because they are about to advertise their support for it.
+    A node that has just been upgraded may not have advertised its new version yet. To avoid a false
+    report, ``starting`` names the live nodes that already run this release. A version that is
+    waiting only for these nodes is skipped.
     """
     for hold in held_back:
         if hold.is_held:

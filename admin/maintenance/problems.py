@@ -1,7 +1,8 @@
-"""Problem detection, as shown by ``perdure cluster status``.
+"""Detects the problems that ``perdure cluster status`` shows.
 
-Each problem has a severity, a description and advice for the operator. ``problem_groups`` lists
-consequences below their causes, and the metrics count only the causes.
+Each problem has a severity, a description and advice for the operator. One problem often causes
+others, so the ``problem_groups`` module lists the consequences below their cause. The metrics count
+only the causes.
 """
 
 import math
@@ -129,7 +130,11 @@ def _of_this_node(status: ClusterStatus, name: str) -> Iterator[Problem]:
 
 
 def _of_access(status: ClusterStatus, name: str) -> Iterator[Problem]:
-    """Yields notes about credentials and open ports on the node called ``name``."""
+    """Yields security notes about the node called ``name``.
+
+    They cover clients that send invalid credentials, recorded request headers that may contain
+    credentials, and ports that accept remote requests without authentication.
+    """
     for address, times in status.findings.refused.items():
         yield Problem(
             Severity.NOTE,
@@ -154,7 +159,7 @@ def _of_access(status: ClusterStatus, name: str) -> Iterator[Problem]:
 
 
 def _of_access_files(status: ClusterStatus) -> Iterator[Problem]:
-    """Reports access files that differ between nodes, or are missing on some of them."""
+    """Warns if the ``auth.access-file`` differs between nodes, or is missing on some of them."""
     files, by_digest = status.findings.access_files, dict[bytes | None, list[str]]()
     for name in status.names_of(node.node for node in status.nodes if status.is_up(node)):
         by_digest.setdefault(files.get(name), []).append(name)
@@ -221,9 +226,10 @@ def _of_log_servers(status: ClusterStatus) -> Iterator[Problem]:
 
 
 def _of_idle_nodes(status: ClusterStatus) -> Iterator[Problem]:
-    """Reports that the cluster has too few partitions for every node to lead one.
+    """Yields a note if the cluster has too few partitions for every node to lead one.
 
-    Nothing is reported if all of the nodes are needed to hold a partition's replicas.
+    Nothing is reported unless there are also more nodes than replicas per partition, because every
+    node is otherwise needed to hold a replica.
     """
     nodes = {node.node: node.value for node in status.nodes}
     zones = [value.zone for value in nodes.values() if value.may_work]
@@ -287,10 +293,11 @@ def _of_snapshots(status: ClusterStatus) -> Iterator[Problem]:
 
 
 def _of_comparisons(status: ClusterStatus) -> Iterator[Problem]:
-    """Reports the findings of log verification.
+    """Reports the problems that were found by comparing the replicas of each log.
 
-    Each leader verifies its own logs. The top-level descriptions omit the partition, so that
-    findings from different nodes can be merged.
+    Each leader verifies only its own logs, so reports from several nodes have to be merged. To
+    allow that, a problem's description doesn't name the partition, which appears in its
+    ``consequences`` instead.
     """
     for check in status.findings.verified:
         for kind, (severity, what, advice) in _LOG_FINDINGS.items():

@@ -1,8 +1,11 @@
-"""Disaster recovery, which lets a cluster continue without permanently lost nodes.
+"""Disaster recovery, which lets a cluster continue after nodes have been permanently lost.
 
 ``perdure cluster recover`` first restores the metadata quorum. This module then removes the lost
-nodes, and permits an unsafe close of every log that can't continue otherwise. Each step is derived
-from the registers, so a recovery can be interrupted and repeated.
+nodes. If a log can't continue otherwise, the module also permits an *unsafe close*, which ends the
+log's open segment without a quorum.
+
+The next step is always determined from the metadata store, so an interrupted recovery can be run
+again.
 """
 
 from collections.abc import Sequence
@@ -31,7 +34,11 @@ if TYPE_CHECKING:  # a single node starts faster without this import
 
 
 class RecoveryPlan(msgspec.Struct, frozen=True):
-    """The nodes that are still to be removed, and the partitions that may lose records."""
+    """A plan for recovering from the permanent loss of nodes.
+
+    ``lost`` holds the nodes that still have to be removed, and ``at_risk`` lists the partitions
+    that may lose records.
+    """
 
     lost: Nodes
     at_risk: list[int]
@@ -49,8 +56,9 @@ async def plan_recovery(plane: "ControlPlane", names: Sequence[str]) -> Recovery
     """Plans a recovery from the loss of the named nodes. Nothing is modified.
 
     Raises:
-        MembershipRefused: A lost node responds, a survivor doesn't, or too much has been lost.
-        MetadataUnavailable: The registers can't be read.
+        MembershipRefused: One of the named nodes is still running, another node that has to take
+            part is down, or too much has been lost to recover.
+        MetadataUnavailable: The metadata can't currently be read.
     """
     membership, state = plane.membership, plane.detector.state
     await membership.refresh()

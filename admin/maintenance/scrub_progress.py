@@ -46,9 +46,9 @@ def estimate_wait_ms(
 
 
 def find_stuck_scrubs(node: NodeComponents) -> dict[ScrubTarget, str]:
-    """Finds the places from which erased data isn't being removed: tables, log or snapshots.
+    """Finds scrubs that are failing to remove erased data, or are long overdue.
 
-    Returns an explanation for each place whose scrub is failing or long overdue.
+    The result maps the target of each such scrub (the tables, log or snapshots) to an explanation.
     """
     overdue = dict[ScrubTarget, str]()
     for scrub_target, began_ms in node.scrubber.began_ms.items():

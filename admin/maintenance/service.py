@@ -1,6 +1,7 @@
 """The maintenance service, which runs a node's background checks and assembles its status.
 
-The admin API uses the service through ``access``, and the metrics through ``statistics``.
+The admin API uses ``MaintenanceService.access``, and the cluster metrics are read from
+``MaintenanceService.statistics``.
 """
 
 from collections.abc import Callable

@@ -78,11 +78,14 @@ class UnsafeCloser:
     async def allow(
         self, membership: Membership, partition: int, examined: UnsafeCloseAssessment, by: str
     ) -> PartitionMeta:
-        """Authorizes the next leader to close the segment, and returns the updated register.
+        """Authorizes the partition's next leader to close the open log segment without a quorum.
+
+        ``examined`` is the result of ``examine``, and ``by`` names the operator. Returns the
+        partition's updated metadata, which records the authorization.
 
         Raises:
-            UnsafeCloseRefused: The assessment forbids closing, or the segment is no longer open.
-            MetadataConflict, MetadataUnavailable: The register can't currently be written.
+            UnsafeCloseRefused: ``examined`` forbids closing, or the segment is no longer open.
+            MetadataConflict, MetadataUnavailable: The metadata can't currently be written.
         """
         if examined.refusal is not None:
             raise UnsafeCloseRefused(

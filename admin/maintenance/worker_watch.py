@@ -1,8 +1,10 @@
 """Polls the status of a node's workers, so that their problems can be reported.
 
-Status requests have no timeout, because the resulting stream resets would accumulate on a busy
-worker until its connection was closed. Instead, a request is cancelled when the worker misses
-pings. An open request would prevent the node from disconnecting an idle, frozen worker.
+Status requests deliberately have no timeout. Each timeout would reset an HTTP/2 stream, and on a
+busy worker these resets would accumulate until the connection was closed.
+
+Instead, a request is cancelled when the worker stops responding to pings. If the request stayed
+open, the node couldn't disconnect a frozen worker that is otherwise idle.
 """
 
 import asyncio

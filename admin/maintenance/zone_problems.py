@@ -61,7 +61,8 @@ _WITHOUT_ZONE_QUORUM = {
 def outage_problems(status: ClusterStatus) -> Iterator[Problem]:
     """Reports zones and hosts that are down.
 
-    If this node's own zone or host appears to be cut off, only that is reported.
+    If this node's own zone or host appears to be cut off from the cluster, that is reported
+    instead, because the others may still be running.
     """
     if (own := cut_off_domain(status)) is not None:
         yield _of_cut_off(status, own)
@@ -236,10 +237,11 @@ def _of_leader_zones(status: ClusterStatus) -> Iterator[Problem]:
 
 
 def _is_unavoidable(status: ClusterStatus, domain: Domain, risks: Risks) -> bool:
-    """Returns whether the risks of losing ``domain`` are inherent in having only two zones.
+    """Returns whether ``risks`` contains only outages that no two-zone cluster can avoid.
 
-    Even a well-configured cluster may stop when it loses one of two zones. Losing data or all of
-    the metadata voters is avoidable.
+    ``risks`` describes what would happen if ``domain`` were lost. Even a well-configured cluster
+    may stop when it loses one of its two zones. However, it shouldn't lose data or all of its
+    metadata voters, so the result is False in those cases.
     """
     is_one_of_two = domain.level == "zone" and len(find_zones(status)) == 2
     is_safe = status.cluster.zone_quorum is ZoneQuorum.ON and bool(risks)

@@ -1,6 +1,6 @@
 """Metrics for the cluster's status and for the transport between nodes.
 
-Of these, a single node reports only ``perdure_cluster_problems``.
+A standalone node reports only one of these metrics, ``perdure_cluster_problems``.
 """
 
 from collections.abc import Iterator, Sequence

@@ -1,8 +1,10 @@
 """The HTTP application on the node port: ``/health``, ``/ready`` and ``/metrics``.
 
-The port opens at the very start, because a node may wait hours for its cluster and a process
-supervisor must not restart it during that time. A scrape reads all statistics in one event loop
-iteration and renders them in a thread, so that it doesn't delay requests.
+A starting node may wait hours for its cluster. The port therefore opens at the very beginning of
+startup, so that a process supervisor sees that the node is alive and doesn't restart it.
+
+A scrape reads all statistics in one event loop iteration. It then renders them in a thread, to
+avoid delaying other requests.
 """
 
 import asyncio
@@ -31,10 +33,12 @@ _JSON = (b"content-type", b"application/json")
 
 
 class MetricsEndpoint:
-    """Serves liveness and readiness probes from the outset, and metrics once the node has started.
+    """Serves the node's liveness probe, readiness probe and metrics over HTTP.
+
+    The probes work while the node is still starting. Metrics are available once it has started.
 
     Args:
-        thread: Renders the metrics.
+        thread: The executor in which metrics are rendered.
         covers_machine: Whether probes and scrapes include the machine's other engine processes.
         sibling_sockets: The admin sockets of those processes.
     """

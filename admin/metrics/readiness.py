@@ -1,7 +1,7 @@
 """The readiness check, which decides whether a node has caught up with its cluster.
 
-A rolling update stops the next node as soon as this one is ready. By then, this node's metadata
-member, log and tables must be able to take over from that node.
+A rolling update stops the next node as soon as this one reports that it is ready. By then, this
+node must be able to take over, with its own copies of the metadata, log and tables.
 """
 
 from collections.abc import Iterator
@@ -17,10 +17,12 @@ _HAS_TABLES = ("leader", "candidate", "follower")
 def readiness_blockers(status: ClusterStatus, targets: dict[int, int]) -> Iterator[str]:
     """Yields the reasons why this node isn't ready, given its view of the cluster in ``status``.
 
-    ``targets`` maps each partition to the LSN that this node has to catch up to, which is the
-    leader's applied LSN when it was first observed. It is updated in place, so pass the same
-    dictionary on every call. Checking for a small lag wouldn't be enough, because even a few
-    missing records may be large.
+    In each partition, the node has to reach the LSN that the leader had applied when this check
+    first saw it. A small lag alone doesn't make the node ready, because even a few missing records
+    may be large.
+
+    ``targets`` remembers these LSNs by partition. It is updated in place, so pass the same
+    dictionary on every call.
     """
     own = status.own
     if own is None:

@@ -1,4 +1,4 @@
-"""Omits the time series of deleted resources from scrapes.
+"""Hides the metrics of deleted resources, such as services and hooks, from scrapes.
 
 The counters stay in memory, so they resume from their old values if a name is reused.
 """

@@ -1,8 +1,9 @@
-"""Access path selection for invocations: chooses a table or index and builds rows from it.
+"""Chooses the table or index from which a SQL statement reads invocations, and builds the rows.
 
-All scans in a statement use the same table or index, so that no row appears twice. Fetching a row
-through an index costs more than reading it in a table scan, so an index is used only if it narrows
-the scan, provides the requested order or covers all the required columns.
+Fetching a row through an index costs more than reading it in a table scan. An index is therefore
+used only if it narrows the scan, provides the requested order or contains all the required columns.
+
+All scans in a statement use the same table or index, so that no row appears twice.
 """
 
 from collections.abc import Callable, Iterator
@@ -150,10 +151,11 @@ def _table_for(names: StatusNames, need: ScanRequirements, scan: Restriction) ->
 def _split_by_object(
     names: StatusNames, view: ReadView, need: ScanRequirements, ranges: list[Range]
 ) -> list[Range]:
-    """Splits a service's ranges by object if the statement sorts or filters by time.
+    """Splits ranges of the ``targets`` index into one range per virtual object, if necessary.
 
-    The ``targets`` index is sorted by time only within each object. Falls back to the ``statuses``
-    index if the service has too many objects.
+    The index is sorted by creation time only within each object, so a statement that sorts or
+    filters by time has to read each object separately. If there are too many objects, the result
+    consists of ranges of the ``statuses`` index instead.
     """
     scan = need.scans[0]
     span = creation_span(scan)
@@ -220,9 +222,10 @@ def _row_from_target_key(view: ReadView, raw: RawRow) -> InvocationRow | None:
 
 
 def _row_with_object_key(view: ReadView, raw: RawRow) -> InvocationRow | None:
-    """Builds a row from an index entry, falling back to the table if the object key is empty.
+    """Builds an invocation's row, including its object key, from a ``targets`` index entry.
 
-    The index can't distinguish an object with an empty key from a plain service, which has no key.
+    In the index, an object with an empty key looks the same as a plain service, which has no key.
+    Such a row is read from the ``invocations`` table instead.
     """
     row = _row_from_target_key(view, raw)
     return row if row is None or row.key else _row_by_target(view, raw)

@@ -82,9 +82,10 @@ class Table:
                 scan.close()
 
     def local_batches(self, columns: Sequence[str], condition: Any) -> Iterator[Any]:
-        """Yields batches of this node's matching rows.
+        """Yields batches of the rows on this node that match ``condition``.
 
-        Yields None for a batch without matches, so that the caller can check its deadline.
+        If a whole batch is filtered out, None is yielded in its place. This gives the caller a
+        chance to check its deadline.
         """
         view, source = self.view, self.source
         if view is None:

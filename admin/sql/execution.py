@@ -132,7 +132,11 @@ def plan(
 
 
 def _optimize(context: Any, text: str, tables: dict[str, Table]) -> tuple[Any, list[Scan]]:
-    """Plans a read-only statement, and returns its DataFrame and its scans of ``tables``."""
+    """Plans the SQL statement ``text``, which must be read-only.
+
+    Returns DataFusion's DataFrame for the statement, and the scans in the optimized plan that read
+    one of ``tables``.
+    """
     read_only = (
         datafusion.SQLOptions()
         .with_allow_ddl(False)

@@ -178,7 +178,10 @@ def _public_status(r: InvocationRow) -> PublicStatus:
 
 
 def _canonical_id(r: InvocationRow) -> str:
-    """Returns an id that stays unique even if a later invocation reuses the idempotency key."""
+    """Returns the invocation's ID, followed by the LSN at which it was accepted.
+
+    Unlike the ID alone, this stays unique if a later invocation reuses the idempotency key.
+    """
     return f"{format_invocation_id(r.id)}_{r.row.spec.accepted_lsn}"
 
 

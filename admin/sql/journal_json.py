@@ -41,7 +41,10 @@ def entry_type(entry: Entry) -> str:
 
 
 def entry_name(entry: Entry) -> str | None:
-    """Returns a command's name, which may be empty, or None for a notification."""
+    """Returns the name of a journal entry, or an empty string if it is unnamed.
+
+    Only commands can have names, so the result is None if the entry is a notification.
+    """
     if not is_command(entry.type):
         return None
     message = _decode(entry)

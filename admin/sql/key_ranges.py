@@ -199,7 +199,8 @@ def _prefix_in_scope(scope: str, service: str) -> bytes:
 def requested_ids(need: ScanRequirements, column: str = "id") -> list[InvocationId] | None:
     """Returns the invocation IDs in a statement's ``=`` and ``IN`` filters on ``column``.
 
-    Returns None if any scan of the table has no such filter, and so may need any invocation.
+    A statement may scan the same table several times. If any of these scans has no such filter, the
+    statement isn't limited to specific IDs, and the result is None.
     """
     ids: list[InvocationId] = []
     for scan in need.scans:
@@ -247,7 +248,10 @@ def _texts_of_column(equalities: Values, column: str) -> list[str] | None:
 
 
 def texts_in(values: Iterable[object]) -> list[str]:
-    """Returns the sorted strings in ``values``. Other types can't match a text column."""
+    """Returns the strings among a filter's ``values``, in sorted order.
+
+    Values of other types are dropped, because they can't match a text column.
+    """
     return sorted(value for value in values if isinstance(value, str))
 
 

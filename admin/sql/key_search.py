@@ -1,8 +1,10 @@
-"""A skip scan that finds objects by key when the service isn't known.
+"""Finds virtual objects by key when a SQL statement doesn't specify their service.
 
-An object's rows share a key prefix, called its group, that starts with the service name. A
-partition's services can therefore be enumerated with one lookup each instead of a full scan. Unless
-the filters specify a scope, the object may be in any partition.
+The storage keys of an object's rows share a prefix, called the object's *group*, which starts with
+the service name. The search can therefore jump from one service to the next with a single lookup,
+instead of reading every row. This technique is known as a skip scan.
+
+Unless the statement filters by scope, the object may be in any partition.
 """
 
 from collections.abc import Iterable, Sequence

@@ -34,9 +34,9 @@ def label_ranges(scan: Restriction, partitions: Collection[int]) -> list[list[Ra
 
 
 def narrowest(view: ReadView, choices: Sequence[list[Range]]) -> list[Range]:
-    """Returns the list of ranges that contains the fewest keys.
+    """Returns the item of ``choices`` whose key ranges contain the fewest rows.
 
-    The candidates are scanned in lockstep until one runs out, so large ones aren't read in full.
+    The choices are scanned side by side until one of them ends, so large ones aren't read in full.
     """
     if len(choices) == 1:
         return choices[0]

@@ -78,7 +78,10 @@ class LocalTables:
         return LocalSnapshot(snapshots, sessions, self._rules())
 
     def _rules(self) -> Mapping[str, Rule]:
-        """Returns the cluster's latest limit rules, which partitions may not have adopted yet."""
+        """Returns the cluster's latest rules for concurrency and rate limits.
+
+        Each partition keeps its own copy of the rules, which may be older.
+        """
         source = self._partitions[0].leader.rule_source if self._partitions else None
         return source.ruleset.rules if source is not None else {}
 

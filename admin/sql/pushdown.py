@@ -232,7 +232,7 @@ def _compared(operator: str, time_ms: int) -> Span:
 
 
 def _is_never_true(condition: Any) -> bool:
-    """Returns whether the optimizer folded ``condition`` into a constant other than true."""
+    """Returns whether the optimizer has reduced ``condition`` to a constant false or NULL."""
     if not isinstance(_variant(condition), ast.Literal):
         return False
     value = condition.python_value()

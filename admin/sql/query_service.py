@@ -101,7 +101,10 @@ class QueryLimits(msgspec.Struct, frozen=True):
 
 
 class QueryStatistics(msgspec.Struct, frozen=True):
-    """The number of running and queued statements, and totals since the node started."""
+    """Statistics about this node's SQL statements.
+
+    ``running`` and ``waiting`` are current counts. The others are totals since the node started.
+    """
 
     running: int
     waiting: int

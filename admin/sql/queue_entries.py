@@ -136,9 +136,10 @@ def _statuses_of(scan: Restriction) -> set[Status]:
 
 
 def _with_id(scan: Restriction) -> dict[str, frozenset[object]]:
-    """Returns the scan's equality filters that also apply to the ``invocations`` table.
+    """Translates a scan's equality filters on queue entries to filters on invocations.
 
-    These are the filters on ``partition_key`` and ``entry_id``. The latter is renamed to ``id``.
+    Only the filters on ``partition_key`` and ``entry_id`` carry over, and ``entry_id`` is renamed
+    to ``id``.
     """
     names = {"entry_id": "id", "partition_key": "partition_key"}
     return {names[name]: values for name, values in scan.equal.items() if name in names}

@@ -36,8 +36,9 @@ class StagedQueue(NamedTuple):
 def staged_ranges(need: ScanRequirements, count: int) -> list[Range]:
     """Returns the key ranges to read for ``sys_vqueue_meta``.
 
-    They cover all queues, plus a part of the ``statuses`` index for each count that the statement
-    uses, such as ``num_running``.
+    The ranges always cover all queues. Columns such as ``num_running`` are computed by counting
+    entries in the ``statuses`` index, so the relevant part of that index is added for each such
+    column that the statement uses.
     """
     statuses = {
         status for name, status in _COUNTED.items() if need.columns is None or name in need.columns

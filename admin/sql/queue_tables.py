@@ -1,7 +1,8 @@
 """Rows of ``sys_rules``, ``sys_user_limits`` and ``sys_scheduler``.
 
-Only non-empty queues are listed. In addition to the queues within scopes, the inbox of each
-unscoped object is presented as a queue.
+Queues normally belong to a scope. A virtual object outside any scope has an inbox instead, where
+invocations wait for its lock, and that inbox is also presented as a queue. Empty queues aren't
+listed.
 """
 
 from collections import Counter
@@ -44,7 +45,10 @@ _INBOX_POSITIONS_MAX = 64  # How far to search an inbox for its first invocation
 
 
 class Limit(NamedTuple):
-    """A row of ``sys_user_limits``: the usage of one scope or limit key, and its rule."""
+    """A row of ``sys_user_limits``, which describes one scope or limit key.
+
+    It holds the current usage, and the rule that sets the limit, if there is one.
+    """
 
     parts: list[str]
     usage: int

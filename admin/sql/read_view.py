@@ -1,7 +1,10 @@
-"""A statement's read view: snapshots, running sessions, the registry and remote nodes.
+"""The read view, which holds the point-in-time data that one SQL statement reads.
 
-A view is created on the event loop and read from threads. Scans sleep at regular intervals so that
-the event loop can acquire the GIL, and they stop when the statement is cancelled.
+A view consists of table snapshots, the in-memory state of active invocations (their sessions), the
+service registry, and handles to the statement's views on other nodes.
+
+It is created on the event loop and read from threads. Scans sleep at regular intervals so that the
+event loop can acquire the GIL, and they stop when the statement is cancelled.
 """
 
 import threading
@@ -54,7 +57,9 @@ class RemoteScan(Protocol):
     """A scan that another node runs."""
 
     def chunks(self) -> Iterator[bytes]:
-        """Yields serialized batches. This blocks, so it must be called in a thread.
+        """Yields the scan's rows as serialized Arrow batches.
+
+        This blocks while waiting for the other node, so it must not be called on the event loop.
 
         Raises:
             PerdureError: The scan failed.
@@ -75,7 +80,7 @@ class RemoteNode(Protocol):
         ...
 
     def scan(self, request: ScanRequest) -> RemoteScan:
-        """Starts a scan. This method is thread-safe."""
+        """Starts a table scan on the remote node. This method is thread-safe."""
         ...
 
     def cancel(self) -> None:
@@ -186,7 +191,11 @@ class ReadView:
             count = min(2 * count, QUERY_SCAN_ROWS)
 
     def _run(self, range_: Range, is_descending: bool, count: int) -> Iterator[RawRow]:
-        """Yields the rows of an index range, read in batches that start at ``count`` and grow."""
+        """Yields the rows in a range of an index, in ascending or descending key order.
+
+        The first read fetches ``count`` rows, and each later read twice as many as the one before,
+        up to ``QUERY_SCAN_ROWS``.
+        """
         partition, lower, upper = range_
         snapshot = self._snapshots[partition]
         scan = snapshot.scan_back if is_descending else snapshot.scan

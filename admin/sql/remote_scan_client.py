@@ -82,7 +82,10 @@ class RemoteReadView:
         return RunningRemoteScan(self, message)
 
     def request_chunk(self, request: Request[ScanChunk]) -> "concurrent.futures.Future[ScanChunk]":
-        """Sends ``request`` and returns a future for the chunk. This method is thread-safe."""
+        """Asks the remote node for a chunk of a scan's result, and returns a future for it.
+
+        This method is thread-safe.
+        """
         return asyncio.run_coroutine_threadsafe(self._send_in_time(request), self._loop)
 
     def close_scan(self, request: OpenScan) -> None:

@@ -13,7 +13,11 @@ _Values = dict[str, tuple[str, ...]]  # Each value is JSON-encoded.
 
 
 class Conditions(msgspec.Struct, frozen=True, array_like=True):
-    """The wire format of ``key_ranges.Restriction``. An open-ended span's upper bound is None."""
+    """The filters of one scan (a ``key_ranges.Restriction``), as they are sent to another node.
+
+    ``spans`` holds time intervals as ``(lower, upper)`` pairs. ``upper`` is None if an interval has
+    no end.
+    """
 
     equal: _Values
     unequal: _Values
@@ -79,13 +83,13 @@ class CloseScan(Message, frozen=True, tag=0x0606):
 
 
 class CloseReadView(Message, frozen=True, tag=0x0607):
-    """Closes the view after the statement has finished or been cancelled."""
+    """Tells a node to close a read view, because its statement has finished or been cancelled."""
 
     ticket: int
 
 
 def pack_scans(need: ScanRequirements) -> tuple[Conditions, ...]:
-    """Converts the restrictions in ``need`` to their wire format."""
+    """Converts the filters of each scan in ``need`` to the form that is sent to other nodes."""
     return tuple(
         Conditions(
             _pack_values(scan.equal),

@@ -8,7 +8,7 @@ from enum import Enum
 
 
 class Kind(Enum):
-    """A column type. The values are the type suffixes used in ``_TABLES``."""
+    """The type of a SQL column. Each value is the type's name in the ``_TABLES`` definitions."""
 
     TEXT = "text"
     U32 = "u32"

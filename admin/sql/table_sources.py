@@ -95,7 +95,7 @@ def _no_ranges(need: ScanRequirements, partition_count: int) -> list[Range]:
 
 
 def _all_of(table: TableId) -> Callable[[ScanRequirements, int], list[Range]]:
-    """Returns a ``ranges`` function that always scans the entire table."""
+    """Returns a function for ``Source.ranges`` that ignores filters and selects the whole table."""
     return lambda need, partition_count: whole_tables(table, range(partition_count))
 
 
@@ -121,7 +121,8 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
     def partitions(self, need: ScanRequirements, partition_count: int) -> set[int]:
         """Returns the partitions that may contain the required rows.
 
-        The set is empty for registry tables, because every node has a copy of the registry.
+        The set is empty if the table's rows come from the service registry, because every node has
+        its own copy of the registry.
         """
         if self.session_partitions is not None:
             return self.session_partitions(need, partition_count)
@@ -447,14 +448,20 @@ class _SubscriptionRow(NamedTuple):
 
 
 def _subscription_ranges(need: ScanRequirements, partition_count: int) -> list[Range]:
-    """Returns the ranges that hold the built-in subscription service's state."""
+    """Returns the key ranges in which stream subscriptions are stored.
+
+    Each subscription is kept in the state of a built-in virtual object.
+    """
     table = bytes([TableId.STATE])
     lower, upper = key_range(SERVICE, "")
     return [Range(number, table + lower, table + upper) for number in range(partition_count)]
 
 
 def _subscription_row(key: str, entry: StateEntry) -> _SubscriptionRow | None:
-    """Decodes a subscription from a state entry. Returns None for entries that hold cursors."""
+    """Decodes a stream subscription from a state entry of the virtual object that stores it.
+
+    Returns None for the object's other entries, which hold the consumer's read positions.
+    """
     if entry.key != MAIN.encode():
         return None
     return _SubscriptionRow(key, decode_subscription(entry.value))

@@ -57,7 +57,7 @@ def last_failure(failure: AttemptFailure) -> str:
 
 
 def command_type(type_code: int) -> str:
-    """Returns a journal entry type's base name, such as ``Run`` or ``GetLazyState``."""
+    """Returns a journal entry type's name, such as ``Run``, without any ``Completion`` suffix."""
     return type_name(type_code).removesuffix("Completion")
 
 

@@ -111,10 +111,12 @@ async def list_sources(context: Context, request: Request) -> Sources:
 async def _read(
     context: Context, partition: int, known: dict[str, SourceProgress]
 ) -> list[SourceProgress]:
-    """Returns a progress entry for each source partition that the local ``partition`` reads.
+    """Returns the progress of the subscriptions that one of this node's partitions reads.
 
-    A subscription that isn't being read at all also gets an entry that describes the problem.
-    ``known`` contains the subscriptions that the caller may see, by ID. Others are skipped.
+    There is one entry for each source partition, such as a partition of a Kafka topic. If a
+    subscription isn't being read at all, an extra entry explains why.
+
+    ``known`` holds the subscriptions that the caller may see, by ID. All others are skipped.
     """
     table, lower = store_of(context, partition).sources, b""
     rows = context.rule_store.ruleset.subscriptions

@@ -1,4 +1,4 @@
-"""Endpoints for stream subscriptions, which call a consumer when data is appended."""
+"""Endpoints for stream subscriptions, which call a consumer when a stream has new data."""
 
 import asyncio
 from collections.abc import Iterator, Mapping
@@ -227,10 +227,10 @@ def _read(context: Context, partition: int, request: Request) -> Iterator[_Found
 
 
 def key_of(store: PartitionStore, group: bytes) -> str | None:
-    """Returns the key of the virtual object whose rows have the table key prefix ``group``.
+    """Returns the key of the virtual object that stores a subscription, or None if it is unknown.
 
-    Each subscription is stored as a virtual object. If the key can't be decoded from ``group``, it
-    is looked up in the ``names`` table.
+    ``group`` is the prefix that the storage keys of the object's rows share. If the object's key
+    can't be decoded from this prefix, it is looked up in the ``names`` table.
     """
     names = split_object_group(group)
     if names is not None:
@@ -423,7 +423,10 @@ async def _change(
 
 
 def _check(response: HttpResponse) -> None:
-    """Raises the matching exception for a Durable Streams error response."""
+    """Raises an exception if ``response`` is an error in the Durable Streams protocol.
+
+    The HTTP status determines the type of the exception.
+    """
     if response.status >= 400:
         message = msgspec.json.decode(response.body)["error"]["message"]
         raise _ERRORS.get(response.status, BadRequest)(message)

@@ -38,7 +38,10 @@ _GONE = (404, 410)
 
 
 class StreamItem(msgspec.Struct, kw_only=True):
-    """A stream. `length` counts messages for JSON streams, and bytes otherwise."""
+    """A stream's metadata.
+
+    `length` is the number of messages in a JSON stream, or the number of bytes in any other stream.
+    """
 
     name: str
     content_type: str

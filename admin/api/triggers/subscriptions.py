@@ -135,7 +135,11 @@ class RejectedRecord(msgspec.Struct):
 
 
 class Released(msgspec.Struct):
-    """The number of parked records that were retried or dropped, and any that were rejected."""
+    """The result of retrying or dropping parked records.
+
+    `count` is the number of records that were retried or dropped. `refused` lists those that
+    couldn't be retried.
+    """
 
     count: Count
     refused: list[RejectedRecord]
@@ -201,10 +205,9 @@ def rule_problem(context: Context, row: Subscription) -> str:
 def _source_partitions(
     context: Context, partition: int, id: str, row: Subscription
 ) -> list[SourcePartitionDetail]:
-    """Returns the progress of subscription ``id`` in each source partition read by ``partition``.
+    """Returns a subscription's progress in its source partitions, such as those of a Kafka topic.
 
-    ``partition`` is a perdure partition on this node. A source partition is, for example, one
-    partition of a Kafka topic.
+    The result is limited to those read by ``partition``, which is a perdure partition on this node.
     """
     read_here = context.runtime.statistics().sources.parts
     statuses = {each.part: each for each in read_here if each.subscription == id}

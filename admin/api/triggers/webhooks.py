@@ -24,7 +24,7 @@ ROUTES = Routes("hooks")
 
 
 class WebhookSummary(WebhookSettings, frozen=True, kw_only=True):
-    """A webhook. `url` is the address that its sender posts to."""
+    """A webhook and its settings. `url` is the address to which the other system posts events."""
 
     name: str
     url: str
