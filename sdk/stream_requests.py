@@ -1,4 +1,7 @@
-"""Re-exports ``StreamClosed`` under the module name used in pickles and results from 0.5.0."""
+"""Re-exports ``StreamClosed`` under its old module name.
+
+Pickles and results that were written by version 0.5.0 still refer to it by that name.
+"""
 
 from perdure.sdk.api.stream_requests import StreamClosed
 

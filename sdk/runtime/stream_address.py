@@ -22,14 +22,17 @@ class Writer(Protocol):
 
 
 class StepPieces:
-    """Tracks the stream writers of one call of a step, and names the chunks that they publish.
+    """Tracks the stream writers that a step opens, and names the chunks that they publish.
 
-    A chunk is a group of messages that a retry can replace by publishing under the same name. Every
-    attempt of the call therefore produces the same names, and no other call does. The names include
-    ``step``, the call's number in the journal, which the server uses to decide which messages a
-    rerun retains.
+    A chunk is a group of messages that a retry can replace, by publishing under the same name. Each
+    call of a step has its own ``StepPieces``, whose names are unique to that call but the same on
+    every retry.
 
-    ``streams`` is replaced if a later attempt of the invocation adopts the step.
+    Args:
+        step: The step's number in the journal. It is part of every name, so that the server can
+            tell which messages to keep when the invocation is rerun.
+        streams: The transports to publish over. They are replaced if a later attempt of the
+            invocation takes over the running step.
     """
 
     def __init__(self, step: int, streams: AttemptStreams, payloads: Payloads) -> None:

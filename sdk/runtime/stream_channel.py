@@ -105,10 +105,10 @@ class StreamChannel:
 
 
 class AttemptStreams:
-    """The transports that an attempt's steps can use to publish stream messages.
+    """Gives the steps of one attempt a way to send stream messages to the server.
 
-    They use a ``StreamChannel`` on the attempt's own connection if one has been offered, and
-    otherwise send HTTP requests to ``address``.
+    If ``offer_channel`` has been called, steps use a ``StreamChannel`` on the attempt's own
+    connection. Otherwise, they send HTTP requests to ``address``.
     """
 
     def __init__(self) -> None:

@@ -29,7 +29,7 @@ _POLL_S = 1.0  # how often a waiting thread checks that the program still runs
 
 
 class _Outcome(NamedTuple):
-    """The value or exception that the thread and the loop pass to each other."""
+    """A result or exception, passed between a handler's thread and the invocation's event loop."""
 
     value: Any = None
     error: BaseException | None = None
@@ -72,7 +72,10 @@ class HandlerThread:
             self._invocation.threads -= 1
 
     def _hand_over(self, wake: Callable[[T], object], argument: T) -> None:
-        """Pauses the loop, and schedules ``wake`` to pass control to the thread."""
+        """Pauses the invocation's event loop, so that the handler's thread can run.
+
+        ``wake(argument)`` must start or resume the thread. It is called soon after this returns.
+        """
         self._turn = self._invocation.loop.create_future()
         self._invocation.loop.is_paused = True
         _computing.add(self)

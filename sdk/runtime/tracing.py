@@ -117,7 +117,11 @@ async def trace_step(name: str, run: Callable[[], Awaitable[T]]) -> T:
 
 @cache
 def _parent_class() -> Any:
-    """Returns a class that wraps an attempt's span, suppressing child spans during a replay."""
+    """Returns a wrapper class for an attempt's span, which keeps replayed code out of the trace.
+
+    During a replay, the wrapper reports that the span isn't sampled, so any child spans that the
+    handler opens aren't recorded.
+    """
     from opentelemetry.trace import NonRecordingSpan, SpanContext, TraceFlags
 
     class Parent(NonRecordingSpan):

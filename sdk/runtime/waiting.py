@@ -168,9 +168,9 @@ def is_awaited(future: "asyncio.Future[Any]") -> bool:
 
 
 def _waiters(future: "asyncio.Future[Any]") -> list[Any]:
-    """Returns the callbacks that use a future's result.
+    """Returns a future's done callbacks, except those that asyncio adds for its own bookkeeping.
 
-    From Python 3.14 on, asyncio adds others that only maintain its call graph. Their number varies
+    From Python 3.14 on, asyncio adds callbacks to maintain its call graph. Their number varies
     between releases, so they are recognized by name.
     """
     return [
@@ -181,7 +181,7 @@ def _waiters(future: "asyncio.Future[Any]") -> list[Any]:
 
 
 def _outer_of(callback: Any) -> "asyncio.Future[Any] | None":
-    """Returns the outer future if ``callback`` belongs to ``gather`` or ``shield``, else None."""
+    """Returns the future of the ``gather`` or ``shield`` call that added ``callback``, if any."""
     code = getattr(callback, "__code__", None)
     if code is None or code.co_filename != _TASKS or "outer" not in code.co_freevars:
         return None
@@ -277,12 +277,16 @@ def _dependent_of(callback: Any) -> object:
 
 
 def _future_of(completion: int, receiver: Any) -> object:
-    """Returns the future that ``receiver`` resolves when the completion arrives, if any."""
+    """Returns the future that is waiting for the completion with this ID, or None.
+
+    ``receiver`` is the completion's callback. The future is only found if that callback is one of
+    its methods, possibly wrapped in a ``partial``.
+    """
     future = getattr(getattr(receiver, "func", receiver), "__self__", None)
     return future if getattr(future, "completion", None) == completion else None
 
 
 def _sleeper_of(timer: Any) -> object:
-    """Returns the future of the ``asyncio.sleep`` behind a timer, or None for other timers."""
+    """Returns the future that a timer resolves, or None unless ``asyncio.sleep`` set the timer."""
     is_sleep = getattr(timer._callback, "__name__", "") == "_set_result_unless_cancelled"
     return timer._args[0] if is_sleep else None

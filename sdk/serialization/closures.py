@@ -39,9 +39,10 @@ def find_scope(function: Any) -> CodeType | None:
 def copy_function(
     function: FunctionType, scope: CodeType | None, copy: Copy, known: dict[int, Any]
 ) -> FunctionType:
-    """Copies a function, along with its defaults and the variables that it captures from ``scope``.
+    """Copies a function, along with its default arguments and captured variables.
 
-    ``known`` maps the id of each original to its copy.
+    ``scope`` is the code of the enclosing function, usually the handler. Variables captured from
+    anywhere else stay shared. ``known`` maps the ``id()`` of each object copied so far to its copy.
     """
     own = scope.co_cellvars if scope is not None else ()
     cells = function.__closure__ or ()

@@ -46,7 +46,7 @@ class _Refused(ValueError):
 
 
 class Unreadable(_Refused):
-    """Raised when a value doesn't match its declared type."""
+    """Raised when a value can be encoded but not decoded, as it doesn't match its declared type."""
 
 
 class Ambiguous(_Refused):
@@ -54,4 +54,7 @@ class Ambiguous(_Refused):
 
 
 class Untyped(_Refused):
-    """Raised in strict mode when a value has no declared type, so it would decode as plain JSON."""
+    """Raised in strict mode when a value would lose its type for lack of an annotation.
+
+    For example, a date with no declared type would be decoded as a string.
+    """

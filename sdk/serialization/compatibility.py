@@ -60,10 +60,11 @@ def reject_misread(codec: Codec, hint: Any, *, check_renames: bool) -> Codec:
 
 
 def check_bytes(was: bytes, write: Callable[[], bytes]) -> None:
-    """Checks that a value that was stored as ``bytes`` isn't now being read as text.
+    """Detects a field whose type has changed from ``bytes`` to ``str`` since it was stored.
 
-    ``was`` is the stored JSON. ``write`` serializes the value with its current type, which may have
-    dropped some fields.
+    Such a field would silently receive base64 text. ``was`` is the stored JSON, and ``write``
+    serializes the decoded value with its current type. Comparing the two shows whether the
+    ``bytes`` fields have become text or were simply removed, which is allowed.
 
     Raises:
         ValueError: All the base64 strings are still there, but are no longer declared as ``bytes``.
@@ -86,9 +87,10 @@ def encode_names(schema: dict[str, Any] | None) -> str:
 
 
 def check_fields(content: bytes, schema: dict[str, Any] | None, names: str) -> None:
-    """Checks that no field of an input appears to have been renamed since it was accepted.
+    """Checks that no field of a handler's input has been renamed since the call was accepted.
 
-    ``names`` is the result of ``encode_names`` for the code that accepted the input.
+    ``content`` is the input, and ``schema`` is the JSON schema that the handler expects now.
+    ``names`` identifies the fields that it expected back then, as returned by ``encode_names``.
 
     Raises:
         ValueError: A field may have been renamed.

@@ -1,9 +1,12 @@
 """A fast path for tracking the unset fields of pydantic models whose defaults are constants.
 
-The general codec (see ``unset_fields``) walks the value in Python, which costs twice as much as
-pydantic's own work. This module edits the JSON text instead, and lets pydantic read it without the
-unset fields. Every edit is verified against pydantic's output. If that fails, the general codec
-takes over, so both produce the same payloads.
+The general codec (see ``unset_fields``) finds unset fields by walking the value in Python, which
+costs twice as much as pydantic's own work. This module edits the JSON text instead. When encoding,
+it marks the fields that equal their defaults. When decoding, it removes the marked fields, so that
+pydantic fills them in and treats them as unset.
+
+Every edit is checked against pydantic's output, and the general codec takes over if they disagree.
+The payload is therefore the same either way.
 """
 
 import re
@@ -57,10 +60,9 @@ def with_constant_defaults(
 
 
 class _Editor:
-    """Edits JSON text with regular expressions, to mark fields as unset or remove marked ones.
+    """Marks or removes the unset fields in a model's JSON, using regular expressions.
 
-    It only matches the fields in ``constants``, which pairs each name with its default value as
-    JSON.
+    ``constants`` lists the fields to look for, as pairs of a name and a JSON-encoded default value.
     """
 
     def __init__(self, constants: Collection[tuple[str, bytes]]) -> None:

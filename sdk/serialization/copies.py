@@ -119,7 +119,10 @@ def is_copied(kind: Any) -> bool:
 
 
 def copy_value(value: Any) -> Any:
-    """Returns a deep copy of plain data. Other objects, such as connections, are shared."""
+    """Deep-copies plain data, such as lists and dataclasses.
+
+    Other objects, such as connections, are shared between the original and the copy.
+    """
     return _copy(value, {})
 
 
@@ -174,7 +177,7 @@ def _contains(result: Any, value: Any) -> bool:
 
 @lru_cache(maxsize=4096)
 def _copier(kind: Any) -> Callable[[Any, Known], Any] | None:
-    """Returns the function that copies values of a type, or None if they are shared instead."""
+    """Returns the function that copies values of a type, or None if they shouldn't be copied."""
     if hasattr(kind, "_copy_for_step"):
         return _copy_whole
     if find_custom_type(kind) is not None:
@@ -242,7 +245,7 @@ def _copy_attributes(value: Any, known: Known) -> Any:
 
 
 def _copy_model(value: Any, known: Known) -> Any:
-    """Copies a pydantic model. The model's own ``copy`` takes three times as long."""
+    """Deep-copies a pydantic model, three times as fast as the model's own ``copy``."""
     if value.__pydantic_private__ is not None:
         return _copy_fields(value, known)
     made = known[id(value)] = _new(type(value))

@@ -109,7 +109,10 @@ def has_custom_type(hint: Any) -> bool:
 
 
 def decode_custom(hint: Any, document: Any) -> Any:
-    """Converts parsed JSON to the type ``hint`` if it is registered. Used as a ``dec_hook``."""
+    """msgspec's ``dec_hook`` for building instances of ``register_type`` classes from parsed JSON.
+
+    If ``hint`` isn't a registered class, ``document`` is returned unchanged.
+    """
     custom = find_custom_type(hint)
     return document if custom is None else custom.from_json(document)
 

@@ -77,10 +77,10 @@ def from_failure(failure: Failure) -> TerminalError:
 
 
 def recorded_class(error: TerminalError) -> type[TerminalError]:
-    """Returns the class under which an error is stored.
+    """Returns the exception class to record for an error, which is usually the error's own class.
 
-    The server records some failures, such as cancellations, without a class, and the SDK recognizes
-    them by their message. They are stored as plain ``TerminalError``, so that a handler that
+    Some failures, such as cancellations, come from the server without a class, and the SDK infers
+    one from their message. For those, this returns plain ``TerminalError``, so that a handler that
     re-raises one records exactly the failure that it received.
     """
     kind = type(error)
@@ -94,7 +94,10 @@ def _implied_class(code: int, message: str) -> type[TerminalError] | None:
 
 
 def _find_class(name: str, module: str) -> type[TerminalError] | None:
-    """Finds an error class by module and name, falling back on a user class of the same name."""
+    """Returns the ``TerminalError`` subclass called ``name``, or None if there isn't one.
+
+    If ``module`` doesn't define it, a user's class of the same name in another module will do.
+    """
     kinds = TerminalError._classes.get(name, {})
     namesakes = (kind for kind in kinds.values() if kind not in _IMPLIED_CLASSES.values())
     return kinds.get(module) or next(namesakes, None)
@@ -125,7 +128,10 @@ def _decode(content: bytes, hint: Any) -> Any:
 
 
 def _to_text(found: dict[str, bytes]) -> str:
-    """Joins serialized attributes into a JSON object, keeping any whitespace format markers."""
+    """Builds a JSON object from an error's attributes, which are already serialized.
+
+    The values are inserted verbatim, because their whitespace may be significant (see ``markers``).
+    """
     return msgspec.json.encode({name: msgspec.Raw(each) for name, each in found.items()}).decode()
 
 

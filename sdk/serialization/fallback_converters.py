@@ -61,7 +61,7 @@ class Converter:
         self.is_binary = is_binary
 
     def is_instance(self, value: Any) -> bool:
-        """Returns whether a value has this type."""
+        """Returns whether a value is of the type that this converter handles."""
         return True
 
     def dump(self, value: Any) -> Any:
@@ -69,7 +69,10 @@ class Converter:
         return to_document(value, self.is_binary)
 
     def load(self, document: Any, score: Score) -> Any:
-        """Converts parsed JSON to this type and updates ``score``, or raises ``ValueError``."""
+        """Builds a value of this converter's type from parsed JSON.
+
+        It records in ``score`` how well the JSON matched, and raises ``ValueError`` if it didn't.
+        """
         score.add(Exactness.STRICT)
         return document
 
@@ -82,9 +85,10 @@ class Converter:
         return [self]
 
     def parts(self, segment: str) -> list["Converter"]:
-        """Returns the possible converters for one field or item of this type.
+        """Returns the converters that may apply to one field or item of this type.
 
-        ``segment`` identifies the field or item, in the format of ``Difference.path``.
+        ``segment`` selects the field or item. It is an element of ``Difference.path``, such as
+        ``.name`` or ``[0]``.
         """
         return []
 
@@ -381,7 +385,8 @@ class Alias(Converter):
 class OneOf(Converter):
     """The converter for a union. It chooses a member as pydantic's smart mode does.
 
-    The member that reads the most fields wins. Ties are broken by exactness, then by order.
+    If several members accept the JSON, the one that uses the most of its fields wins. A tie goes to
+    the closest match (see ``Exactness``), and then to the member that is declared first.
     """
 
     def __init__(self, is_binary: bool, choices: list[Converter], is_optional: bool) -> None:

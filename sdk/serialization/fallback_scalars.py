@@ -46,7 +46,7 @@ class _UnusualFloat(float):
 
 
 def write_document(document: Any) -> bytes:
-    """Serializes the output of ``to_document`` as JSON."""
+    """Serializes plain JSON types, such as ``to_document`` returns, preserving NaN and infinity."""
     try:
         return _ENCODE(document)
     except OverflowError:  # NaN or infinity
@@ -171,7 +171,10 @@ def _years_as_days(years: re.Match[str]) -> str:
 
 
 def _format_duration(duration: timedelta) -> str:
-    """Formats an ISO 8601 duration as pydantic does. msgspec uses only days and seconds."""
+    """Formats a ``timedelta`` as an ISO 8601 duration, exactly as pydantic does.
+
+    msgspec can't be used for this, because it expresses durations in days and seconds only.
+    """
     length = abs(duration)
     years, days = divmod(length.days, _YEAR_DAYS)
     hours, minutes = divmod(length.seconds // 60, 60)

@@ -74,10 +74,10 @@ def members_of(hint: Any) -> list[Any]:
 
 
 def allowing_any(hint: Any) -> Any:
-    """Replaces ``object`` with ``Any`` in a type, including inside lists, dicts and unions.
+    """Rewrites a type for serialization, turning ``object`` into ``Any``.
 
-    ``Iterable`` becomes ``list``, because pydantic would produce an iterator that can be read only
-    once.
+    It also turns ``Iterable`` into ``list``, because pydantic would produce an iterator that can be
+    read only once. Both rules apply inside lists, dicts, tuples and unions too.
     """
     if hint is object:
         return Any
@@ -135,14 +135,21 @@ def types_of_fields(hint: Any) -> dict[str, Any]:
 
 
 def substitute(hint: Any, arguments: Mapping[Any, Any]) -> Any:
-    """Replaces the type variables in a type with their arguments."""
+    """Fills in the type variables in a type.
+
+    For example, with the arguments ``{T: int}``, ``list[T]`` becomes ``list[int]``.
+    """
     if variables := variables_of(hint):
         (hint,) = get_args(_TUPLE[hint][*(arguments.get(each, each) for each in variables)])
     return hint
 
 
 def inherited_types(kind: type[Any]) -> dict[str, Any]:
-    """Returns the types of the fields that a class inherits from a parameterized generic base."""
+    """Returns the types of the fields that a class inherits from a generic base, by field name.
+
+    For example, if ``Page`` declares ``items: list[T]``, then a subclass of ``Page[date]`` gives
+    ``{"items": list[date]}``.
+    """
     named = {name: each for name, each in _named_types(kind).items() if variables_of(each)}
     found = types_of_fields(kind) if named else {}
     return {name: found[name] for name, each in named.items() if found[name] != each}
@@ -188,9 +195,11 @@ def is_pydantic_type(hint: Any) -> bool:
 def check_fields(kind: Any) -> bool:
     """Checks that an attrs class has no required private fields, which msgspec would omit.
 
-    A private field with a default is allowed. If a value doesn't use that default, the round-trip
-    check rejects it. This always returns False, so that ``has_part`` applies it to every nested
-    type.
+    A private field with a default is allowed here. An instance that sets it to anything else is
+    rejected later, because it doesn't round-trip.
+
+    This is meant as a predicate for ``has_part``. It always returns False, so that the search goes
+    on to check every nested type.
 
     Raises:
         LostField: The class has a required private field.

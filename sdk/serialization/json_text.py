@@ -26,13 +26,14 @@ _DECODER = json.JSONDecoder()
 
 
 def to_builtin(value: Any) -> Any:
-    """Converts a registered type, or a subclass of a built-in type, to a type msgspec supports.
+    """Converts a value that msgspec can't serialize to an equivalent one that it can.
 
-    Examples of subclasses are template engines' strings, numpy's numbers, pendulum's times,
-    asyncpg's UUIDs and SQLAlchemy's mappings.
+    This handles ``register_type`` classes and subclasses of built-in types. Many libraries have
+    such subclasses: strings in template engines, numbers in numpy, times in pendulum, UUIDs in
+    asyncpg and mappings in SQLAlchemy.
 
     Raises:
-        TypeError: The value has no equal built-in value.
+        TypeError: The value can't be converted without loss.
     """
     if (custom := find_custom_type(type(value))) is not None:
         return custom.to_json(value)
@@ -74,9 +75,10 @@ def to_builtin(value: Any) -> Any:
 
 
 def with_all_numbers(value: Any, content: bytes) -> bytes:
-    """Serializes a value with NaN and infinity preserved, where msgspec would write ``null``.
+    """Returns the JSON for a value, preserving NaN and infinity.
 
-    ``content`` is msgspec's output, which is returned if the value contains neither.
+    ``content`` is msgspec's JSON for the value, which has ``null`` in place of those numbers. It is
+    returned unchanged if the value has none of them.
     """
     try:
         # MessagePack preserves these numbers, so searching its output is a fast way to find them.

@@ -65,9 +65,10 @@ def with_marker(
     read_other: Callable[[bytes], Any],
     has_bytes: Callable[[Any], bool] = lambda _: True,
 ) -> Codec:
-    """Returns a codec that adds ``marker`` to the JSON of values that contain ``bytes``.
+    """Wraps a codec so that its JSON records how ``bytes`` were written, for example as base64.
 
-    A payload that has a different marker is decoded with ``read_other`` instead of ``codec``.
+    ``marker`` identifies the format that ``codec`` uses, and is added to values that contain
+    ``bytes``. A payload with a different marker is decoded with ``read_other`` instead.
     """
     own = (b"{" + marker, b"[" + marker)
 

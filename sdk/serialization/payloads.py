@@ -67,5 +67,5 @@ def decode_text(text: str, codec: PayloadCodec | None) -> str:
 
 
 def make_token(label: str, encoded: bytes) -> str:
-    """Wraps encoded bytes in a text token that needs no escaping in JSON."""
+    """Formats a codec's output as ``[encoded LABEL: BASE64]``, which needs no escaping in JSON."""
     return f"[encoded {_NOT_IN_LABEL.sub('_', label)[:200]}: {b64encode(encoded).decode()}]"

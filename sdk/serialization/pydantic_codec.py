@@ -210,9 +210,9 @@ def _reveal(value: Any) -> Any:
 
 
 def _has_secret(schema: Any) -> bool:
-    """Returns whether a type has a field that pydantic masks with asterisks.
+    """Returns whether a type has a field, such as a ``SecretStr``, that is written as asterisks.
 
-    The search stops at a custom serializer, which may well write the secret unmasked.
+    Fields covered by a custom serializer don't count, because it may write their real values.
     """
     if isinstance(schema, dict):
         written = schema.get("serialization")

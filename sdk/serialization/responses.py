@@ -1,8 +1,10 @@
 """Serializes the ``Response`` objects of ``requests`` and ``httpx``, so steps can return them.
 
-This is what makes ``await step(httpx.get)(url)`` work. The payload consists of ``HTTP``, a line of
-JSON, and the body. No JSON value starts like that, so the step needs no annotation. Only the method
-and URL of the request are stored, because its headers may contain credentials.
+This is what makes ``await step(httpx.get)(url)`` work. The payload consists of the prefix ``HTTP``,
+a line of JSON with the status and headers, and the body. No JSON value starts with that prefix, so
+a response can be recognized even if the step has no return annotation.
+
+Only the method and URL of the request are stored, because its headers may contain credentials.
 """
 
 import sys

@@ -103,12 +103,17 @@ def check_same(
     decode: Callable[[bytes], Any],
     has_both: Callable[[Difference], bool],
 ) -> Any:
-    """Decodes ``content``, checks that it is equivalent to ``value``, and returns it.
+    """Checks that ``content`` decodes to the equivalent of ``value``, and returns the result.
 
-    Two conversions are allowed. A value without a declared type is reduced to plain JSON, so a date
-    becomes a string, although development and tests reject this. A value of the wrong type is
-    converted to the declared one, so a string becomes a date. That is an error if ``has_both``
-    reports that both types are declared, as in ``date | str``.
+    The decoded value may differ from the original in these ways:
+
+    - A value with no declared type may be reduced to plain JSON, so that a date becomes a string.
+      Strict mode, which is used in development and tests, rejects this.
+    - A value may be converted to its declared type, so that a string becomes a date.
+    - A sequence may become another kind of sequence, so that a tuple becomes a list.
+
+    None of these is allowed if the annotation includes both the old and the new type, as in ``date
+    | str``. ``has_both`` tests a difference for that.
 
     Raises:
         ValueError: The value doesn't round-trip. The message explains what would be lost.

@@ -1,8 +1,11 @@
 """Patches pydantic's core schemas, so that it can read back everything that it writes.
 
-Without these patches, pydantic fails to find some enum members from their serialized values, reads
-an ``Iterable`` as a one-shot iterator, loses the types of fields inherited from a generic base such
-as ``Page[date]``, and rejects the ``null`` that it writes for ``name: str = None``.
+Without these patches, pydantic:
+
+- fails to find some enum members from their serialized values.
+- reads an ``Iterable`` as an iterator that can be consumed only once.
+- loses the types of fields inherited from a generic base such as ``Page[date]``.
+- rejects the ``null`` that it writes for ``name: str = None``.
 """
 
 import re
@@ -236,11 +239,13 @@ def _with_custom_type(schema: dict[str, Any]) -> Any:
 
 
 def _missing_types(schema: dict[str, Any]) -> dict[str, Any]:
-    """Returns the field types that pydantic loses from a generic base such as ``Page[date]``.
+    """Returns the types of the fields that a schema's class inherits from a generic base.
+
+    If a class derives from ``Page[date]``, for example, pydantic omits ``date`` from its schema.
 
     Raises:
-        LostField: The types can't be recovered. They depend on the class's own type arguments, of
-            which pydantic retains only the names.
+        LostField: The types can't be recovered, because they depend on the class's own type
+            arguments, and pydantic keeps only the names of those.
     """
     kind: Any = schema.get("cls") if schema["type"] in _CLASSES else None
     found = {} if kind is None else inherited_types(kind)

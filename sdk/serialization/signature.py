@@ -1,9 +1,13 @@
 """Serializes a handler's arguments as a single payload.
 
-A handler without parameters has an empty body. With one parameter, the body is its value, so that
-other SDKs can call the handler. With several, the body is a JSON object keyed by name, in which
-arguments with defaults are optional. If only the first parameter is required, the body may also be
-just its value, so that you can add parameters without breaking existing callers.
+The format depends on how many parameters the handler has:
+
+- With none, the payload is empty.
+- With one, the payload is the argument itself, so that other SDKs can call the handler.
+- With several, it is a JSON object keyed by parameter name. Arguments with defaults are optional.
+
+If only the first of several parameters is required, its value is also accepted on its own. This
+lets you add optional parameters without breaking existing callers.
 """
 
 import inspect
@@ -245,8 +249,10 @@ def encode_result(codec: Codec, function: Callable[..., Any], result: Any) -> by
 
     In development and tests, a result is rejected if it doesn't match its annotation or would be
     deserialized as another type. In production it is accepted, because callers in other languages
-    can still read it. The tabs that mark unset pydantic fields are removed, because results are
-    often shown to people.
+    can still read it.
+
+    Other payloads mark the unset fields of pydantic models with tabs (see ``unset_fields``).
+    Results leave those out, because they are often shown to people.
 
     Raises:
         TypeError: The result can't be serialized.

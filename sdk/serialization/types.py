@@ -1,8 +1,10 @@
 """Builds the codec for a type, with msgspec or pydantic.
 
-msgspec encodes dataclasses, TypedDicts, structs, unions, enums and dates. If a pydantic model or
-field occurs anywhere in a type, pydantic encodes all of it. The same goes for a path or a union of
-dataclasses, unless pydantic is missing. Plain ``bytes`` are stored unchanged.
+msgspec encodes dataclasses, TypedDicts, structs, unions, enums and dates. Plain ``bytes`` are
+stored unchanged.
+
+pydantic encodes the whole value if its type contains a pydantic model or field, a path, or a union
+of dataclasses. If pydantic isn't installed, ``fallback_codec`` handles the last two.
 """
 
 import inspect
@@ -100,7 +102,10 @@ def _make(hint: Any) -> Codec:
 
 
 def field_codec(hint: Any) -> Codec:
-    """Returns the codec for a member of a JSON object, where ``bytes`` are written as base64."""
+    """Returns the codec for a value that will be embedded in a JSON object.
+
+    Unlike ``type_codec``, it must produce JSON even for plain ``bytes``, which it writes as base64.
+    """
     if hint is bytes:
         return _json_codec(hint)._replace(decode=_read_bytes)
     return _json_codec(type(None)) if hint in (None, type(None)) else type_codec(hint)
@@ -192,7 +197,10 @@ def _read_bytes(data: bytes) -> bytes:
 
 
 def _read_plain(data: bytes) -> bytes:
-    """Decodes raw ``bytes``, including values that older code stored as ``bytes | None``."""
+    """Decodes a payload whose declared type is ``bytes``, which normally means returning it as is.
+
+    If the type was ``bytes | None`` when the payload was stored, it is decoded from base64 JSON.
+    """
     if not data.startswith(_OPTIONAL):
         return data
     try:

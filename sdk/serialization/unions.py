@@ -54,7 +54,10 @@ def _members(schema: Schema, known: Mapping[str, Schema]) -> Iterator[Schema]:
 
 
 def _parts(schema: Schema, step: str, known: Mapping[str, Schema]) -> Iterator[Schema]:
-    """Yields the child schemas selected by the path segment ``step``, such as ``.name``."""
+    """Yields the schemas that may describe one field or item of a type.
+
+    ``step`` selects the field or item, as in ``.name`` or ``[0]``.
+    """
     match schema:
         case {"type": "model", "root_model": True, "schema": inner}:
             yield inner

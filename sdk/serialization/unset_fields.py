@@ -42,7 +42,10 @@ def mark_unset(codec: Codec, write_given: Callable[[Any], bytes]) -> Codec:
 
 
 def add_marks(value: Any, content: bytes) -> bytes:
-    """Returns ``content``, the JSON for ``value``, with a tab after each unset field's name."""
+    """Marks the unset fields of pydantic models in ``content``, which is the JSON for ``value``.
+
+    Returns a copy of the JSON with a tab after the name of each unset field.
+    """
     document = json.loads(content.decode())
     for model, written, names in [*_find_models(value, document)]:
         given = model.model_fields_set
@@ -58,9 +61,10 @@ def without_marks(content: bytes) -> bytes:
 
 
 def _unset(value: Any, content: bytes) -> Any:
-    """Removes the fields that ``content`` marks as unset from each model's ``model_fields_set``.
+    """Restores which fields are unset in a ``value`` that has been decoded from ``content``.
 
-    ``value`` must have been deserialized from ``content``. It is modified in place and returned.
+    pydantic considers every field in the JSON to be set, so this removes the marked ones from each
+    model's ``model_fields_set``. ``value`` is modified in place and returned.
     """
     if UNSET_FIELD in content:
         document = json.loads(content.decode().replace(UNSET_FIELD.decode(), f'{_UNSET}":'))

@@ -1,9 +1,9 @@
 """Determines the effective signature of decorated handlers and other callables.
 
-Callers don't send arguments that a decorator supplies. ``functools.wraps`` hides this, because it
-gives the wrapper the signature of the wrapped function, even if the wrapper calls
-``function(database, *args, **kwargs)``. This module reads the wrapper's source to find such
-arguments.
+A decorator may supply some arguments itself, as in ``function(database, *args, **kwargs)``, and
+callers then don't send them. They still appear in the wrapper's signature, though, because
+``functools.wraps`` takes it from the wrapped function. This module finds such arguments by reading
+the wrapper's source.
 """
 
 import ast
@@ -57,7 +57,10 @@ def find_passed(function: Callable[..., Any]) -> set[str]:
 
 
 def _find_passed_by(wrapper: Callable[..., Any], names: list[str]) -> set[str]:
-    """Returns the parameters among ``names`` that one wrapper supplies."""
+    """Returns the parameters that a decorator's wrapper fills in itself.
+
+    ``names`` lists the parameters of the function that it wraps.
+    """
     parameters = inspect.signature(wrapper, follow_wrapped=False).parameters.values()
     own = {each.name for each in parameters}
     if not any(each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD) for each in parameters):

@@ -167,7 +167,7 @@ def find_app(module: Any) -> App:
 
 
 def _choose_inspection_policy(argument: InspectionPolicy | None) -> InspectionPolicy | None:
-    """Returns the policy from the argument or the environment, or None if neither sets one."""
+    """Returns the inspection policy set by ``argument`` or ``PERDURE_INSPECTION``, if any."""
     name = "inspection" if argument is not None else _INSPECTION_VARIABLE
     policy = argument if argument is not None else os.environ.get(name) or None
     if policy not in (None, *get_args(InspectionPolicy)):

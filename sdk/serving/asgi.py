@@ -1,7 +1,7 @@
 """Serves an ``App`` in an ASGI server such as uvicorn, or mounted in FastAPI or Django.
 
-HTTP/2 streams in both directions. Over HTTP/1.1, an invocation has to suspend whenever it needs
-something from the server, and resumes in a new request.
+Over HTTP/2, an invocation can exchange messages with the perdure server while it runs. Over
+HTTP/1.1 it can't, so it suspends whenever it needs a reply, and resumes in a new request.
 """
 
 import asyncio

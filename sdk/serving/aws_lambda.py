@@ -36,7 +36,7 @@ class Function:
         return self._runner.run(_respond(self._server, event))
 
     def close(self) -> None:
-        """Closes the event loop. On Lambda, it can stay open until the process exits."""
+        """Closes the event loop. There is no need to call this when running on Lambda itself."""
         self._runner.close()
 
 

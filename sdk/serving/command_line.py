@@ -55,7 +55,7 @@ _FAILED, _INTERRUPTED = 1, 130
 
 
 class _Formatter(argparse.ArgumentDefaultsHelpFormatter):
-    """Formats the usage like the server's commands, and omits defaults of None."""
+    """A ``--help`` formatter that matches the server's commands, and omits "(default: None)"."""
 
     def _get_help_string(self, action: argparse.Action) -> str | None:
         return action.help if action.default is None else super()._get_help_string(action)

@@ -1,9 +1,11 @@
 """Serves handlers over outbound connections to a server, so that a worker needs no open port.
 
-After an ``Upgrade`` request the roles are reversed, and the server sends the requests. The worker
-always keeps a connection with spare capacity, so that the server never has to wait for a new one.
-In a cluster, every node that leads partitions gets its own connection, which other nodes may
-forward.
+The worker opens each connection with an HTTP ``Upgrade`` request. The roles are then reversed, and
+the server sends requests to the worker. The worker always keeps a connection with spare capacity,
+so that the server never has to wait for a new one.
+
+In a cluster, the worker has a separate connection to every node that leads partitions. Such a
+connection may be relayed through another node.
 """
 
 import asyncio
@@ -308,7 +310,10 @@ class Connector:
 
 
 def _has_capacity(connection: "ServerConnection") -> bool:
-    """Returns whether a connection has used under half of its stream, request and reset limits."""
+    """Returns whether a connection has plenty of room for more requests.
+
+    It must be below half of each of its limits: concurrent streams, total requests and resets.
+    """
     return (
         len(connection.exchanges) < limits.STREAMS_PER_CONNECTION_MAX // 2
         and connection.request_count < limits.REQUESTS_PER_CONNECTION_MAX // 2

@@ -118,7 +118,7 @@ class Endpoint:
 
     @cached_property
     def server(self) -> "HttpServer":
-        """The HTTP server. It is created on demand, because an embedded engine doesn't need one."""
+        """The HTTP server. It is created lazily, as it isn't needed when perdure is embedded."""
         from perdure.web.codec_selection import make_server_codec
         from perdure.web.server import HttpServer
 
@@ -321,8 +321,8 @@ class Endpoint:
     def _is_replaying(self, id: bytes) -> bool:
         """Returns whether this worker is still replaying the invocation with the given ID.
 
-        That includes receiving the journal, and a synchronous handler that hasn't reached its next
-        step yet.
+        An invocation also counts as replaying while its journal is still arriving, or while its
+        synchronous handler has yet to reach the next step.
         """
         for attempt in self._attempts:
             invocation, journal = attempt.invocation, attempt.invocation.journal

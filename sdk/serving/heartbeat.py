@@ -1,8 +1,10 @@
 """Heartbeats, which let a server distinguish a blocked remote worker from a dead one.
 
-Neither responds to pings, and TCP can't tell them apart, because a proxy acknowledges data on
-behalf of both. A small child process (``heartbeat_child``) therefore sends heartbeats while the
-event loop is blocked. A thread wouldn't run while a step holds the GIL.
+A worker whose event loop is blocked doesn't answer pings, so it looks dead. TCP acknowledgements
+don't prove that it is alive either, because they may come from a proxy.
+
+A small child process (``heartbeat_child``) therefore sends heartbeats while the loop is blocked. It
+has to be a process, because a thread wouldn't run while a step holds the GIL.
 """
 
 import asyncio
@@ -59,7 +61,7 @@ class Heartbeat:
             self._has_started.set()
 
     async def _run_child(self) -> None:
-        """Starts the child process, and sends it ticks until it exits."""
+        """Runs the child process, writing to it regularly to show that the loop isn't blocked."""
         if not sys.executable or getattr(sys, "frozen", False):
             raise OSError("this program has no separate Python interpreter")
         ours, theirs = socket.socketpair()

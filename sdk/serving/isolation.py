@@ -1,7 +1,8 @@
 """Isolated workers: extra processes that run invocations which are suspected of crashing workers.
 
-At the server's request, a supervised worker starts one as its own child, so it sees the exit status
-directly. The child connects like any worker, but only gets the attempts that are addressed to it.
+The server asks a regular, supervised worker to start one. That worker runs it as a child process,
+and so can see its exit status directly. The child connects to the server like any other worker, but
+only receives the attempts that are addressed to it.
 """
 
 import asyncio

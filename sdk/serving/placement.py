@@ -21,7 +21,9 @@ _DIGITS = 12
 
 
 def select_services(app: App, options: Iterable[str]) -> tuple[str, ...]:
-    """Returns the sorted service names that ``--only`` selects. An empty tuple means all.
+    """Returns the sorted names of the services that the ``--only`` options select.
+
+    Returns an empty tuple if the worker should serve all of the program's services.
 
     Raises:
         UnusableProgram: One of the names isn't a service of the program.

@@ -86,7 +86,7 @@ def describe_failure(error: BaseException) -> str:
 
 
 def _check_not_patched(path: str) -> None:
-    """Raises ``UnusableProgram`` if gevent has patched any module that workers block on."""
+    """Raises ``UnusableProgram`` if gevent has applied monkey patches that would hang steps."""
     monkey = sys.modules.get("gevent.monkey")
     if monkey is not None and any(map(monkey.is_module_patched, _BLOCKING_MODULES)):
         raise UnusableProgram(
@@ -108,7 +108,11 @@ def _import_module(name: str) -> object:
 
 
 def _find_hidden(name: str) -> Path | None:
-    """Returns the user's file for a module name that clashes with the standard library, if any."""
+    """Finds a module in the working directory that has the name of a standard library module.
+
+    For example, ``email`` gives the path of the user's ``email.py``. Returns None if there is no
+    such file, or if the name doesn't clash.
+    """
     if name.partition(".")[0] not in sys.stdlib_module_names:
         return None
     path = Path.cwd().joinpath(*name.split("."))

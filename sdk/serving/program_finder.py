@@ -23,7 +23,10 @@ _PACKAGE = "__init__.py"
 
 
 class ProgramFinder:
-    """An import hook that resolves name clashes and loads each of the program's files only once."""
+    """An import hook for the files of the user's program.
+
+    It stops them from shadowing libraries of the same name, and loads each of them only once.
+    """
 
     is_inherited_by_steps = True  # the process of a process=True step gets a pickled copy
 

@@ -14,7 +14,10 @@ HANDLER_MEMORY_CHECK_MS = 1_000
 
 
 class RecyclingEndpoint(Endpoint):
-    """An endpoint that asks for its worker to be replaced at an invocation or memory limit."""
+    """An endpoint that enforces ``--max-invocations`` and ``--max-memory``.
+
+    When either limit is reached, it asks for this worker process to be replaced with a new one.
+    """
 
     def __init__(self, app: Services, options: WorkerOptions, streams_max: int | None) -> None:
         super().__init__(app, streams_max=streams_max)

@@ -1,8 +1,10 @@
-"""The control socket between ``perdure reload`` and local ``perdure run --connect`` supervisors.
+"""Lets ``perdure reload`` replace the workers of a local ``perdure run --connect`` command.
 
-Each supervisor listens on a Unix socket in a directory that only its user can access. The socket is
-named after the supervisor's working directory and process id. A request is a line with the timeout
-in seconds, the response is a line of JSON, and closing the connection early cancels the reload.
+The workers' parent process, the supervisor, listens on a Unix socket in a directory that only its
+user can access. The socket is named after the supervisor's working directory and process ID.
+
+The client sends one line with a timeout in seconds, and the supervisor responds with one line of
+JSON. Closing the connection early cancels the reload.
 """
 
 import argparse

@@ -70,7 +70,7 @@ class ReplayProblem(msgspec.Struct, frozen=True):
 
 
 class ReplayResult(msgspec.Struct, frozen=True):
-    """The incompatibility, if any, and the changed arguments that a replay has found."""
+    """The outcome of checking a program's code against a recorded journal."""
 
     # Why the code is incompatible with the journal, or None if it is compatible.
     problem: ReplayProblem | None = None

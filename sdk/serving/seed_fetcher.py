@@ -1,6 +1,7 @@
-"""Fetches the server's hash seed for the supervisor of ``perdure run --connect``.
+"""Fetches the ``PYTHONHASHSEED`` for the workers of ``perdure run --connect`` from the server.
 
-All workers use the same seed, so that sets have the same iteration order wherever they replay.
+All workers use the same seed, so that a set has the same iteration order no matter which worker
+replays the invocation.
 """
 
 import asyncio

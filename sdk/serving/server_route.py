@@ -106,10 +106,10 @@ class ServerRoute:
         )
 
     def _remember(self, kind: str) -> None:
-        """Records which kind of upgrade has succeeded: plain HTTP or WebSocket.
+        """Records which kind of connection upgrade has succeeded: plain HTTP or WebSocket.
 
-        If the fallback is needed ``_FALLBACKS_TO_SWITCH`` times in a row, it becomes the first
-        choice.
+        If the second choice is needed ``_FALLBACKS_TO_SWITCH`` times in a row, it is tried first
+        from then on.
         """
         self._last_upgrade = kind
         self._fallbacks = 0 if kind == self._upgrades[0] else self._fallbacks + 1
@@ -142,7 +142,10 @@ class ServerRoute:
         return self._address()
 
     def _switch_to_socket(self, answer: Answer) -> bool:
-        """Switches to a local socket offered in a 401 response, and returns whether it did."""
+        """Switches to the server's Unix socket, if a 401 response names one that is accessible.
+
+        Returns whether it switched.
+        """
         if answer.status != _UNAUTHORIZED or self._socket is not None:
             return False
         path = os.fsdecode(dict(answer.headers).get(SOCKET_HEADER, b""))

@@ -17,11 +17,13 @@ SLOTS_SETTLE_MS = 10
 
 
 class SlotOffers:
-    """Answers the long-poll requests with which servers wait for a free slot on this worker.
+    """Tells waiting servers when this worker has a free slot.
 
-    Requests are answered one at a time, each after a short delay in which newly arrived attempts
-    can start their steps. Otherwise the same slot would be offered twice. ``handlers`` maps each
-    ``Service/handler`` name to its slots.
+    A server waits by sending a long-poll request. These are answered one at a time, with a short
+    delay before each. The delay lets newly arrived attempts start their steps, so that the same
+    slot isn't offered twice.
+
+    ``handlers`` maps each ``Service/handler`` name to that handler's slots.
     """
 
     def __init__(self, slots: Slots, handlers: Mapping[str, HandlerSlots]) -> None:

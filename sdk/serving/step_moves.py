@@ -1,6 +1,7 @@
 """Lets the server move queued steps from a busy worker to one with a free slot.
 
-The server reserves a slot on the target worker, and recalls the invocation from the busy one.
+The server first reserves that slot. It then recalls the invocation, which means asking the busy
+worker to end its attempt.
 """
 
 import asyncio

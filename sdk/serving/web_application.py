@@ -1,8 +1,9 @@
-"""Serves handlers inside a web application's process, over connections to a server.
+"""Runs a worker inside a web application's process.
 
     app = FastAPI(lifespan=perdure.lifespan)
 
-The process needs no mount, port or registration, and you can run as many of them as you like.
+The worker connects to the perdure server, so you don't have to mount a route, open a port or
+register a deployment. You can run as many of these processes as you like.
 """
 
 import asyncio

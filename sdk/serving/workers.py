@@ -1,7 +1,8 @@
 """The supervisor of ``perdure run``: the parent process of its workers. It loads no user code.
 
-When the workers serve a port, the supervisor accepts all connections and passes each to the worker
-that has the fewest. A server keeps only a few connections, which the kernel would spread unevenly.
+When the workers share a port, the supervisor accepts all connections and passes each to the worker
+that has the fewest. Leaving this to the kernel would spread the load unevenly, because a perdure
+server opens only a few connections.
 """
 
 import asyncio

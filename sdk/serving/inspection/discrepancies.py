@@ -18,7 +18,7 @@ _INCIDENTAL = re.compile(r"[\w.-]{1,255}:\d+ in [\w<>]+|0x[0-9a-f]+|\s")
 
 
 def find_discrepancies(halted: Halted, recording: Recording) -> list[str]:
-    """Returns a warning for each way in which the replay may be misleading."""
+    """Returns warnings about ways in which a replay may differ from the original execution."""
     warnings = (
         _check_guard(halted),
         _check_arguments(halted),

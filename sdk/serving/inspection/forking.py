@@ -1,7 +1,7 @@
-"""Runs a function in a forked worker process, without the worker's open files and connections.
+"""Runs a function in a fork of the worker, isolated from the worker's open files and connections.
 
-A fork has exactly the code, settings and hash seed that the worker has loaded. It also inherits the
-worker's connections and objects, so it must neither use nor finalize them.
+Forking gives the child exactly the same code, settings and hash seed as the worker. The drawback is
+that it also inherits the worker's connections and objects, which it must neither use nor finalize.
 """
 
 import gc

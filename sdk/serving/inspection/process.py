@@ -63,10 +63,10 @@ class ReplayProcess:
 
 
 def _main(app: "App", request: InspectionRequest) -> bytes:
-    """Runs the replay in the fork, and returns the serialized reply.
+    """The entry point of the forked process. Runs the replay, and returns the serialized reply.
 
-    The replay needs a new thread, because the fork's only thread is still inside the worker's event
-    loop.
+    The replay needs a new thread, because the worker was forked from inside its event loop, and a
+    thread can't run two loops at once.
     """
     finished = Future[WorkerReply]()
     start_thread("inspection", lambda: finished.set_result(_replay(app, request)))

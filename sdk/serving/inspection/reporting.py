@@ -93,7 +93,10 @@ class _Reporter:
         guard.protect(invocation.loop, self._on_nondeterminism)
 
     def on_command(self, command: ReplayedCommand) -> bool:
-        """Adds a step or call to the report if it is on the requested page. Returns True if so."""
+        """Adds a step or call to the report, and returns whether it was added.
+
+        Reports are paginated, so anything outside the requested page is skipped.
+        """
         loop = self._invocation.loop
         if loop.watch is not None and command.number > WATCHED_COMMANDS_MAX:
             if sys.getprofile() is loop.watch:

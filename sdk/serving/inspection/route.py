@@ -42,9 +42,10 @@ _TURNED_OFF = NoReport(
 
 
 class InspectionRoute:
-    """Serves the inspection requests of one endpoint.
+    """Handles the server's requests to inspect an invocation by replaying it.
 
-    ``is_worker`` is true if requests arrive only over connections that this process has opened.
+    ``is_worker`` means that requests arrive only over connections that this process has opened, so
+    they are known to come from the server.
     """
 
     def __init__(self, app: "App", clock: Clock, *, is_worker: bool) -> None:

@@ -162,7 +162,10 @@ def find_task_error(task: "asyncio.Task[Any] | None") -> BaseException | None:
 
 
 def _merge(stacks: Iterable[HaltedStack]) -> list[HaltedStack]:
-    """Merges stacks that have the same location and the same error type or step."""
+    """Combines duplicate stack traces, and counts them in ``task_count``.
+
+    Duplicates have the same location and exception type or, without an exception, the same title.
+    """
     merged: dict[object, HaltedStack] = {}
     for stack in stacks:
         subject = stack.title if stack.error is None else type(stack.error)

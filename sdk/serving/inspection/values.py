@@ -131,7 +131,10 @@ def _open(value: Any) -> _Container | None:
 
 
 def _has_plain_repr(owner: type) -> bool:
-    """Returns whether a class's ``__repr__`` is generated or comes from a standard container."""
+    """Returns whether a class has a standard ``__repr__``, rather than a handwritten one.
+
+    That covers generated methods, such as a dataclass's, and those of standard containers.
+    """
     method = vars(owner)["__repr__"]
     code = getattr(getattr(method, "__wrapped__", method), "__code__", None)
     if code is None:

@@ -39,7 +39,11 @@ class Waits:
         return self._unfinished.get(getattr(_waiter_of(task), "completion", 0))
 
     def find_first(self, task: "asyncio.Task[Any]") -> ReplayedCommand | None:
-        """Returns the first unfinished step or call in a task's ``gather`` or ``wait``."""
+        """Returns the earliest of the unfinished steps and calls that a task is awaiting together.
+
+        Returns None unless the task is awaiting some through ``asyncio.gather`` or
+        ``asyncio.wait``.
+        """
         futures = getattr(_waiter_of(task), "_children", ())  # the children of a `gather`
         frames = [*walk_awaits(task)]
         if frames and frames[-1].f_globals.get("__package__") == "asyncio":
