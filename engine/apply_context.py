@@ -202,10 +202,11 @@ class ApplyContext:
             self.send_by_key(home_key(pool), ReleaseSlot(target, ticket.number, pool))
 
     def forget_names(self) -> None:
-        """Deletes the ``names`` rows of objects that no longer have a lock, state or promises.
+        """Deletes the original names of hashed object keys that are no longer in use.
 
-        Only objects that the current record has accessed are checked. Without this cleanup, the
-        table would keep a row for every long key that was ever used.
+        ``object`` saves these in the ``names`` table, which would otherwise keep a row for every
+        long key that was ever used. A row is deleted once its object has no lock, state or
+        promises. Only the objects that the current log record has accessed are checked.
         """
         store = self.store
         for group in self.hashed_groups:

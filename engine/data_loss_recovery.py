@@ -100,11 +100,13 @@ def renumber_messages(context: ApplyContext, command: DataLoss) -> None:
 
 
 def on_peer_data_loss(context: ApplyContext, command: PeerDataLoss) -> None:
-    """Handles another partition's notice that it has lost records, or its reply to such a notice.
+    """Handles the news that another partition has lost log records.
 
-    On a notice, this partition schedules new requests for the call results that it still awaits,
-    and registers its invocations with the sender's shared pools again. It always replies, even if
-    no other messages are pending, so that both partitions learn the new message numbers.
+    This partition schedules new requests for the call results that it still awaits, and registers
+    its invocations with the sender's shared pools again. It also replies, even if it has nothing
+    else to send, so that both partitions learn the new message numbers.
+
+    The reply is also a ``PeerDataLoss``, but has ``is_answer`` set and triggers none of the above.
     """
     context.store.may_repeat = True
     forget_samples(context)
@@ -116,10 +118,10 @@ def on_peer_data_loss(context: ApplyContext, command: PeerDataLoss) -> None:
 
 
 def may_skip(store: PartitionStore, partition: int, sequence: int) -> bool:
-    """Returns whether data loss explains the missing messages up to ``sequence``.
+    """Returns whether data loss explains a gap in another partition's messages up to ``sequence``.
 
-    That is the case if this partition has lost records, or if ``sequence`` is in a new era: the
-    range of message numbers that the sender switches to after losing records itself.
+    That is the case if either partition has lost records. A loss at the sender can be recognized
+    from ``sequence``, because the sender then jumps to a new range of message numbers (an *era*).
     """
     last = store.sequences.get(inbound_counter(partition)) or 0
     return store.lost_epoch > 0 or sequence // OUTBOX_ERA_COUNT > last // OUTBOX_ERA_COUNT
@@ -168,7 +170,10 @@ def partitions_to_query(store: PartitionStore, partition_count: int) -> dict[int
 
 
 def request_results(context: ApplyContext, command: RequestResults) -> None:
-    """Asks the affected partitions for any results that the given invocations still await."""
+    """Asks again for the results that the given invocations are still waiting for.
+
+    Requests are sent only to the partitions affected by data loss (see ``partitions_to_query``).
+    """
     partitions = partitions_to_query(context.store, context.partition_count)
     for caller in command.ids:
         for message in _requests_of(context, caller):
@@ -301,10 +306,11 @@ def _result_request(
 def _id_request(caller: InvocationId, spec: Spec, entry: Entry) -> RequestResult | None:
     """Builds a request for the id of the shared invocation that a call has joined.
 
-    Returns None if the entry isn't a debounced, batched or unique call.
+    The request is a fallback, in case the message with the real id was lost. The receiver simply
+    replies with the call's own id. If the real id did survive, it arrives first and is used
+    instead.
 
-    The receiver simply echoes the call's own id, as a fallback. That reply arrives after all
-    messages that survived the data loss, so it is used only if the real id was lost.
+    Returns None if the entry isn't a debounced, batched or unique call.
     """
     if entry.call is None or entry.call.coalescing is None:
         return None

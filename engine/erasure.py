@@ -75,8 +75,8 @@ def object_selector(group: bytes) -> bytes:
 def is_selected(spec: Spec, selector: bytes, label: str) -> bool:
     """Returns whether an invocation is a direct target of an erasure.
 
-    ``selector`` is a hash of the value to erase. It is compared with the invocation's value for
-    ``label`` or, if ``label`` is empty, with the object that the invocation runs on.
+    An erasure selects invocations either by label or by object. If ``label`` is given, ``selector``
+    is a hash of the label value to match. Otherwise, it is a hash that identifies the object.
     """
     if label:
         return _has_value(spec.labels, selector, label)
@@ -156,10 +156,13 @@ def _is_child_in_version_6(store: PartitionStore, command: Erase, spec: Spec) ->
 
 
 def _erase_calls(context: ApplyContext, command: Erase, row: Invocation) -> bool:
-    """Removes the erased calls from an invocation, and returns whether to delete the invocation.
+    """Removes the calls that an erasure covers from an invocation that other calls may share.
 
-    If the erasure covers every call, this changes nothing and returns True. A call whose label has
-    a different value, such as another customer's ID, is kept even if its caller is being erased.
+    If every call is covered, this changes nothing and returns True, which means that the whole
+    invocation should be deleted.
+
+    A call is kept if it has a different value for the label being erased, such as another
+    customer's ID. This applies even if its caller is being erased.
     """
     store, parent = context.store, command.parent
     if isinstance(row, Scheduled) and (inputs := store.coalesced_inputs.scan(command.id)):
@@ -291,7 +294,11 @@ def _forward(
 
 
 def _erase_promises(context: ApplyContext, target: InvocationId, spec: Spec) -> None:
-    """Deletes the promises completed by an invocation, unless the workflow may depend on them."""
+    """Deletes the workflow promises that an erased invocation has completed.
+
+    They are kept if the workflow has started, because it may depend on them, or if a newer workflow
+    has taken over the key.
+    """
     names = completed_promises(context.store, target)
     if not names or is_superseded(context.store, target, spec):
         return
@@ -304,8 +311,8 @@ def _erase_promises(context: ApplyContext, target: InvocationId, spec: Spec) -> 
 def _erase_workflow(context: ApplyContext, command: Erase, row: Invocation) -> None:
     """Erases a workflow, its state, and the calls to its shared handlers.
 
-    Calls whose label has a different value, such as another customer's id, are kept. So are earlier
-    and later workflows that reuse the same key.
+    A call is kept if it has a different value for the label being erased, such as another
+    customer's id. Earlier and later workflows that reuse the same key are kept too.
     """
     store, spec, selector, label = context.store, row.spec, command.selector, command.label
     use = use_id_of(store, command.id, spec)

@@ -110,7 +110,7 @@ class SendMessage(msgspec.Struct, frozen=True):
 
 
 class MessageApplied(msgspec.Struct, frozen=True):
-    """Messages from another partition's outbox were applied up to ``sequence``."""
+    """Reports that the messages from ``partition`` have been applied, up to ``sequence``."""
 
     partition: int
     sequence: int
@@ -139,8 +139,8 @@ class LeaderAnnounced(msgspec.Struct, frozen=True):
 class WorkflowDropped(msgspec.Struct, frozen=True):
     """Reports that a workflow's state was deleted when the workflow ended.
 
-    Emitted only before apply version ``ALL_DROP_WORKFLOWS``, when replicas that run an older
-    release may not have deleted the state.
+    This is emitted only before apply version ``ALL_DROP_WORKFLOWS``. Until then, a replica that
+    runs an older release may still have the state.
     """
 
     service: str

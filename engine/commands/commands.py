@@ -160,9 +160,11 @@ class AttachWorkflow(msgspec.Struct, frozen=True, array_like=True, tag=69, gc=Fa
 class TraceStart(msgspec.Struct, frozen=True, array_like=True, tag=70, gc=False):
     """Walks one step up a workflow's chain of callers, to find out who started it.
 
-    A rerun may call a workflow that already exists. If an earlier run of one of ``reruns`` started
-    the workflow, directly or indirectly, ``sink`` receives its result. Otherwise, the call fails.
-    ``id`` is the caller to examine, ``depth`` levels above the workflow.
+    This is needed when a rerun calls a workflow that already exists. ``reruns`` lists the reruns
+    that led to the new call. If an earlier run of one of those invocations started the workflow,
+    directly or indirectly, the workflow's result is sent to ``sink``. Otherwise, the call fails.
+
+    ``id`` is the next caller to examine, and is ``depth`` levels above the workflow.
     """
 
     id: InvocationId
@@ -228,7 +230,10 @@ class Resume(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False):
 
 
 class Move(msgspec.Struct, frozen=True, array_like=True, tag=55, gc=False):
-    """Sets the host of a sticky invocation. If ``host`` is empty, the next attempt chooses one."""
+    """Moves a sticky invocation, which must run on one particular host, to ``host``.
+
+    If ``host`` is empty, the next attempt chooses one.
+    """
 
     id: InvocationId
     host: str
@@ -251,11 +256,11 @@ class CurrentOptions(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Restart(msgspec.Struct, frozen=True, array_like=True, tag=15, gc=False):
-    """Copies a completed invocation's journal up to ``from_index``, and runs it as ``new_id``.
+    """Restarts a completed invocation as ``new_id``, copying its journal up to ``from_index``.
 
-    Both IDs belong to the same partition. ``pin`` selects the deployment. If it is None, the
-    original deployment is kept, unless only the input is copied, in which case the new invocation
-    is unpinned. The other fields are as in ``Rerun``.
+    Both IDs belong to the same partition. ``pin`` selects the deployment to run on. By default, the
+    new invocation stays on the original deployment, or starts unpinned if only the input is copied.
+    See ``Rerun`` for the other fields.
     """
 
     id: InvocationId
@@ -296,11 +301,13 @@ class Rerun(msgspec.Struct, frozen=True, array_like=True, tag=57, gc=False):
 
 
 class DataLoss(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):
-    """Reports that records were lost when the log segment of ``epoch`` was closed.
+    """Tells a partition that it has lost log records and is continuing from an earlier state.
 
-    The partition continues from an earlier state. This command is written as the second record of
-    every new segment until it has been applied. It isn't a field of ``Announce``, because older
-    releases would ignore an unknown field, whereas they halt at an unknown command.
+    The records were lost when the log segment of ``epoch`` was closed. This command is written as
+    the second record of every new segment, after ``Announce``, until it has been applied.
+
+    It is a separate command so that older releases halt when they reach it. They would silently
+    ignore a new field in ``Announce``.
     """
 
     epoch: int
@@ -364,10 +371,10 @@ class CompletePromise(msgspec.Struct, frozen=True, array_like=True, tag=23, gc=F
 
 
 class AdoptRules(msgspec.Struct, frozen=True, array_like=True, tag=32, gc=False):
-    """Updates the partition's copy of the cluster's rules. Requires apply version 3.
+    """Updates the partition's copy of the cluster's rules, such as limits and hooks.
 
-    The command is ignored if the partition already has this version. ``put`` and ``removed`` use
-    the keys of the ``book`` table.
+    ``put`` and ``removed`` identify each rule by its key in the ``book`` table. The command is
+    ignored if the partition already has this ``version`` of the rules. Requires apply version 3.
     """
 
     version: int
@@ -441,9 +448,9 @@ class StartRuns(msgspec.Struct, frozen=True, array_like=True, tag=40, gc=False):
 class Ingest(msgspec.Struct, frozen=True, array_like=True, tag=52, gc=False):
     """Starts invocations for a batch of source records, and advances the read position.
 
-    ``part`` is a partition of the source, such as a Kafka partition. The command is ignored unless
-    the stored read position equals ``seen`` and the subscription's version equals ``version``
-    (F-4).
+    ``part`` is a partition of the source, such as a Kafka partition. ``seen`` is the position that
+    the reader started from, and ``version`` is the version of the subscription. The command is
+    ignored unless both still match the stored values (see F-4 in ``node/sources/DESIGN.md``).
     """
 
     subscription: str

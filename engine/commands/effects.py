@@ -156,7 +156,7 @@ class RecordAttempt(msgspec.Struct, frozen=True, array_like=True, tag=17, gc=Fal
 
 
 class RecordRetry(msgspec.Struct, frozen=True, array_like=True, tag=18, gc=False):
-    """Adds the retry time to the last failed attempt in the handler's attempt history."""
+    """Records when the handler was retried, on the last failed attempt in its attempt history."""
 
     started_at_ms: int
 

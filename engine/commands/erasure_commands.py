@@ -22,7 +22,10 @@ class Erase(msgspec.Struct, frozen=True, array_like=True, tag=61, gc=False):
 
 
 class EraseState(msgspec.Struct, frozen=True, array_like=True, tag=62, gc=False):
-    """Deletes an object's state and promises. ``service`` is the scope-qualified service name."""
+    """Deletes all state and promises stored for one virtual object or workflow key.
+
+    If the key belongs to a scope, ``service`` contains the scope as well as the service name.
+    """
 
     service: str
     key: str
@@ -31,16 +34,17 @@ class EraseState(msgspec.Struct, frozen=True, array_like=True, tag=62, gc=False)
 class ScheduleScrub(msgspec.Struct, frozen=True, array_like=True, tag=63, gc=False):
     """Asks all nodes to remove deleted rows from their files within ``delay_ms``.
 
-    If ``delay_ms`` is None, the record only makes an idle partition eligible for another snapshot.
+    If ``delay_ms`` is None, no removal is requested. The command then serves only to add a record
+    to the log, so that an idle partition becomes eligible for another snapshot.
     """
 
     delay_ms: int | None
 
 
 class ErasePool(msgspec.Struct, frozen=True, array_like=True, tag=64, gc=False):
-    """Deletes an idle pool's row, which resets its rate limiter and lifts any hold.
+    """Deletes an idle pool's row, which resets its rate limiter and cancels any ``HoldPool``.
 
-    Ignored if invocations are running or waiting in the pool.
+    The command is ignored if invocations are running or waiting in the pool.
     """
 
     pool: str

@@ -72,14 +72,17 @@ class ForgetMembers(msgspec.Struct, frozen=True, array_like=True, tag=29, gc=Fal
 
 
 class HoldPool(msgspec.Struct, frozen=True, array_like=True, tag=60, gc=False):
-    """Tells a shared pool's home partition to grant no slots for ``duration_ms``."""
+    """Tells the partition that stores a shared pool to stop granting slots for ``duration_ms``."""
 
     pool: str
     duration_ms: int
 
 
 class AcquirePermit(msgspec.Struct, frozen=True, array_like=True, tag=72, gc=False):
-    """Asks a pool's home partition for a permit to retry a step of a running invocation."""
+    """Asks whether a pool's rate limit allows a running invocation to retry a step.
+
+    It is sent to the partition that stores the pool, which replies with ``GrantPermit``.
+    """
 
     id: InvocationId
     pool: str
@@ -88,7 +91,10 @@ class AcquirePermit(msgspec.Struct, frozen=True, array_like=True, tag=72, gc=Fal
 
 
 class GrantPermit(msgspec.Struct, frozen=True, array_like=True, tag=73, gc=False):
-    """The response to ``AcquirePermit``, sent once no rate limit or hold blocks the retry."""
+    """Allows an invocation to retry a step, in response to ``AcquirePermit``.
+
+    It is sent once the pool's rate limit allows the retry and any ``HoldPool`` has expired.
+    """
 
     id: InvocationId
     pool: str

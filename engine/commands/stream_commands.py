@@ -74,11 +74,11 @@ class StreamAppend(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Extension(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A compact append that continues a chunk started by a ``StreamAppend``.
+    """Adds more data to a chunk that was started by a ``StreamAppend``.
 
-    It is smaller than a ``StreamAppend`` and needs fewer checks, which halves its cost. It has no
-    attempt number, because the leader proposes all of an attempt's appends before starting the next
-    attempt.
+    An extension costs half as much as a full ``StreamAppend``, because it is smaller and needs
+    fewer checks. It doesn't need an attempt number, because the leader proposes all of an attempt's
+    appends before starting the next attempt.
     """
 
     stream: bytes

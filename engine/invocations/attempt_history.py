@@ -23,7 +23,7 @@ def record_in_history(
     journal: JournalWriter,
     effect: RecordAttempt | RecordRetry,
 ) -> None:
-    """Adds a reported attempt, or the start time of a retry, to the matching attempt history.
+    """Records an attempt, or the start time of a retry, in a step's or handler's attempt history.
 
     Does nothing if the partition's apply version predates attempt histories.
     """

@@ -83,7 +83,7 @@ _RUN_COMPLETION = int(MessageType.RUN_COMPLETION)
 
 
 def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale | NoOutput:
-    """Applies a batch of effects from an attempt, or returns ``Stale`` if its session is over."""
+    """Applies a batch of effects from an attempt. Returns ``Stale`` if the attempt is outdated."""
     row = context.store.invocations.get(command.id)
     # Effects can still arrive after their session has ended, for example after a kill.
     if not isinstance(row, Invoked) or row.session != command.session:
@@ -291,8 +291,9 @@ def _failure_outcome(
 ) -> InvocationOutcome:
     """Decides whether a handler that ended with ``failure`` counts as cancelled or as failed.
 
-    The error alone isn't enough to tell. SDKs report the same error when the handler itself is
-    cancelled as when it fails to catch the cancellation of a child.
+    The error alone isn't enough to tell, because SDKs report the same error in two cases. Either
+    the handler itself was cancelled, or a child was cancelled and the handler didn't catch the
+    error. Only the first case counts as a cancellation.
     """
     if guess_outcome(failure) is not InvocationOutcome.CANCELLED:
         return InvocationOutcome.FAILED

@@ -1,9 +1,11 @@
-"""Await trees, which determine when a suspended invocation resumes.
+"""Await trees, which describe what a suspended invocation is waiting for.
 
-Inner nodes are combinators, and leaves are completions and signals. A node is either pending or has
-an outcome: success, failure or indeterminate. Some outcomes depend on the order in which
-notifications arrived, which only the SDK knows. If such an outcome matters, the invocation resumes
-and the SDK decides.
+The leaves are completions and signals. Each inner node combines its children, for example by
+waiting for all of them or for the first one.
+
+A node is either pending or has an outcome: success, failure or indeterminate. An outcome is
+indeterminate if it depends on the order in which notifications arrived, which only the SDK knows.
+If such an outcome matters, the invocation resumes and the SDK decides.
 
 Protocol versions 5 and 6 send a flat list instead of a tree. The list becomes a node of type
 UNKNOWN, which completes as soon as any of its leaves does.
@@ -23,7 +25,7 @@ _Leaves = tuple[tuple[int, ...], tuple[int, ...], tuple[str, ...]]
 
 
 class State(Enum):
-    """The outcome of a completed node."""
+    """The outcome of a completed node in an await tree."""
 
     SUCCESS = "success"
     FAILURE = "failure"
@@ -52,7 +54,10 @@ class Arrival(msgspec.Struct, frozen=True):
 
 
 class _ResumeNow(Exception):
-    """Raised when the result depends on an indeterminate node, which only the SDK can resolve."""
+    """Raised to resume the invocation when only the SDK can tell whether its wait is over.
+
+    This happens when the answer depends on a node whose outcome is ``State.INDETERMINATE``.
+    """
 
 
 _TakePending = Callable[[Future, list[State]], _Leaves]
@@ -70,7 +75,8 @@ def evaluate(future: Future, lookup: Lookup) -> Future | None:
 def evaluate_notification(pending_tree: Future, arrival: Arrival) -> Future | None:
     """Like ``evaluate``, but updates a pending tree with a single new notification.
 
-    No other notifications are looked up. Otherwise, waiting for n results would take O(n²) lookups.
+    This avoids looking up all the other notifications each time one arrives, which would take O(n²)
+    lookups for n results.
     """
     return _evaluate_root(pending_tree, partial(_remove_arrived, arrival))
 
@@ -78,13 +84,13 @@ def evaluate_notification(pending_tree: Future, arrival: Arrival) -> Future | No
 def sample(future: Future, leaves_max: int) -> tuple[Future, bool]:
     """Shrinks an await tree, so that a suspended invocation watches only a sample of its results.
 
-    Each wait-for-all node is reduced to at most ``leaves_max`` leaves of each kind. They are evenly
-    spaced and include the first and the last, so for most arrival orders, few results are still
-    missing when the sample completes.
+    A node that waits for all of its leaves keeps at most ``leaves_max`` of each kind: the first,
+    the last, and evenly spaced ones in between. By the time those results have arrived, most of the
+    others have usually arrived too.
 
-    Returns the smaller tree, and whether the invocation must also resume on any failure. The flag
-    is needed because a failure is the only way for the full tree to complete before the sample
-    does.
+    Returns the smaller tree and a flag. If the flag is true, the invocation must also resume on any
+    failure, because a failure outside the sample could end the wait. Nothing else can complete the
+    full tree before the smaller one.
     """
     sampled = _sample(future, leaves_max)
     return sampled, sampled != future and _fails_fast(future)
@@ -101,7 +107,7 @@ def depth(future: Future) -> int:
 
 
 def node_count(future: Future) -> int:
-    """Returns the number of nodes and leaves."""
+    """Returns the size of an await tree, counting both inner nodes and leaves."""
     count = 0
     level = [future]
     while level:

@@ -94,7 +94,10 @@ def drop_with_journal(end: Termination) -> None:
 
 
 def delete(removal: Removal) -> None:
-    """Deletes an invocation's late awakeable results and forwarding entries."""
+    """Cleans up the awakeables of an invocation that is being deleted.
+
+    Any results that arrived after it ended are deleted, and no more results are forwarded to it.
+    """
     store = removal.context.store
     if not store.late_awakeables.is_empty(removal.id):
         store.late_awakeables.clear(removal.id)

@@ -21,8 +21,9 @@ from perdure.proto.frames import MessageType
 def encode_completion(sink: CallerSink, result: Result, outcome: int = 0) -> Complete:
     """Builds the message that delivers a result to a caller.
 
-    A schedule receives the ``InvocationOutcome`` instead of the result, if the outcome is known.
-    Schedules count a missed deadline as a failure.
+    If the caller is a schedule, it is only told how the invocation ended. ``outcome`` gives that as
+    an ``InvocationOutcome``, or is 0 if unknown. A missed deadline is reported to a schedule as a
+    failure.
     """
     if outcome and sink.type == SinkType.SCHEDULE:
         payload = bytes((InvocationOutcome.FAILED if result == DEADLINE_EXCEEDED else outcome,))

@@ -1,9 +1,10 @@
 """Derives deterministic ids for the reusable workflows that a handler starts.
 
-Each run counts how often it has started a workflow with a given key, and the id depends on that
-count. A rerun thus derives the same ids, and attaches to the workflows that earlier runs started,
-even if its code has changed. It can still start new ones. The counters are stored in the
-``notifications`` table, so they are deleted when the run ends.
+Each run counts how many workflows it has started with a given key, and derives the next id from
+that count. A rerun therefore arrives at the same ids, even if the handler's code has changed, and
+attaches to the workflows that earlier runs started. Any further calls start new workflows.
+
+The counters are stored in the ``notifications`` table, so they are deleted when the run ends.
 """
 
 import hashlib
@@ -45,10 +46,10 @@ def identify_start(
 
 
 def _count_kept_starts(store: PartitionStore, caller: InvocationId, start: _Call) -> None:
-    """Initializes a rerun's counters from the workflow calls in its retained journal entries.
+    """Counts the workflows already started in the journal entries that a rerun has retained.
 
-    Only calls to the same service and handler as ``start`` are counted. A marker row ensures that
-    the journal is scanned only once per service.
+    The rerun continues counting from there. Only calls to the same service and handler as ``start``
+    are counted. A marker row ensures that the journal is scanned only once per service.
     """
     marker = _suffix(start.service_name)
     if store.notifications.get(caller, marker) is not None:

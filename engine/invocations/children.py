@@ -84,9 +84,10 @@ def unfinished_cancelled_calls(store: PartitionStore, target: InvocationId) -> t
 
 
 def first_own_lsn(spec: Spec) -> int:
-    """Returns the ``accepted_lsn`` of the oldest run whose calls belong to the current run.
+    """Returns the LSN from which an invocation's calls count as belonging to its current run.
 
-    This is the current run's own LSN, unless it has inherited calls from earlier runs.
+    This is normally the current run's ``accepted_lsn``. If a rerun has inherited calls from earlier
+    runs, it is the ``accepted_lsn`` of the oldest of those runs.
     """
     adopted = spec.prefix.adopted if spec.prefix is not None else ()
     return adopted[0][0] if adopted else spec.accepted_lsn
@@ -115,11 +116,12 @@ def detach(handover: ContinueHandover) -> None:
 
 
 def keep_or_cancel(rerun: RerunHandover) -> None:
-    """Transfers an invocation's children to its rerun, or cancels them.
+    """Transfers an unfinished invocation's children to its rerun, or cancels them.
 
-    If the invocation is unfinished, the new run inherits the calls in the retained part of the
-    journal, and children from the discarded part are cancelled if the rerun would duplicate them.
-    The children of a completed invocation are left alone.
+    The new run inherits the calls in the part of the journal that it retains. It will make the
+    later calls again, so their children are cancelled if they would otherwise run twice.
+
+    If the invocation has already completed, its children are left alone.
     """
     old = rerun.row.spec
     if rerun.attaches_to_workflows:
@@ -141,10 +143,11 @@ def keep_or_cancel(rerun: RerunHandover) -> None:
 
 
 def _child_to_repeat(entry: Entry) -> InvocationId | None:
-    """Returns the child started by a journal entry, if repeating the call would start a duplicate.
+    """Returns the child to cancel when a rerun discards this journal entry, if any.
 
-    Returns None for workflows, shared invocations and calls with an idempotency key, because
-    repeating such a call can attach to the existing child.
+    A child is cancelled if repeating the call would start a duplicate. That excludes workflows,
+    shared invocations and calls with an idempotency key, for which the repeated call can attach to
+    the existing child.
     """
     if entry.call is None or handler_kind(entry.call.kind) == HandlerKind.WORKFLOW_RUN:
         return None

@@ -102,10 +102,12 @@ def _select_leaving(
 ) -> dict[bytes, CallerSink]:
     """Returns the subset of ``calls`` that ``command`` withdraws from a shared invocation.
 
-    A cancellation doesn't say which call it is for, so a caller's calls are withdrawn together,
-    once it has sent a cancellation for each. A cancelled handler cancels only the calls that it
-    awaits, so its one-way calls remain unless it has made no others. Calls made before
-    ``continue_as_new`` are never withdrawn.
+    A handler may have made several calls to the same invocation, and a cancellation doesn't say
+    which one it is for. The calls are therefore withdrawn together, once the handler has sent as
+    many cancellations as there are calls.
+
+    A cancelled handler cancels only the calls that it awaits. One-way calls are therefore withdrawn
+    only if all of its calls are one-way. Calls made before ``continue_as_new`` are never withdrawn.
     """
     own = {suffix: sink for suffix, sink in calls.items() if sink.caller == command.caller}
     since_lsn = command.since_lsn if store.apply_version >= LIFECYCLE else 0

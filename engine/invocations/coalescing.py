@@ -83,7 +83,10 @@ def join_inputs(context: ApplyContext, shared: InvocationId) -> None:
 
 
 def forget_group(context: ApplyContext, shared: InvocationId, row: Scheduled) -> None:
-    """Deletes a shared invocation's group and pending inputs when it starts or is cancelled."""
+    """Stops collecting calls for a shared invocation that is starting or was cancelled.
+
+    This deletes the group that new calls would join, and the separately stored inputs.
+    """
     context.store.coalescing_groups.delete(row.group)
     context.store.coalesced_inputs.clear(shared)
 
@@ -203,12 +206,13 @@ def _merge_options(
 def add_caller(context: ApplyContext, shared: InvocationId, sink: CallerSink | None) -> bytes:
     """Records a caller of a debounced or batched invocation in the ``attachers`` table.
 
-    Returns the key suffix of the caller's row. ``sink`` is the destination for the result, or None
-    for a client. Each call from a handler has its own row, so that it can be withdrawn. Clients
-    can't withdraw their calls, so they all share one row.
+    ``sink`` is the return address for the result, or None for a client. Each call from a handler
+    has its own row, so that it can be withdrawn. Clients can't withdraw their calls, so they all
+    share one row. Returns the key suffix of the row.
 
-    A subscription uses one sink for several records. If that sink is already attached, it is sent a
-    completion immediately, to keep the subscription's count of unfinished invocations accurate.
+    A subscription uses one return address for several calls, and counts the completions to track
+    how many are unfinished. If its address is already recorded, the new call is reported as
+    complete immediately, which keeps that count accurate.
     """
     if sink is None:
         sink = CallerSink(shared, 0, 0, MessageType.CALL_INVOCATION_ID_COMPLETION)
@@ -229,10 +233,11 @@ def add_caller(context: ApplyContext, shared: InvocationId, sink: CallerSink | N
 
 
 def take_out(context: ApplyContext, shared: InvocationId, group: bytes, calls: set[bytes]) -> None:
-    """Removes calls from a shared invocation that hasn't started.
+    """Removes calls from a debounced or batched invocation that hasn't started.
 
-    ``calls`` contains the suffixes of their rows in ``attachers``. A debounced invocation retains
-    the last input, because the earlier ones have been overwritten.
+    ``calls`` identifies each call by the key suffix of its row in the ``attachers`` table. A batch
+    loses the inputs of those calls. A debounced invocation keeps its last input regardless, because
+    the earlier ones have been overwritten.
     """
     store, size = context.store, 0
     for suffix, item in store.coalesced_inputs.scan(shared):
@@ -252,9 +257,10 @@ def take_out(context: ApplyContext, shared: InvocationId, group: bytes, calls: s
 def _record_spans(
     context: ApplyContext, shared: InvocationId, inputs: list[tuple[bytes, CoalescedInput]]
 ) -> None:
-    """Records the byte range that each handler's call occupies in a batch's combined input.
+    """Records where each call's input starts and ends in a batch's combined JSON array.
 
-    A retry of the batch uses these ranges to leave out individual calls.
+    A retry of the batch uses these byte ranges to leave out individual calls. They are recorded
+    only for calls made by handlers.
     """
     calls, start = dict(context.store.calls.scan(shared)), len(b"[")
     for number, item in inputs:

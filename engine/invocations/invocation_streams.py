@@ -1,7 +1,8 @@
 """Streams owned by an invocation. They are written by its attempts and closed when it ends.
 
-The first append creates the stream and sets the invocation's ``has_attachers`` flag. An invocation
-that publishes nothing therefore needs no rows, and usually no scan for streams when it ends.
+A stream is created by its first append, so an invocation that publishes nothing needs no rows. That
+append also sets the invocation's ``has_attachers`` flag. If the flag isn't set when the invocation
+ends, the scan for its streams is skipped.
 """
 
 import msgspec
@@ -125,8 +126,11 @@ def hand_over(handover: ContinueHandover) -> None:
 def keep_retained(rerun: RerunHandover) -> None:
     """Carries an invocation's streams over to its rerun, without the output of the discarded work.
 
-    A message is kept if it was published by a retained command, or before the last
-    ``continue_as_new``. The streams are rewound if the rerun has the same id, and copied otherwise.
+    A message is kept if the rerun retains the step or call that published it. Messages from before
+    the last ``continue_as_new`` are always kept.
+
+    A rerun with the same id reuses the streams, after the other messages have been removed. A rerun
+    with a new id gets copies.
     """
     is_in_place = rerun.new_id == rerun.id
     if not is_in_place and not rerun.row.progress.has_attachers:
@@ -145,7 +149,7 @@ def keep_retained(rerun: RerunHandover) -> None:
 
 
 def _rewind(context: ApplyContext, key: bytes, messages: KeptMessages) -> None:
-    """Removes the discarded messages, and reopens the stream for the new run."""
+    """Removes the messages that a rerun discards from a stream, and reopens it for the new run."""
     stream = remove_items(context, messages.stream, 0, messages.is_discarded)
     writers, group = context.store.stream_writers, stream_group(stream.spec.number)
     for suffix, _ in scan_pages(writers.scan_from, group, b""):
@@ -185,10 +189,11 @@ def _copy(rerun: RerunHandover, messages: KeptMessages) -> None:
 
 
 def _refuse_calls(rerun: RerunHandover, calls: list[str]) -> None:
-    """Blocks late appends from the ``perdure.Streams`` calls discarded by a rerun.
+    """Prevents calls that a rerun has discarded from appending to its streams later.
 
-    The calls are marked on the invocation's main stream, which is created if necessary. The marks
-    apply to all of the invocation's streams.
+    ``calls`` are the old run's calls to ``perdure.Streams`` that may still be in flight. They are
+    recorded on the invocation's main stream, which is created if necessary, but are blocked from
+    all of its streams.
     """
     context, name = rerun.context, format_invocation_id(rerun.id)
     main = context.store.streams.get(stream_key(name))
@@ -214,7 +219,7 @@ def _create(context: ApplyContext, opening: Opening, accepted_lsn: int, run: int
 def delete_unless_expired(removal: Removal) -> None:
     """Deletes an invocation's streams if the invocation or its journal is explicitly purged.
 
-    If either has merely expired, the streams remain until their own expiry time.
+    If a retention period has simply run out, the streams remain until their own expiry time.
     """
     record = removal.record
     if record is not None and record.progress.has_attachers and not removal.is_expired:
@@ -222,7 +227,7 @@ def delete_unless_expired(removal: Removal) -> None:
 
 
 def delete(removal: Removal) -> None:
-    """Deletes an invocation's streams, even if its record is already gone."""
+    """Deletes an invocation's streams, even if the invocation itself is no longer stored."""
     drop_streams(removal.context, removal.id)
 
 

@@ -1,8 +1,10 @@
 """Applies the journal commands that an attempt sends, such as state changes, calls and sleeps.
 
-Each command is applied atomically: its effect on the tables, its entry at journal index N, and any
-synchronous completions starting at N+1. The leader has already validated the commands. Entries
-store the service's payload unchanged, and only the fields that an effect needs are decoded.
+Applying a command updates the tables and appends an entry to the journal, in one atomic step. Any
+completions that are available immediately are appended directly after that entry.
+
+The leader has already validated the commands. Their payloads are stored exactly as the service sent
+them, and only the fields needed to update the tables are decoded.
 """
 
 from collections.abc import Callable
@@ -129,10 +131,10 @@ def make_child(
     sink: CallerSink | None,
     execute_at_ms: int,
 ) -> Invoke:
-    """Builds the ``Invoke`` command for a call.
+    """Builds the ``Invoke`` command for a call from one handler to another.
 
-    The result is always the same for a given call, except that the child inherits the caller's
-    current labels.
+    Building it again for the same call gives the same command. Only the labels can differ, because
+    the child inherits the caller's current ones.
     """
     headers = [(header.key, header.value) for header in message.headers]
     if call.traceparent is not None and all(name != "traceparent" for name, _ in headers):
@@ -173,9 +175,10 @@ def _coalesce(
     call: CallInfo,
     message: pb.CallCommandMessage | pb.OneWayCallCommandMessage,
 ) -> CoalescingOptions | None:
-    """Returns a call's coalescing options, or None if the call can't share an invocation.
+    """Returns the options for a debounced, batched or unique call, or None for any other call.
 
-    ``notified`` is filled in, so that the caller is told which invocation its call has joined.
+    Their ``notified`` field is set to the caller's return address, so that the caller is told which
+    invocation its call has joined.
     """
     if call.coalescing is None:
         return None

@@ -118,11 +118,13 @@ class JournalWriter:
         return index
 
     def notify(self, entry: tuple[int, bytes], key: tuple[bytes, bool]) -> int:
-        """Appends and indexes a notification, and returns its journal index.
+        """Appends a notification (a completion or a signal), and returns its journal index.
+
+        The notification is also indexed in the ``notifications`` table.
 
         Args:
             entry: The notification's type code and payload.
-            key: Its suffix in the ``notifications`` table, and whether it is a failure.
+            key: The key suffix to index it under, and whether it reports a failure.
         """
         index = self.append(*entry)
         self._context.store.notifications.put(self._id, key[0], pack_notification(index, key[1]))
@@ -193,7 +195,7 @@ def deliver_notification(
     entry: tuple[int, bytes],
     key: tuple[bytes, bool],
 ) -> None:
-    """Appends a notification, and resumes the invocation if this ends its wait.
+    """Adds a completion or signal to the journal, and resumes the invocation if its wait is over.
 
     See ``JournalWriter.notify`` for ``entry`` and ``key``.
     """
@@ -231,8 +233,8 @@ def start_session(
 ) -> None:
     """Resumes an invocation that has run before, or queues it until its pools have free slots.
 
-    ``before`` is its previous status. See ``StartAttempt`` for ``counters``, and ``Queued`` for
-    ``needs_start``.
+    ``before`` is its previous status, and ``counters`` holds its retry and failure counts so far.
+    If ``needs_start`` is true, resuming counts towards rate limits.
     """
     spec, store = row.spec, context.store
     flow = spec.flow
@@ -326,7 +328,10 @@ def update_indexes(
 
 
 def relabel(store: PartitionStore, target: InvocationId, spec: Spec, labels: Labels) -> Spec:
-    """Replaces an invocation's labels in the index. Returns the spec to store in its row."""
+    """Updates the label index for an invocation, and returns a copy of ``spec`` with ``labels``.
+
+    The caller must store the new spec in the invocation's row.
+    """
     for label in spec.labels:
         if label not in labels:
             store.labels.delete(label_key(label, spec.created_at_ms, target))
@@ -350,7 +355,7 @@ def build_invoked_index(store: PartitionStore) -> None:
 
 
 def _arrival(suffix: bytes, failed: bool) -> Arrival:
-    """Converts a suffix in the ``notifications`` table to an ``Arrival``."""
+    """Identifies a completion or signal from its key suffix in the ``notifications`` table."""
     kind, number = suffix[:1], suffix[1:]
     if kind == b"c":
         return Arrival(failed, completion=int.from_bytes(number))
@@ -360,11 +365,11 @@ def _arrival(suffix: bytes, failed: bool) -> Arrival:
 
 
 def notification_lookup(store: PartitionStore, target: InvocationId, delivered: int) -> Lookup:
-    """Returns a ``Lookup`` over an invocation's stored notifications.
+    """Returns callbacks that check which completions and signals an invocation has received.
 
-    Signals before journal index ``delivered`` are ignored. The same signal may arrive several
-    times, and the attempt has already consumed the earlier ones. If they counted, an invocation
-    waiting for the next signal would resume in an endless loop.
+    Signals before journal index ``delivered`` are ignored, because the attempt has already consumed
+    them. This matters because the same signal can be sent several times. An invocation waiting for
+    the next one would otherwise keep being resumed by the previous one.
     """
     rows = store.notifications
 

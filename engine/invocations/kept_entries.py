@@ -38,8 +38,10 @@ def retain(
 ) -> tuple[list[Entry], list[Entry]]:
     """Builds a rerun's initial journal from the old journal's entries before ``command.cut``.
 
-    Later results of those entries are kept too, except for sleeps and failed steps, which are
-    repeated. Returns the new entries, and the commands among them that still have no result.
+    If one of those commands received its result after the cut, the result is kept too. Sleeps and
+    failed steps are exceptions: their late results are dropped, so that they run again.
+
+    Returns the new entries, and the commands among them that still have no result.
     """
     entries = journal[: command.cut]
     if command.input is not None:
@@ -83,9 +85,10 @@ def retain(
 def retain_completed(
     journal: list[Entry], length: int, keeps_awakeables: bool
 ) -> list[Entry] | None:
-    """Returns the first ``length`` journal entries, plus any later entries with their results.
+    """Builds a restart's initial journal from the first ``length`` entries of the old one.
 
-    Returns None if any of the retained commands never received its result.
+    If one of those commands received its result later in the journal, the result is included too.
+    Returns None if any of them never received a result.
     """
     prefix, suffix = journal[:length], journal[length:]
     pending_ids: set[int] = set()
@@ -131,9 +134,11 @@ def wait_again(
 ) -> Spec:
     """Makes a rerun wait for the results that its retained commands are still missing.
 
-    Calls are attached to their existing callees, and other commands, such as sleeps, are applied
-    again. Steps are skipped, because the SDK reruns them. Returns the updated spec, whose prefix
-    includes any results that were available immediately.
+    For a call, the rerun attaches to the existing callee. Steps are skipped, because the SDK reruns
+    them. All other commands, such as sleeps, are applied again.
+
+    Results that are available immediately are added to the journal, so this returns a copy of
+    ``spec`` with the new journal length.
     """
     journal = JournalWriter(context, target, first_progress(spec, False, context.now_ms))
     group = b"" if spec.target.key is None else group_of(context, target, spec)

@@ -1,9 +1,11 @@
 """Decides which stream messages a rerun retains.
 
-A message is retained if the step or call that published it is retained. The publisher is normally
-identified by the message's chunk name, but there are two exceptions. Messages published by calls in
-release 0.6.0 are matched to those calls by content. Other unnamed chunks from that release, and the
-output of steps in other SDKs, are classified by position and retained when in doubt.
+A message is retained if the step or call that published it is retained. The message's chunk name
+normally identifies that step or call. There are two exceptions:
+
+- Messages that calls published in release 0.6.0 are matched to those calls by content.
+- Other unnamed chunks from that release, and the output of steps in other SDKs, are judged by their
+  position in the stream. When in doubt, they are retained.
 """
 
 from collections import deque
@@ -35,7 +37,10 @@ class _AppendInput(msgspec.Struct):
 
 
 class _Call(msgspec.Struct, frozen=True):
-    """A call to ``perdure.Streams``. ``completion_id`` is None if it is one-way."""
+    """A call that the old run made to ``perdure.Streams``, and whether the rerun retains it.
+
+    ``completion_id`` is None for a one-way call.
+    """
 
     input: bytes
     completion_id: int | None
@@ -61,7 +66,7 @@ class KeptCommands:
         self.calls = dict(_calls(journal, rerun.command.cut))
 
     def discarded_in_flight(self) -> list[str]:
-        """Returns the discarded calls that may not have appended their messages yet."""
+        """Returns the ids of calls that the rerun discards, but that may still publish messages."""
         discarded = {id: call for id, call in self.calls.items() if not call.is_kept}
         completed = {
             pb.NotificationMessage.FromString(entry.payload).completion_id
@@ -75,7 +80,8 @@ class KeptMessages:
     """Decides which of a stream's items a rerun retains, in a single forward pass.
 
     Attributes:
-        stream: The stream, with ``first_run`` and ``settled`` filled in if they were missing.
+        stream: The stream being examined. Older streams didn't record ``spec.first_run`` and
+            ``spec.settled``, so this copy has estimates for them.
     """
 
     def __init__(self, store: PartitionStore, commands: KeptCommands, stream: Stream) -> None:
@@ -185,7 +191,10 @@ def _calls(journal: list[Entry], cut: int) -> Iterator[tuple[str, _Call]]:
 
 
 def _payload_of(call: _Call) -> bytes:
-    """Reconstructs the payload appended by a call. The result is empty if the input is invalid."""
+    """Returns the bytes that a ``perdure.Streams`` call appends, judging by the call's input.
+
+    The result is empty if the input is invalid.
+    """
     try:
         return b",".join(map(bytes, msgspec.json.decode(call.input, type=_AppendInput).messages))
     except (msgspec.DecodeError, RecursionError):

@@ -1,10 +1,12 @@
 """Binds an idempotency key to the first unique key that a client uses it with.
 
-A service call with a unique key is routed by that key, so two calls with the same idempotency key
-but different unique keys could reach different partitions. The ingress therefore first claims the
-idempotency key in the partition that a plain call with that key would be routed to.
+A service call with a unique key is routed by that key. Two calls with the same idempotency key but
+different unique keys could therefore reach different partitions, and neither would be recognized as
+a duplicate.
 
-A claim is released only if its call is unknown and too old to still be in transit.
+To prevent this, the ingress first reserves the idempotency key for the call. This *claim* is stored
+in the partition that the call would go to if it had no unique key. The claim is released only once
+the call can't be found and is too old to still be in transit.
 """
 
 from msgspec.structs import replace
@@ -51,9 +53,9 @@ def apply_claim(context: ApplyContext, command: ClaimKey) -> Accepted | Existing
 def on_call_timer(context: ApplyContext, id: InvocationId) -> None:
     """Handles a ``FORGET_CALL`` timer by checking whether deduplication data is still needed.
 
-    If ``id`` identifies a claim, this asks the call's partition whether the call still exists, and
-    sets the timer again. Otherwise, ``id`` identifies a call that joined a shared invocation, and
-    is passed to ``expire_call``.
+    The timer has two uses. If ``id`` identifies a claim on an idempotency key, this asks whether
+    the call that made the claim still exists, and sets the timer again. Otherwise, ``id``
+    identifies a call that joined a shared invocation, which ``expire_call`` handles.
     """
     claim = context.store.calls.get(id, CLAIM)
     if isinstance(claim, KeyClaim):

@@ -42,9 +42,10 @@ def take_key(rerun: RerunHandover) -> None:
 
 
 def release_key(end: Termination) -> None:
-    """Releases an ending invocation's unique key, and schedules its successor, if any, to start.
+    """Releases an ending invocation's unique key.
 
-    If the invocation is itself the successor, the current holder keeps the key.
+    If another invocation is waiting for the key, it takes over and is scheduled to start. If the
+    ending invocation was itself still waiting, the current holder keeps the key.
     """
     context, store, key = end.context, end.context.store, end.spec.unique
     holder = store.unique.get(key)

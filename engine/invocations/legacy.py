@@ -50,7 +50,11 @@ def has_cancel_signal(store: PartitionStore, target: InvocationId) -> bool:
 
 
 def is_repeated_cancel(store: PartitionStore, target: InvocationId, reason: int) -> bool:
-    """Returns whether to ignore a second cancellation instead of interrupting the cleanup."""
+    """Returns whether to ignore a cancellation because the invocation was already cancelled.
+
+    A second signal would interrupt the handler's cleanup. Only cancellations with the reason
+    ``REPLACED`` or ``ABANDONED`` are ever ignored.
+    """
     is_guarded = reason in (CancelReason.REPLACED, CancelReason.ABANDONED)
     return is_guarded and has_cancel_signal(store, target)
 

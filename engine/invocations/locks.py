@@ -24,8 +24,10 @@ from perdure.engine.tables.objects import Lock, WaitingInvocation, WaitingMutati
 def release_lock(context: ApplyContext, spec: Spec, holder: InvocationId) -> None:
     """Releases an object's lock, and passes it to the next invocation in the object's inbox.
 
-    Any state changes that an operator has queued ahead of that invocation are applied first. In a
-    scope, both steps are deferred until the end of the log record, when slots are handed out.
+    Any state changes that an operator has queued ahead of that invocation are applied first.
+
+    If the object is in a scope, the next invocation also needs a slot. The inbox is then processed
+    at the end of the log record, when slots are handed out.
     """
     store = context.store
     group = context.object_of(spec)

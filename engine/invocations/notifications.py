@@ -42,7 +42,10 @@ def result(completion_id: int, outcome: Result) -> bytes:
 
 
 def result_for(sink: CallerSink, outcome: Result) -> bytes:
-    """Encodes a result for ``sink``. Schedules and subscriptions receive an empty payload."""
+    """Encodes a result as a completion for the caller with the return address ``sink``.
+
+    The payload is empty if the caller is a schedule or a subscription.
+    """
     return b"" if sink.type >= SinkType.SCHEDULE else result(sink.completion_id, outcome)
 
 
@@ -53,7 +56,10 @@ def invocation_id(completion_id: int, text: str) -> bytes:
 
 
 def state_keys(completion_id: int, keys: list[bytes]) -> bytes:
-    """Encodes a completion that lists state keys. ``state_keys`` is set even for an empty list."""
+    """Encodes a completion that lists an object's state keys.
+
+    The message's ``state_keys`` field is present even if there are no keys.
+    """
     message = pb.NotificationMessage(
         completion_id=completion_id, state_keys=pb.StateKeys(keys=keys)
     )

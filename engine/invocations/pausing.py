@@ -1,4 +1,4 @@
-"""Pauses, resumes and moves invocations at an operator's request."""
+"""Handles operators' requests to pause or resume an invocation, or to move it to another host."""
 
 import msgspec
 

@@ -118,8 +118,8 @@ def leave_queue(context: ApplyContext, target: InvocationId, row: Inboxed | Queu
 def start_waiting(context: ApplyContext, tree: PoolTree) -> None:
     """Starts any queued invocations that can now run.
 
-    Call this after applying all of a record's other changes. If it produces local messages, apply
-    them and then call it again.
+    Call this after applying all of a log record's other changes. Starting invocations may send
+    messages to this same partition. If so, apply those messages and call this function again.
     """
     while tree.freed_locks:
         _pass_lock(context, tree, tree.freed_locks.pop(0))
@@ -190,9 +190,10 @@ def refresh_pools(context: ApplyContext, command: RefreshPools) -> None:
 
 
 def _start_in(context: ApplyContext, tree: PoolTree, root: bytes) -> None:
-    """Starts as many queued invocations under a root pool as its limits allow.
+    """Starts as many queued invocations in a top-level pool and its subpools as limits allow.
 
-    A record can start at most ``POOL_STARTS_PER_RECORD_MAX``. The rest are left for a later scan.
+    One log record can start at most ``POOL_STARTS_PER_RECORD_MAX`` invocations. The rest are left
+    for a later scan.
     """
     while tree.starts < POOL_STARTS_PER_RECORD_MAX:
         taken = tree.take_next(root)
@@ -224,7 +225,10 @@ def _start_in(context: ApplyContext, tree: PoolTree, root: bytes) -> None:
 
 
 def _pass_lock(context: ApplyContext, tree: PoolTree, group: bytes) -> None:
-    """Processes an unlocked object's inbox until an exclusive call acquires the lock."""
+    """Passes an object's released lock to the next waiting invocation that can start.
+
+    Any state changes queued ahead of that invocation in the object's inbox are applied first.
+    """
     store = context.store
     while (lock := store.locks.get(group)) is not None and lock.holder == FREE:
         if lock.head == lock.tail:

@@ -101,7 +101,10 @@ def trim_journal(end: Termination) -> None:
 
 
 def replace_journal(handover: Handover) -> None:
-    """Deletes the old journal if the new run has the same id."""
+    """Deletes the old run's journal to make way for a new run with the same invocation id.
+
+    Does nothing if the new run has a different id.
+    """
     if handover.new_id == handover.id:
         store = handover.context.store
         store.journal.clear(handover.id)
@@ -120,10 +123,11 @@ def delete_journal(removal: Removal) -> None:
 
 
 def begin_outcome_index(store: PartitionStore) -> None:
-    """Records the creation time up to which the newly enabled ``outcomes`` index is incomplete.
+    """Records which invocations are missing from the newly enabled ``outcomes`` index.
 
     Invocations that have already completed aren't added to the index, because a single log record
-    would have to read them all.
+    would have to read them all. Instead, this stores the creation time of the newest one. The index
+    is complete for invocations created after that time.
     """
     # The current time isn't a safe upper bound, because the clock may have been set back.
     completed = store.statuses.keys_back(bytes((Status.COMPLETED,)), bytes((Status.COMPLETED + 1,)))

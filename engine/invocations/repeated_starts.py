@@ -1,8 +1,12 @@
 """Decides whether a call to an existing workflow attaches to it or fails.
 
-The call attaches if it comes from a rerun, and an earlier run of the same invocation started the
-workflow. Either call may have been made through other handlers. A rerun's descendants carry its
-``Lineage``, but a first run's don't, so ``TraceStart`` walks up the workflow's chain of callers.
+Starting a workflow twice is normally an error. However, a rerun may repeat the call with which an
+earlier run of the same invocation started the workflow. The repeated call then attaches to the
+workflow and receives its result.
+
+Either call may have been made indirectly, through other handlers. The repeated call is easy to
+trace, because every call that stems from a rerun identifies that rerun in its ``Lineage``. Calls
+that stem from a first run don't, so ``TraceStart`` walks up the workflow's chain of callers.
 """
 
 from perdure.core.ids import InvocationId

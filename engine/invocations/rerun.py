@@ -1,8 +1,11 @@
 """Reruns an invocation from a given command, retaining the journal entries before it.
 
-The rerun of a completed invocation gets a new id, except that a workflow's rerun replaces the
-original. An unfinished invocation is rerun under its own id, so it keeps its callers, lock and
-unique key. ``Restart`` is Restate's variant, which can't retain a command that has no result.
+An unfinished invocation is rerun under its own id, so it keeps its callers, lock and unique key. A
+completed invocation is rerun under a new id, unless it is a workflow, in which case the rerun
+replaces the original.
+
+This module also implements ``Restart``, the equivalent operation in Restate's API. Unlike a rerun,
+a restart can retain only commands that have a result.
 """
 
 from perdure.engine.apply_context import ApplyContext
@@ -37,8 +40,10 @@ _WORKFLOWS = (HandlerKind.WORKFLOW_RUN, HandlerKind.WORKFLOW_SHARED)
 def rerun(context: ApplyContext, command: Rerun) -> Accepted | OperatorResult:
     """Starts a rerun, or returns the reason why it can't start.
 
-    ``COMPLETED`` means that the invocation has already been retried, or that the run to be
-    interrupted has already ended. Repeating a request whose rerun got a new id has no effect.
+    The reason is ``COMPLETED`` if the command asks to retry an invocation that has already been
+    retried, or to interrupt a run that has already ended.
+
+    If the rerun gets a new id, the command is idempotent: repeating it doesn't start another rerun.
     """
     row = context.store.invocations.get(command.id)
     if row is None:

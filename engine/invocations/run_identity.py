@@ -72,5 +72,9 @@ def next_run(context: ApplyContext, new_id: InvocationId, before: Run, last_comm
 
 
 def first_seed(run: Run) -> int:
-    """Returns the first command's seed, for SDKs that support only a single seed."""
+    """Returns the random seed that applies at the start of a run's journal.
+
+    A rerun has separate seeds for its retained commands and its new ones. SDKs that support only a
+    single seed are given this one.
+    """
     return run.retained[0].seed if run.retained else run.seed

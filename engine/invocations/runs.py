@@ -56,7 +56,10 @@ def inherited(
 
 
 def begin_run(handover: ContinueHandover | RerunHandover) -> None:
-    """Transfers the old run's resources, and then starts or queues the new run."""
+    """Starts or queues an invocation's next run, for a rerun or ``continue_as_new``.
+
+    The old run's resources, such as its streams, are first handed over (see ``transitions.py``).
+    """
     context, target, row = handover.context, handover.new_id, handover.row
     if isinstance(handover, ContinueHandover):
         transitions.on_continue(handover)

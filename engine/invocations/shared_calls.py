@@ -91,9 +91,9 @@ def find_joined(store: PartitionStore, call: InvocationId) -> InvocationId | Non
 
 
 def expire_call(context: ApplyContext, call: InvocationId) -> None:
-    """Deletes a call's row in ``joined`` when its timer fires.
+    """Forgets which shared invocation a call has joined, once that invocation has been deleted.
 
-    If the invocation that the call joined still exists, the timer is set again instead.
+    This runs when the call's timer fires. If the invocation still exists, the timer is set again.
     """
     store = context.store
     invocation = find_joined(store, call) if store.apply_version >= ACCOUNTED_CALLS else None
@@ -111,13 +111,13 @@ def expire_call(context: ApplyContext, call: InvocationId) -> None:
 
 
 def forget_unless_retained(end: Termination) -> None:
-    """Deletes the call records of an invocation that isn't retained."""
+    """Forgets which calls shared an ending invocation, unless the invocation is retained."""
     if not end.is_retained:
         _forget(end.context, end.id, end.spec)
 
 
 def forget(removal: Removal) -> None:
-    """Deletes an invocation's call records, which frees their idempotency keys."""
+    """Forgets which calls shared a deleted invocation, so their idempotency keys can be reused."""
     record = removal.record
     if record is not None and (record.progress.has_attachers or record.spec.run is not None):
         _forget(removal.context, removal.id, removal.spec)
@@ -159,10 +159,10 @@ def is_superseded(store: PartitionStore, invocation: InvocationId, spec: Spec) -
 
 
 def hand_over(rerun: RerunHandover) -> None:
-    """Updates the call records when an invocation is rerun. Bulk retries rely on these records.
+    """Updates the ``calls`` table, which bulk retries rely on, when an invocation is rerun.
 
-    A rerun under the same id records the calls that it will make again. A rerun under a new id
-    becomes the latest invocation with its unique key, if it has one.
+    If the rerun has the same id, this records which calls it will make again. If it has a new id
+    and a unique key, it is recorded as the latest invocation with that key.
     """
     context, store = rerun.context, rerun.context.store
     if rerun.new_id == rerun.id:
@@ -177,10 +177,10 @@ def hand_over(rerun: RerunHandover) -> None:
 def _record_repeated_calls(
     store: PartitionStore, invocation: InvocationId, discarded: list[Entry]
 ) -> None:
-    """Marks the calls in the ``discarded`` journal entries as calls that the rerun will repeat.
+    """Records that a rerun will repeat the calls in the ``discarded`` journal entries.
 
-    A rerun under the same id replaces the journal. Without the marks, these calls would look like
-    calls from before a ``continue_as_new``, which are never repeated.
+    A rerun under the same id replaces the journal, so these calls disappear from it. They could
+    then be mistaken for calls from before a ``continue_as_new``, which are never repeated.
     """
     store.calls.put(invocation, REPEATED, Mark())
     for entry in discarded:

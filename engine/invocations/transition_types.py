@@ -23,10 +23,10 @@ from perdure.proto.runs import Continuation, Run
 
 
 class Handover(msgspec.Struct, kw_only=True):
-    """The working state for replacing an invocation's run, by a rerun or by ``continue_as_new``.
+    """Collects what an invocation's next run inherits on a rerun or ``continue_as_new``.
 
-    The new run starts out with the old run's ``spec``. The handover is passed to each function in
-    the transition table, which updates the fields for its own resource.
+    The new run starts out with the old run's ``spec``. This object is then passed to one function
+    per resource (see ``transitions.py``), and each function updates the fields that concern it.
     """
 
     context: ApplyContext

@@ -1,10 +1,13 @@
 """Retention and rollback of a workflow's state and promises.
 
-Both are retained with the workflow's record, and are rolled back by a rerun. A first run starts
-without state, so its journal is enough to undo its writes. A run that follows ``continue_as_new``
-may overwrite values that aren't in its journal, so these are saved first.
+State and promises are stored for as long as the workflow itself. A rerun rolls them back to the
+point that it starts from.
 
-Objects are never rolled back, because later invocations have already seen their state.
+A first run starts without state, so its journal is enough to undo its writes. A run that follows
+``continue_as_new`` may overwrite values that aren't in its journal, so those values are saved
+before they change.
+
+Virtual objects are never rolled back, because later invocations have already seen their state.
 """
 
 from collections.abc import Iterable
@@ -35,10 +38,10 @@ _PROMISE_COMMANDS = (T.GET_PROMISE_COMMAND, T.PEEK_PROMISE_COMMAND, T.COMPLETE_P
 def save_initial_values(
     store: PartitionStore, target: InvocationId, group: bytes, keys: Iterable[bytes]
 ) -> None:
-    """Saves the current values of state keys that a workflow is about to change.
+    """Saves the state values that a workflow is about to change, so that a rerun can restore them.
 
-    Keys that have been saved already are skipped, so a rerun can restore the values from the time
-    of the last ``continue_as_new``.
+    Each key is saved only before its first change. The saved value is thus the one that it had at
+    the last ``continue_as_new``.
     """
     for key in keys:
         if store.initial_state.get(target, state_suffix(key)) is None:
@@ -57,7 +60,7 @@ def commit(handover: ContinueHandover) -> None:
 
 
 def roll_back(rerun: RerunHandover) -> None:
-    """Undoes what the discarded commands did to a workflow's state and promises."""
+    """Rolls a workflow's state and promises back to the point that its rerun starts from."""
     if rerun.spec.target.kind != HandlerKind.WORKFLOW_RUN:
         return
     context, cut = rerun.context, rerun.command.cut
@@ -140,10 +143,11 @@ def roll_back_state(
 def roll_back_promises(
     context: ApplyContext, group: bytes, journal: list[Entry], cut: int, continued_lsn: int
 ) -> None:
-    """Deletes the result of each promise that only entries from index ``cut`` onwards depend on.
+    """Resets the promises that a workflow used only in the journal entries that a rerun discards.
 
-    An earlier peek that found no result doesn't count as a dependency. Results from before the
-    workflow continued as new belong to its earlier runs, and are kept.
+    The entries from index ``cut`` onwards are discarded. A promise keeps its result if an earlier
+    entry used it too, unless that entry was a peek that found no result. Promises completed before
+    the last ``continue_as_new`` belong to earlier runs, and also keep their results.
     """
     is_kept: dict[str, bool] = {}
     for index, entry in enumerate(journal):

@@ -1,13 +1,16 @@
 """Resolves workflow keys to invocations, and isolates workflows that reuse the same key.
 
 A reusable workflow can be started again with the same key once it has completed. Each of these
-workflows is called a *use* of the key. State and promises are stored by key, and belong to the
-latest use. Every invocation, including calls to shared handlers, is bound to the use that it was
-accepted for, and loses access to the state and promises when a later use starts. A workflow that
-runs once per key has neither a binding nor a latest use, and is never superseded.
+workflows is called a *use* of the key.
+
+State and promises are stored by key, and belong to the latest use. Every invocation, including a
+call to a shared handler, is bound to one use when it is accepted. Once a later use starts, the
+invocation is *superseded* and loses access to the state and promises.
 
 A new use is *pending* for as long as a shared pool may still reject its call. It reserves the key,
 but the previous use remains the latest until the call is accepted.
+
+Uses aren't tracked for a workflow that runs once per key, so it is never superseded.
 """
 
 from hashlib import blake2b
@@ -74,10 +77,10 @@ def is_superseded(store: PartitionStore, id: InvocationId, spec: Spec) -> bool:
 
 
 def group_in_latest_use(store: PartitionStore, key_id: InvocationId, group: bytes) -> bytes:
-    """Scopes a unique key or coalescing group to the latest workflow with the given key.
+    """Stops calls to different workflows with the same key from sharing an invocation.
 
-    Returns the digest to use instead of ``group``. This stops a call from joining an invocation
-    that belongs to an earlier workflow with the same key.
+    ``group`` is the digest by which unique, debounced or batched calls find the invocation to join.
+    Returns the digest to use instead, which is specific to the key's latest workflow.
     """
     use = store.workflow_uses.get(latest_key(key_id))
     if use is None or not use.lsn:  # an adopted use keeps the groups that it already has
@@ -91,10 +94,10 @@ def is_reserved(store: PartitionStore, spec: Spec) -> bool:
 
 
 def adopt(store: PartitionStore, key_id: InvocationId) -> None:
-    """Registers a completed workflow that predates key reuse as the latest use of its key.
+    """Starts tracking a completed workflow that was started before key reuse was enabled.
 
-    A workflow started before reuse was enabled has no ``Use`` rows, so they are created here. Does
-    nothing if the key has no such workflow, or if it hasn't completed.
+    Such a workflow has no ``Use`` rows. This creates them, and makes it the latest use of its key.
+    Does nothing if the key has no such workflow, or if the workflow hasn't completed.
     """
     latest = resolve_key(store, key_id)
     if latest == key_id and isinstance(store.invocations.get(key_id), Completed):
@@ -116,9 +119,9 @@ def begin_use(context: ApplyContext, use: Use, spec: Spec) -> None:
 
 
 def begin_if_pending(context: ApplyContext, id: InvocationId, spec: Spec) -> None:
-    """Lets a workflow take over the key that it has reserved, if any.
+    """Makes a workflow the latest one with its key, if it has so far only reserved the key.
 
-    Call this once no shared pool can reject the workflow's call any more.
+    Call this once it is certain that no shared pool will reject the call that started the workflow.
     """
     uses = context.store.workflow_uses
     if spec.target.kind != HandlerKind.WORKFLOW_RUN or (use := uses.get(id)) is None:
@@ -140,7 +143,10 @@ def group_of(context: ApplyContext, id: InvocationId, spec: Spec) -> bytes:
 
 
 def has_use_ended(store: PartitionStore, id: InvocationId, spec: Spec) -> bool:
-    """Returns whether a shared handler's reusable workflow has completed or been superseded."""
+    """Returns whether the reusable workflow that a shared handler was called on is over.
+
+    That is the case if the workflow has completed, or if a newer one has taken over its key.
+    """
     if spec.target.kind != HandlerKind.WORKFLOW_SHARED:
         return False
     use = store.workflow_uses.get(id)
@@ -171,8 +177,8 @@ def keep_binding(rerun: RerunHandover) -> None:
 def close(end: Termination) -> None:
     """Cleans up when a reusable workflow, or a call to one of its shared handlers, ends.
 
-    If the invocation isn't retained, its ``Use`` rows are deleted. If it is a retained workflow,
-    all waits for its pending promises fail.
+    If the invocation isn't retained, its ``Use`` rows are deleted. When a retained workflow ends,
+    any handlers that are still waiting for its promises receive a failure.
     """
     context, kind = end.context, end.spec.target.kind
     if kind < HandlerKind.WORKFLOW_RUN or context.store.workflow_uses.get(end.id) is None:
