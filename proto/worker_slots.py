@@ -1,4 +1,4 @@
-"""The endpoints for querying a worker's slots and status. Structured payloads are JSON."""
+"""A worker's endpoints for managing its slots and reporting its status, with JSON payloads."""
 
 import msgspec
 

@@ -51,7 +51,7 @@ _CHANGED = (404, 409, 503)
 
 
 class NodeRemoved(msgspec.Struct):
-    """The node that was removed."""
+    """The response to a successful request to remove a node. `is_removed` is always true."""
 
     name: str
     id: Count

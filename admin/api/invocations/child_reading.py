@@ -134,9 +134,9 @@ class ChildReader:
         return page
 
     async def read_page(self, parent: InvocationId, start: int) -> Children:
-        """Returns the children in the page of the parent's journal that begins at index ``start``.
+        """Returns the child invocations recorded in one page of the parent's journal.
 
-        This node must lead the parent's partition.
+        The page begins at index ``start``. This node must lead the parent's partition.
         """
         end = start + _PAGE_ENTRIES
         page = await self.read(parent, range(start, end))
