@@ -1,7 +1,6 @@
 """A partition's copy of the cluster's rules (the ``book`` table), cached in memory.
 
-There are few rules, and ``apply`` consults them for every invocation, so they are held in
-dictionaries.
+The rules are held in dictionaries because they are few and are consulted for every invocation.
 """
 
 from perdure.engine.tables.ruleset import (
@@ -76,9 +75,10 @@ class RuleTable:
         self._replace(dict(sorted(rows.items())), changed)
 
     def _replace(self, rows: dict[str, RuleRow], changed: list[RuleRow]) -> None:
-        """Replaces the cached rows, and updates the dictionaries that are derived from them.
+        """Replaces the cached rows, and updates the lookup dictionaries.
 
-        A dictionary is rebuilt only if ``changed`` contains a row of the type that it depends on.
+        ``changed`` holds the old and new versions of the modified rows. Only the affected
+        dictionaries are rebuilt.
         """
         self.rows = rows
         version = rows.get(VERSION_KEY)

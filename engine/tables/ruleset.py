@@ -5,8 +5,8 @@
 | ``book`` | kind and name, such as ``rule:acme/*`` | ``RuleRow`` |
 
 Each partition copies these rows from the ``book`` register in the cluster's metadata. In both
-places, they are encoded as maps rather than arrays. This lets an older node preserve fields that it
-doesn't know when it updates the register.
+places, rows are encoded as maps rather than arrays. This lets an older node update the register
+without dropping unknown fields.
 """
 
 from collections.abc import Iterable
@@ -57,10 +57,10 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True, tag="rule"):
 
 
 class Membership(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="membership"):
-    """A rule that assigns calls to a shared pool if their handler matches a pattern.
+    """A rule that makes matching handlers members of a shared pool.
 
-    The state machine doesn't need it to find a call's pools, because each call already lists them.
-    The row is stored so that snapshots include it.
+    The state machine doesn't use this row to find a call's pools, because each call already lists
+    them. The row supplies the pool's rank, and is included in snapshots.
     """
 
     # A pattern such as ``Agent/*``.
@@ -78,7 +78,8 @@ class Membership(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, 
 class Hook(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="hook"):
     """A rule that notifies a URL or handler of invocation events, such as failures.
 
-    Each event is delivered by invoking ``target``. Hooks are keyed by name.
+    Each event is delivered by invoking the handler in the ``target`` field. Hooks are keyed by
+    name.
     """
 
     # The events to deliver (see ``engine/hook_events.py``).
@@ -130,9 +131,9 @@ class Connection(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, 
 class Subscription(
     msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="subscription"
 ):
-    """A rule that calls a handler for each record from an external source, such as a Kafka topic.
+    """A rule that calls a handler for each record from a source, such as a Kafka topic.
 
-    ``sink`` names the handler. Subscriptions are keyed by id.
+    The ``sink`` field names the handler. Subscriptions are keyed by id.
     """
 
     source: str
@@ -199,9 +200,10 @@ def memberships_in(rows: dict[str, RuleRow]) -> dict[str, Membership]:
 def ranks_in(
     rules: Iterable[tuple[str, Rule]], memberships: Iterable[Membership]
 ) -> dict[str, int]:
-    """Returns each shared pool's rank, which determines the order in which slots are acquired.
+    """Returns the ranks of the shared pools.
 
-    The keys are root pools, such as ``@openai``. Pools without a rank are omitted.
+    An invocation acquires its slots in rank order. The result is keyed by root pool, such as
+    ``@openai``. Pools without a rank are omitted.
     """
     ranks = [(pattern, rule.rank) for pattern, rule in rules]
     ranks += [(each.pool, each.rank) for each in memberships]

@@ -6,8 +6,8 @@
 | ``schedule_runs`` | name, planned time | ``ScheduleRun`` |
 | ``schedule_times`` | wake-up time, name | 0 |
 
-A schedule is stored in the partition that its name hashes to. Keys are terminated with a zero byte,
-which names can't contain, so no key is a prefix of another.
+Schedules are assigned to partitions by hashing their names. A schedule's key is its name followed
+by a zero byte. Names can't contain that byte, so no schedule's key is a prefix of another.
 """
 
 from enum import IntEnum
@@ -20,7 +20,7 @@ from perdure.engine.tables.invocations import FlowControl
 
 
 class Overlap(IntEnum):
-    """The policy for a run that falls due while the previous run is still active."""
+    """What to do if a schedule's next run is due before the previous run has ended."""
 
     SKIP = 0
     QUEUE_ONE = 1
@@ -63,7 +63,7 @@ class RunCause(IntEnum):
 
 
 class Times(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A schedule's timing as the user wrote it. ``node/schedules`` parses these strings."""
+    """A schedule's timing as the user wrote it. The ``node/schedules`` package parses it."""
 
     cron: tuple[str, ...] = ()
     every: tuple[str, ...] = ()
@@ -151,7 +151,10 @@ SCHEDULE_COUNTER = b"schedules"
 
 
 def schedule_key(name: str) -> bytes:
-    """Returns a schedule's table key, which is also the key prefix for its runs."""
+    """Returns a schedule's table key.
+
+    The ``schedule_runs`` table uses this key as a prefix.
+    """
     return name.encode() + b"\0"
 
 
@@ -166,12 +169,15 @@ def run_suffix(planned_ms: int) -> bytes:
 
 
 def schedule_time_key(at_ms: int, key: bytes) -> bytes:
-    """Returns the ``schedule_times`` key for a schedule's wake-up. These keys sort by time."""
+    """Returns the key of a schedule's wake-up in the ``schedule_times`` table.
+
+    ``key`` is the schedule's own table key. The returned keys sort by time.
+    """
     return at_ms.to_bytes(8) + key
 
 
 def split_schedule_time_key(key: bytes) -> tuple[int, bytes]:
-    """Splits a key in ``schedule_times`` into the time in ms and the schedule's key."""
+    """Splits a key from the ``schedule_times`` table into ``(at_ms, schedule key)``."""
     return int.from_bytes(key[:8]), key[8:]
 
 
@@ -186,8 +192,8 @@ def schedule_address(name: str) -> InvocationId:
 def is_schedule_address(address: InvocationId) -> bool:
     """Returns whether a call's return address refers to a schedule rather than an invocation.
 
-    This only checks that the address is longer than an invocation id, so it also returns True for
-    the address of a source partition.
+    Any address longer than an invocation id passes this check, including the address of a source
+    partition.
     """
     return len(address) > INVOCATION_ID_BYTES
 

@@ -28,9 +28,10 @@ class Scrub(msgspec.Struct, frozen=True, array_like=True, gc=False):
     forced_ms: int = 0
 
     def add(self, lsn: int, now_ms: int, delay_ms: int) -> "Scrub":
-        """Returns a copy that schedules the data erased at ``lsn`` for removal from disk.
+        """Returns a copy of this row, updated for a new erasure at ``lsn``.
 
-        The removal is due after ``delay_ms``, or sooner if an earlier deadline is already pending.
+        The erased data is due for removal from disk after ``delay_ms``, unless an earlier deadline
+        is pending. A delay of 0 also makes the scrub urgent.
         """
         due_ms = now_ms + delay_ms
         if self.due_ms > now_ms:  # erasures share a scrub, and never postpone it
@@ -39,13 +40,14 @@ class Scrub(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return Scrub(lsn, due_ms, self.due_lsn(now_ms), *forced)
 
     def due_lsn(self, now_ms: int) -> int:
-        """Returns the LSN of the latest erasure whose scrub deadline has passed, or 0."""
+        """Returns the LSN of the latest erasure that is due for scrubbing, or 0 if none is."""
         return self.lsn if now_ms >= self.due_ms else self.overdue_lsn
 
     def is_urgent(self, now_ms: int) -> bool:
-        """Returns whether an immediate erasure was requested in the last ``SCRUB_URGENT_MS``.
+        """Returns whether an immediate erasure was requested recently.
 
-        While this is true, nodes replace snapshots and trim the log sooner than usual.
+        A request stays urgent for ``SCRUB_URGENT_MS`` milliseconds. During that time, nodes replace
+        snapshots and trim the log sooner than usual.
         """
         return bool(self.forced_lsn) and now_ms < self.forced_ms + SCRUB_URGENT_MS
 

@@ -5,8 +5,9 @@
 | ``sources`` | subscription, part | ``SourcePartition`` |
 | ``parked`` | subscription and part, number | ``ParkedRecord`` |
 
-A *part* is an ordered sequence of records with a single reader, such as a partition of a Kafka
-topic. ``partition_key_of_source`` assigns it to one of our partitions, whose leader reads it.
+A *part*, or *source partition*, is an ordered sequence of records, such as a Kafka partition. Each
+part is assigned to a perdure partition (see ``partition_key_of_source``). Only the leader of that
+perdure partition reads the part.
 """
 
 import msgspec
@@ -55,7 +56,10 @@ class ParkedRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 def source_partition_key(subscription: str, source_partition: str) -> bytes:
-    """Returns a source partition's table key, which also prefixes its parked records."""
+    """Returns a source partition's key in the ``sources`` table.
+
+    The ``parked`` table uses this key as a prefix.
+    """
     return f"{subscription}\0{source_partition}\0".encode()
 
 
@@ -65,7 +69,7 @@ def subscription_prefix(subscription: str) -> bytes:
 
 
 def split_source_partition_key(key: bytes) -> tuple[str, str]:
-    """Splits a key in ``sources`` into the subscription and the source partition."""
+    """Splits a key from the ``sources`` table into ``(subscription, source partition)``."""
     subscription, source_partition, _ = key.decode().split("\0")
     return subscription, source_partition
 
@@ -81,16 +85,16 @@ def partition_key_of_source(subscription: str, source_partition: str) -> int:
 
 
 def source_partition_address(subscription: str, source_partition: str) -> InvocationId:
-    """Returns the address to which a source partition's invocations report their completion.
+    """Returns the address at which a source partition receives completion reports.
 
-    The reports are used for backpressure, and only a sample of the invocations send one (see
-    ``engine/sources.py``). The address consists of a placeholder invocation id, used for routing,
-    and the source partition's table key.
+    A sample of the invocations send these reports, which are used for backpressure (see
+    ``engine/sources.py``). The address starts with a placeholder invocation id for routing, and
+    ends with the source partition's table key.
     """
     home = make_invocation_id(partition_key_of_source(subscription, source_partition), 0)
     return InvocationId(home + source_partition_key(subscription, source_partition))
 
 
 def split_source_partition_address(address: InvocationId) -> bytes:
-    """Extracts the ``sources`` key from an address built by ``source_partition_address``."""
+    """Extracts a source partition's table key from its address."""
     return address[INVOCATION_ID_BYTES:]

@@ -6,8 +6,9 @@
 | ``stream_items`` | stream number, end position of the item | ``StreamItem`` |
 | ``stream_writers`` | stream number, kind and name | ``StreamWriter`` |
 
-Stream numbers are never reused within a partition. A stream that is recreated under the same name
-therefore shares no rows with its predecessor, and rows that are written together are adjacent.
+Each new stream gets a number that its partition never reuses. A recreated stream therefore shares
+no rows with its predecessor. Keying by number also keeps rows adjacent if they are written
+together.
 
 Positions are measured in messages for JSON streams, and in bytes for all others.
 """
@@ -62,9 +63,10 @@ class StreamRewrite(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class StreamPart(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A range of content that a fork inherits from another stream.
+    """A range of content that a forked stream inherits from another stream.
 
-    It starts where the fork's previous range ends, or at 0, and extends to the position ``end``.
+    Only the end position is stored. A fork's first range starts at 0, and each later range starts
+    where the previous one ends.
     """
 
     stream: str
@@ -72,7 +74,7 @@ class StreamPart(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ForkOrigin(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The stream to fork and the position to fork it at, as given in the client's request."""
+    """The source stream and position that a client requested for a fork."""
 
     source: str
     # The offset to fork at, or None for the end of the source.
@@ -157,10 +159,11 @@ class StreamItem(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class StreamWriter(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A row in ``stream_writers``, used to reject duplicate and stale appends.
+    """A row in the ``stream_writers`` table, used to reject duplicate and stale appends.
 
-    It tracks either an idempotent producer's last sequence number, or which attempt owns a chunk.
-    Rows of this type also serve as markers for a stream's forks and for calls discarded by a rerun.
+    For a producer (a writer that numbers its appends), the row holds the last sequence number. For
+    a chunk, the row identifies the owning attempt. Other rows only mark a fork, or a call discarded
+    by a rerun.
     """
 
     # A producer's epoch, or the latest invocation attempt that wrote a chunk.
@@ -174,7 +177,10 @@ class StreamWriter(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 def media_type(content_type: str) -> str:
-    """Returns a content type without parameters such as ``charset``, which may vary by append."""
+    """Strips parameters such as ``charset`` from a content type.
+
+    The parameters may differ between appends to the same stream.
+    """
     return content_type.partition(";")[0].rstrip()
 
 
@@ -211,14 +217,18 @@ def stream_key(name: str) -> bytes:
 
 
 def invocation_streams(invocation: InvocationId) -> bytes:
-    """Returns the key prefix of an invocation's streams, which is also its main stream's key."""
+    """Returns the key prefix shared by an invocation's streams.
+
+    The prefix alone is the key of the main stream.
+    """
     return _INVOCATION + invocation_key(invocation)
 
 
 def free_streams(prefix: str) -> bytes:
-    """Returns the key prefix of the standalone streams whose names start with ``prefix``.
+    """Returns the key prefix for finding standalone streams whose names start with ``prefix``.
 
-    A very long ``prefix`` is truncated, in which case other streams may match as well.
+    A standalone stream belongs to no invocation. A very long ``prefix`` is truncated, so the result
+    may match other names too.
     """
     return _FREE + prefix.encode()[: _KEY_BYTES_MAX - _HASH_BYTES]
 
@@ -235,7 +245,7 @@ def free_stream_name(key: bytes) -> str | None:
 
 @lru_cache(maxsize=4096)
 def stream_group(number: int) -> bytes:
-    """Returns the key prefix for a stream's rows in ``stream_items`` and ``stream_writers``."""
+    """Returns a stream's key prefix in the ``stream_items`` and ``stream_writers`` tables."""
     return number.to_bytes(8)
 
 
@@ -246,9 +256,10 @@ def position_suffix(position: int) -> bytes:
 
 @lru_cache(maxsize=4096)
 def producer_suffix(attempt: int, producer: str) -> bytes:
-    """Returns the ``stream_writers`` key suffix for an idempotent producer.
+    """Returns a producer's key suffix in the ``stream_writers`` table.
 
-    The suffix includes ``attempt``, so each attempt of an invocation has its own sequence numbers.
+    A producer is a writer that numbers its appends so that duplicates can be detected. The suffix
+    includes ``attempt``, so each attempt has its own sequence numbers.
     """
     return b"p" + attempt.to_bytes(8) + _fitted(producer.encode(), _KEY_BYTES_MAX)
 
@@ -267,21 +278,21 @@ def step_of_chunk(chunk: str) -> tuple[int, int] | None:
 
 
 def discarded_call_suffix(call: str) -> bytes:
-    """Returns the key suffix of the row that marks a call to ``perdure.Streams`` as discarded.
+    """Returns the key suffix that marks a call as discarded by a rerun.
 
-    When a rerun discards such a call, the call's append may still be on its way. The rerun adds
-    this row to ``stream_writers``, under the invocation's main stream, so that the append is
-    rejected.
+    A discarded call to the ``perdure.Streams`` service may still have an append in flight. The
+    marker causes that append to be rejected. Markers are stored in the ``stream_writers`` table,
+    under the invocation's main stream.
     """
     return b"d" + _fitted(call.encode(), _KEY_BYTES_MAX)
 
 
 def is_attempt_producer(suffix: bytes) -> bool:
-    """Returns whether a ``stream_writers`` key suffix belongs to a handler attempt's producer.
+    """Returns whether a key suffix identifies a producer that writes directly to the stream.
 
-    A producer is a writer that numbers its appends so that duplicates can be detected. Calls to
-    ``perdure.Streams`` have producers too. This returns False for those, and for all other kinds of
-    row.
+    ``suffix`` comes from the ``stream_writers`` table. A producer is a writer that numbers its
+    appends, such as a handler's attempt. Returns False for calls to the ``perdure.Streams``
+    service, and for rows that aren't producers.
     """
     return suffix.startswith(b"p") and not suffix.startswith(producer_suffix(0, "inv_"))
 

@@ -1,6 +1,7 @@
-"""Typed access to a partition's tables, which are stored in memtables on top of LMDB.
+"""Typed access to a partition's tables.
 
-``Rows`` and ``Groups`` read the layers from newest to oldest, and write only to the newest.
+Tables are stored in layers: in-memory write buffers (*memtables*) on top of LMDB. The ``Rows`` and
+``Groups`` classes read the layers from newest to oldest, and write only to the newest.
 """
 
 from collections.abc import Callable, Iterator
@@ -120,7 +121,7 @@ _DECODE_KEY: list[Callable[[bytes], bytes]] = [
 
 @cache
 def _decoder_of(row_type: Any) -> Callable[[bytes], Any]:
-    """Returns the decoder for a row type. It is slow to build, so all partitions share it."""
+    """Returns the decoder for a row type. Decoders are slow to build, so partitions share them."""
     return msgspec.msgpack.Decoder(row_type).decode
 
 
@@ -165,7 +166,7 @@ class Rows(Generic[V]):
         return decoded
 
     def put(self, key: bytes, row: V, payload_bytes: int = 0) -> None:
-        """Writes a row. ``payload_bytes`` estimates the memory used by its large fields."""
+        """Writes a row. ``payload_bytes`` estimates the memory used by the row's large fields."""
         active = self._store.active
         active.rows[self._table][key] = row
         active.bytes += ROW_OVERHEAD_BYTES + payload_bytes
@@ -176,7 +177,7 @@ class Rows(Generic[V]):
         active.bytes += ROW_OVERHEAD_BYTES
 
     def after(self, key: bytes) -> bytes:
-        """Returns the ``lower`` bound to pass to ``scan`` to fetch the rows after ``key``."""
+        """Returns the lower bound that makes the ``scan`` method resume after ``key``."""
         return self._encode_key(key) + b"\0"
 
     def scan(self, lower: bytes, limit: int) -> list[tuple[bytes, V]]:
@@ -284,10 +285,11 @@ class Groups(Generic[V]):
         return None if raw is None else self._decode(raw)
 
     def peek(self, group: bytes, suffix: bytes, read: Callable[[V | memoryview], T]) -> T | None:
-        """Calls ``read`` with a row and returns the result, or None if the row doesn't exist.
+        """Passes a row to ``read`` without copying the row.
 
-        Unlike ``get``, this never copies a large row. If the row isn't in a memtable, ``read``
-        receives a view of its encoded bytes in LMDB, which is valid only during the call.
+        Returns the result of ``read``, or None if the row doesn't exist. A row from a memtable is
+        passed as an object. A row from LMDB is passed as a view of the encoded bytes. The view is
+        valid only until ``read`` returns.
         """
         for memtable in (self._store.active, self._store.frozen):
             rows = None if memtable is None else memtable.groups[self._table].get(group)
@@ -297,7 +299,7 @@ class Groups(Generic[V]):
         return self._store.kv_store.peek(self._prefix + self._encode_key(group) + suffix, read)
 
     def put(self, group: bytes, suffix: bytes, row: V, payload_bytes: int = 0) -> None:
-        """Writes a row. ``payload_bytes`` estimates the memory used by its large fields."""
+        """Writes a row. ``payload_bytes`` estimates the memory used by the row's large fields."""
         active = self._store.active
         groups = active.groups[self._table]
         overlay = groups.get(group)
@@ -340,10 +342,10 @@ class Groups(Generic[V]):
         return self._merge(group, self._scan_stored(group))
 
     def scan_first(self, group: bytes, bytes_max: int) -> tuple[list[tuple[bytes, V]], bool]:
-        """Like ``scan``, but stops reading from LMDB after roughly ``bytes_max`` bytes.
+        """Returns a group's first rows, reading roughly ``bytes_max`` bytes from LMDB at most.
 
-        Returns ``(rows, is_complete)``. Unflushed rows are always included, so an incomplete result
-        may have gaps.
+        The result is ``(rows, is_complete)``, with the rows sorted by suffix. Unflushed rows are
+        always included, so an incomplete result may have gaps.
         """
         is_complete = True
 

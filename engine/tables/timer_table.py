@@ -1,4 +1,4 @@
-"""Stores a partition's timers in time-ordered queues. Retention expiries are stored separately.
+"""Stores a partition's timers in time-ordered queues. Retention timers are stored separately.
 
 | table | key | row |
 | --- | --- | --- |
@@ -6,10 +6,11 @@
 | ``timers`` | time, kind, id, number | ``accepted_lsn`` of the invocation |
 
 Since apply version ``HANDLER_TIMERS``, each handler has two queues: one for deadlines and one for
-all other timers. The shared queue, ``timers``, holds pool timers and the timers of runs that
-started before the upgrade, so upgrading doesn't move or reorder any stored timers.
+all other timers. The ``timers`` table is the *shared queue*, which holds pool timers. Runs from
+before that version also keep using the shared queue, so upgrading doesn't move or reorder timers.
 
-Commands and actions identify a timer by its ``timer_key``, followed by its queue if it has one.
+Commands and actions identify a timer by the key from ``timer_key()``. If the timer is in a
+per-handler queue, the queue's id is appended to that key.
 """
 
 from collections.abc import Iterator
@@ -45,10 +46,10 @@ class TimerTable:
         self.shared: Rows[int] = Rows(store, TableId.TIMERS, int)
 
     def begin_queues(self, lsn: int) -> None:
-        """Switches from a single shared timer queue to per-handler queues, as of ``lsn``.
+        """Records ``lsn`` as the point at which per-handler queues take effect.
 
-        If the shared queue still has timers, ``lsn`` is stored so that runs accepted before it keep
-        using that queue. Otherwise, all runs use the new queues.
+        Runs accepted before ``lsn`` keep using the shared queue. If the shared queue is empty,
+        nothing is recorded, and all runs use the new queues.
         """
         if self.shared.scan(b"", 1):
             self._sequences.put(SHARED_TIMERS_UNTIL, lsn)
@@ -110,12 +111,15 @@ class TimerTable:
 
 
 def deadline_queue(queue: bytes) -> bytes:
-    """Returns the id of a handler's deadline queue, given the id of either of its timer queues."""
+    """Returns the id of a handler's deadline queue.
+
+    ``queue`` may identify either of the handler's two queues.
+    """
     return queue[:-1] + bytes((queue[-1] | 1,))
 
 
 def decode_stored_key(stored: bytes) -> bytes:
-    """Converts a stored ``handler_timers`` key to the timer key used in commands and actions.
+    """Converts a key from the ``handler_timers`` table to the form that commands and actions use.
 
     The queue id moves from the front to the end, and the timer's number is expanded to four bytes.
     """
@@ -133,10 +137,10 @@ def _encode(key: bytes) -> bytes:
 
 @lru_cache(maxsize=_HANDLERS_CACHED)
 def _queue_of(service: str, handler: str, has_deadlines: bool) -> bytes:
-    """Returns the 3-byte id of one of a handler's two timer queues.
+    """Returns the 3-byte id of a handler's timer queue.
 
-    The id is a 23-bit hash of the handler's name, followed by a bit that is set for the deadline
-    queue. Collisions are harmless: the handlers simply share a queue.
+    The first 23 bits are a hash of the handler's name. The last bit is 1 for the deadline queue,
+    and 0 for the other queue. If two names collide, the handlers harmlessly share their queues.
     """
     digest = crc32(f"{service}/{handler}".encode())
     return (digest >> 9 << 1 | has_deadlines).to_bytes(_QUEUE_BYTES)

@@ -35,7 +35,7 @@ class TimerKind(IntEnum):
 
     @property
     def is_expiry(self) -> bool:
-        """True for retention timers, which are stored in ``expiries``."""
+        """True for retention timers, which are stored in the ``expiries`` table."""
         return self in (
             TimerKind.EXPIRE_COMPLETION,
             TimerKind.EXPIRE_JOURNAL,
@@ -47,12 +47,12 @@ _EXPIRIES = frozenset(int(kind) for kind in TimerKind if kind.is_expiry)
 
 
 def is_expiry(key: bytes) -> bool:
-    """Returns whether a ``timer_key`` belongs to a retention timer."""
+    """Returns whether ``key`` identifies a retention timer."""
     return key[8] in _EXPIRIES
 
 
 def deadline_key(deadline_ms: int, invocation: InvocationId) -> bytes:
-    """Returns the key that an invocation's deadline timer has in the shared timer queue.
+    """Returns the key of an invocation's deadline timer in the shared queue.
 
     Use ``TimerTable.deadline_key`` if the timer may be in a per-handler queue.
     """
@@ -60,19 +60,25 @@ def deadline_key(deadline_ms: int, invocation: InvocationId) -> bytes:
 
 
 class Outgoing(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """An outbox message: an encoded command and its destination partition key."""
+    """An outbox message: an encoded command and the partition key of its destination."""
 
     partition_key: int
     payload: bytes
 
 
 def outbox_counter(target_partition: int) -> bytes:
-    """Returns the ``sequences`` key of the counter that numbers messages sent to a partition."""
+    """Returns the key of the counter that numbers messages to ``target_partition``.
+
+    The counter is stored in the ``sequences`` table.
+    """
     return b"out" + target_partition.to_bytes(4)
 
 
 def inbound_counter(source_partition: int) -> bytes:
-    """Returns the ``sequences`` key that tracks the last message received from a partition."""
+    """Returns the key of the counter that tracks messages from ``source_partition``.
+
+    The counter is stored in the ``sequences`` table, and holds the last sequence number received.
+    """
     return b"in" + source_partition.to_bytes(4)
 
 
@@ -94,9 +100,10 @@ RESULT_REQUESTS = b"ask"
 
 
 def result_request_key(partition: int) -> bytes:
-    """Returns the ``sequences`` key that marks call results from ``partition`` as possibly lost.
+    """Returns the key that marks call results from ``partition`` as possibly lost.
 
-    The row is written when either partition has lost data, and deleted once the results have been
-    requested again. Its value is the LSN at which it was written.
+    The marker is written to the ``sequences`` table when the local or remote partition has lost
+    data. The marker holds the LSN of that write, and is deleted once the results have been
+    requested again.
     """
     return RESULT_REQUESTS + partition.to_bytes(4)

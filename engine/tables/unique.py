@@ -20,10 +20,10 @@ class OnConflict(IntEnum):
 
 
 class KeyHolder(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The invocation that holds a unique key, and the ``successor`` that is waiting for it, if any.
+    """Records which invocation holds a unique key, and which is next in line.
 
-    The successor waits in the ``Scheduled`` status. Its start timer isn't set until it gets the
-    key.
+    The successor, if any, waits in the ``Scheduled`` status. Its start timer is set only when the
+    key is handed over.
     """
 
     invocation: InvocationId

@@ -1,12 +1,13 @@
 """Tracks the successive workflows that are started with the same reusable key.
 
-Each of them is called a *use* of the key. Workflows that run once per key have no rows here.
+Each such workflow is a *use* of the key. Workflows that run once per key have no rows here. The
+*key id* is an invocation id derived from the reusable key.
 
 | table | key | row |
 | --- | --- | --- |
-| ``workflow_uses`` | id derived from a workflow's key, ``k`` | the key's latest ``Use`` |
-| | the same id, ``p`` | the ``Use`` of a start that a shared pool may still reject |
-| | id of a workflow or of a call to its shared handler | the ``Use`` that it belongs to |
+| ``workflow_uses`` | key id, the byte ``k`` | the latest ``Use`` |
+| | key id, the byte ``p`` | the ``Use`` awaiting admission to a shared pool |
+| | invocation id (main or shared handler) | the invocation's ``Use`` |
 """
 
 from enum import IntEnum
@@ -20,8 +21,8 @@ from perdure.engine.tables.invocations import HandlerKind
 class ReusableKind(IntEnum):
     """The kinds of call to a reusable workflow.
 
-    These values take the place of a ``HandlerKind`` in the call, and are converted to one when the
-    call is accepted.
+    Such a call carries one of these values instead of the usual ``HandlerKind``. The value is
+    converted to a ``HandlerKind`` when the call is accepted.
     """
 
     START = 5
@@ -32,9 +33,9 @@ class ReusableKind(IntEnum):
 
 
 class Use(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Identifies one workflow among those that have been started with the same reusable key.
+    """Identifies one of the successive workflows that share a reusable key.
 
-    All runs of that workflow share the same ``Use``.
+    All runs of that workflow have the same ``Use``.
     """
 
     id: InvocationId
@@ -54,14 +55,14 @@ def handler_kind(kind: int) -> int:
 
 
 def latest_key(key_id: InvocationId) -> bytes:
-    """Returns the key of the row that identifies the latest workflow to use a reusable key."""
+    """Returns the table key under which a reusable workflow's latest use is stored."""
     return key_id + b"k"
 
 
 def pending_key(key_id: InvocationId) -> bytes:
-    """Returns the key of the row that holds a new workflow's reservation of a reusable key.
+    """Returns the table key under which a reusable workflow's reservation is stored.
 
-    A shared pool may reject the call that starts the workflow, so the reusable key is only reserved
-    until that call has been accepted.
+    The reservation exists while the starting call is awaiting admission to a shared pool, because
+    the pool may reject the call.
     """
     return key_id + b"p"
