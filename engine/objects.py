@@ -67,7 +67,8 @@ def clear_state(context: ApplyContext, group: bytes, key: bytes) -> None:
 def patch_state(context: ApplyContext, command: PatchState) -> None:
     """Replaces an object's entire state at an operator's request.
 
-    If the object is locked, the change is queued in its inbox.
+    If the object is locked, the change waits in the object's inbox. The change is dropped if it
+    expects a different version of the state.
     """
     group = context.object(filed_service(command.service, command.flow), command.key)
     mutation = WaitingMutation(command.version, command.entries)
@@ -92,7 +93,10 @@ def apply_mutation(context: ApplyContext, group: bytes, mutation: WaitingMutatio
 
 
 def state_version(entries: list[tuple[bytes, bytes]]) -> str:
-    """Returns a hash of an object's state, as computed by the admin API and its clients."""
+    """Returns a hash that identifies one version of an object's state.
+
+    The admin API and its clients compute the same hash.
+    """
     digest = hashlib.sha256()
     for index, (key, value) in enumerate(sorted(entries)):
         digest.update(index.to_bytes(8) + b"\x01" + key + b"\x02" + value + b"\x03")
@@ -100,9 +104,9 @@ def state_version(entries: list[tuple[bytes, bytes]]) -> str:
 
 
 def get_promise(context: ApplyContext, group: bytes, name: str, sink: CallerSink) -> Result | None:
-    """Returns a promise's result, or registers ``sink`` to receive it later and returns None.
+    """Returns a promise's result, or None if the promise is pending.
 
-    The promise is created if it doesn't exist yet.
+    In that case, ``sink`` is registered to receive the result later. A missing promise is created.
     """
     suffix = text_suffix(name)
     promise = context.store.promises.get(group, suffix)
@@ -116,13 +120,19 @@ def get_promise(context: ApplyContext, group: bytes, name: str, sink: CallerSink
 
 
 def peek_promise(store: PartitionStore, group: bytes, name: str) -> Result | None:
-    """Returns a promise's result, or None if it is pending, without registering a listener."""
+    """Returns a promise's result without registering a listener.
+
+    Returns None if the promise is pending or doesn't exist.
+    """
     promise = store.promises.get(group, text_suffix(name))
     return promise.result if promise is not None else None
 
 
 def complete_promise(context: ApplyContext, group: bytes, name: str, result: Result) -> bool:
-    """Completes a promise and notifies its listeners. Returns False if already completed."""
+    """Completes a promise and notifies its listeners.
+
+    Returns False, and changes nothing, if the promise already has a result.
+    """
     suffix = text_suffix(name)
     promise = context.store.promises.get(group, suffix)
     if promise is not None and promise.result is not None:
@@ -141,7 +151,8 @@ def complete_promise(context: ApplyContext, group: bytes, name: str, result: Res
 def complete_pending_promise(context: ApplyContext, command: CompletePromise) -> OperatorResult:
     """Completes a promise at an operator's request.
 
-    Returns ``NOT_FOUND`` if the workflow hasn't asked for the promise yet.
+    Returns ``NOT_FOUND`` if the workflow hasn't asked for the promise yet, or ``COMPLETED`` if the
+    promise already has a result.
     """
     group = object_group(command.service, command.key)
     if context.store.promises.get(group, text_suffix(command.name)) is None:
@@ -151,7 +162,7 @@ def complete_pending_promise(context: ApplyContext, command: CompletePromise) ->
 
 
 def drop_object(store: PartitionStore, group: bytes) -> None:
-    """Deletes an object's or workflow's state, promises and promise listeners."""
+    """Deletes the state, promises and promise listeners of an object or workflow."""
     store.state.clear(group)
     for suffix, promise in store.promises.scan(group):
         if promise.result is None:

@@ -1,4 +1,7 @@
-"""Invocation outcomes and cancellations, and the standard failures that callers receive."""
+"""Determines how an invocation ended, and whether it was cancelled.
+
+This module also defines the standard failures that callers receive.
+"""
 
 from typing import Literal
 
@@ -57,10 +60,10 @@ def outcome_of(row: Completed, result: Result | None) -> InvocationOutcome:
 
 
 def guess_outcome(result: Result) -> InvocationOutcome:
-    """Infers an outcome from the error message, for records that don't store one.
+    """Infers an invocation's outcome from its result, for use when no outcome was stored.
 
-    This can't distinguish a cancelled invocation from one that failed because its child was
-    cancelled.
+    Failures are classified by error code and message. A parent that propagates a child's
+    cancellation error therefore counts as cancelled too.
     """
     if isinstance(result, Success):
         return InvocationOutcome.SUCCEEDED
@@ -74,7 +77,7 @@ def guess_outcome(result: Result) -> InvocationOutcome:
 def cancellation_of(
     store: PartitionStore, invocation: InvocationId, spec: Spec, progress: Progress
 ) -> Cancellation | None:
-    """Returns the cancellation of an unfinished invocation, or None if nobody has requested one."""
+    """Returns why and when an unfinished invocation was cancelled, or None if it wasn't."""
     if progress.cancellation is not None:
         return progress.cancellation
     # Before apply version 7, the signal was the only trace of a cancellation.

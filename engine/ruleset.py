@@ -15,7 +15,11 @@ from perdure.engine.tables.ruleset import Rule
 
 
 def adopt(context: ApplyContext, command: AdoptRules) -> None:
-    """Updates the partition's rules, unless it already has this version or a newer one."""
+    """Applies a new version of the cluster's rules to this partition.
+
+    Affected pools and subscriptions are updated too. The command is ignored unless its version is
+    newer than the stored one.
+    """
     ruleset = context.store.ruleset
     if command.version > ruleset.version:
         rules, subscriptions, connections = (

@@ -1,11 +1,11 @@
 """Starts each schedule's runs when they are due, and tracks them until they finish.
 
-Only the leader computes run times, because nodes may have different time zone data. It writes them
-to the log as a *plan*, which lists the runs that are due and the time of the next one.
+Only the leader computes run times, because nodes may have different time zone data. The leader
+writes a *plan* to the log. A plan lists the due runs and the time of the next run.
 
-A plan is applied only if the schedule's timing hasn't changed since the leader read it (F-3), so
-late or duplicate plans and plans from a former leader have no effect. No planned time runs twice,
-even if the leader's clock moves backwards.
+A plan is ignored if the schedule's timing has changed in the meantime (invariant F-3 in
+``node/schedules/DESIGN.md``). Late plans, duplicates and plans from a former leader therefore have
+no effect. No planned run starts twice, even if the leader's clock moves backwards.
 """
 
 from functools import cached_property
@@ -95,9 +95,10 @@ def apply_command(
 
 
 def put_schedule(context: ApplyContext, command: PutSchedule) -> OperatorResult:
-    """Creates a schedule or replaces its definition, preserving its runs and paused state.
+    """Creates a schedule or replaces its definition.
 
-    A definition from code never replaces one that an operator has set.
+    An existing schedule keeps its runs and paused state. A definition declared in code never
+    replaces an operator's definition.
     """
     store, key, now_ms = context.store, schedule_key(command.name), context.now_ms
     definition, row = command.definition, context.store.schedules.get(key)
@@ -121,7 +122,11 @@ def put_schedule(context: ApplyContext, command: PutSchedule) -> OperatorResult:
 
 
 def remove_schedule(context: ApplyContext, command: RemoveSchedule) -> OperatorResult:
-    """Deletes a schedule, its queue and its history. Runs that have started continue."""
+    """Deletes a schedule, along with its queued runs and history.
+
+    Active runs continue. A removal that comes from code is ignored if an operator defined the
+    schedule.
+    """
     store, key = context.store, schedule_key(command.name)
     row = store.schedules.get(key)
     if row is None:
@@ -155,7 +160,10 @@ def pause_schedule(context: ApplyContext, command: PauseSchedule) -> OperatorRes
 
 
 def apply_plans(context: ApplyContext, command: PlanSchedules) -> None:
-    """Starts the runs that are due, and stores each schedule's next run time."""
+    """Starts the runs that are due, and stores each schedule's next run time.
+
+    The overlap policy may queue or skip a run instead. Outdated plans are ignored.
+    """
     for plan in command.plans:
         key = schedule_key(plan.name)
         row = context.store.schedules.get(key)
@@ -183,7 +191,11 @@ def has_run(row: Schedule, planned_ms: int) -> bool:
 
 
 def start_runs(context: ApplyContext, command: StartRuns) -> RunsAccepted | OperatorResult:
-    """Starts or queues runs at an operator's request."""
+    """Adds runs to a schedule at an operator's request.
+
+    The command's overlap policy decides whether each run is started, queued or skipped. Returns the
+    status of each run, or ``NOT_FOUND`` if the schedule has been deleted or recreated.
+    """
     key = schedule_key(command.name)
     row = context.store.schedules.get(key)
     if row is None or row.created_lsn != command.created_lsn:
@@ -225,7 +237,7 @@ def request_run_results(context: ApplyContext, address: InvocationId) -> list[Re
 
 
 def run_sink(name: str, created_lsn: int, planned_ms: int) -> CallerSink:
-    """Returns the sink that delivers a run's result to its schedule."""
+    """Returns the reply address through which a schedule receives a run's result."""
     return CallerSink(schedule_address(name), created_lsn, planned_ms, SinkType.SCHEDULE)
 
 
@@ -246,7 +258,7 @@ def _final_status(run: ScheduleRun, completion: Complete) -> RunStatus:
 
 
 def _postpone_deadline(call: Invoke, waited_ms: int) -> Invoke:
-    """Returns the call with its deadline extended by the time that it spent queued.
+    """Returns ``call`` with its deadline extended by the queueing time, ``waited_ms``.
 
     A deadline that was given as an absolute time is left unchanged.
     """
@@ -263,9 +275,9 @@ def _postpone_deadline(call: Invoke, waited_ms: int) -> Invoke:
 
 
 class Runs:
-    """A mutable view of one schedule's runs and plan while a record is being applied.
+    """Updates one schedule's runs and timing while a log record is being applied.
 
-    The caller must store the result of ``row()`` afterwards.
+    Afterwards, the caller must store the schedule returned by the ``row`` method.
     """
 
     def __init__(self, context: ApplyContext, key: bytes, row: Schedule) -> None:
@@ -311,11 +323,11 @@ class Runs:
         self._row = msgspec.structs.replace(self._row, ran=ran)
 
     def _spans(self, plan: SchedulePlan) -> tuple[tuple[int, int], ...]:
-        """Returns ``Schedule.ran``, extended to cover the runs in ``plan``.
+        """Returns the time ranges whose runs have already happened, including those in ``plan``.
 
-        That field lists the time ranges in which the planned runs have already happened. If there
-        are too many ranges, the earliest is dropped. Age alone is never a reason to drop one,
-        because a clock that is ahead would make recent ranges look old.
+        The result is the new value of ``Schedule.ran``. If there are too many ranges, the earliest
+        is dropped. Ranges never expire by age, because a fast clock would make recent ones look
+        old.
         """
         spans, until_ms = list(self._row.ran), self._row.planned_until_ms
         times = [run.planned_ms for run in plan.runs if run.call is not None or run.reason]
@@ -339,7 +351,10 @@ class Runs:
         )
 
     def resume(self) -> None:
-        """Unpauses the schedule as of the current time, and starts the next queued run."""
+        """Unpauses the schedule as of the current time, and resets its failure count.
+
+        The next queued run starts if no run is active.
+        """
         self._failures = 0
         self._row = msgspec.structs.replace(self._row, paused_at_ms=0, pause_reason="")
         self.plan_again(self._context.now_ms)
@@ -395,7 +410,10 @@ class Runs:
         return status
 
     def end(self, planned_ms: int, completion: Complete) -> None:
-        """Records a run's outcome, and starts the next queued run."""
+        """Records a run's outcome, and starts the next queued run if possible.
+
+        Too many consecutive failures pause the schedule.
+        """
         self._running.remove(planned_ms)
         run = self._table.get(self._key, run_suffix(planned_ms))
         if run is not None:
@@ -408,10 +426,10 @@ class Runs:
         self._start_next()
 
     def _admit(self, cause: int, overlap: int) -> tuple[RunStatus, str]:
-        """Decides whether a new run starts, waits or is skipped, according to the overlap policy.
+        """Applies the overlap policy to decide whether a new run starts, waits or is skipped.
 
-        Returns the run's status, and the reason if it is skipped. The ``CANCEL`` and ``KILL``
-        policies also stop the active runs and skip the queued ones.
+        Returns ``(status, reason)``. The reason is empty unless the run is skipped. The ``CANCEL``
+        and ``KILL`` policies also stop the active runs and skip the queued ones.
         """
         if overlap == Overlap.ALLOW:
             if len(self._running) < SCHEDULE_RUNS_OPEN_MAX:
@@ -488,10 +506,10 @@ class Runs:
         self._context.send(call.id, call)
 
     def _note_unique_key(self, planned_ms: int, call: Invoke) -> bytes:
-        """Returns a new run's unique key, and marks any runs that it replaces as ``CANCELING``.
+        """Returns the unique key of ``call``, or empty bytes if the call has none.
 
-        If ``call`` has the ``replace`` policy, it replaces the earlier runs that have the same key.
-        Returns empty bytes if the call has no unique key.
+        Calls with the same unique key conflict. Under the ``REPLACE`` conflict policy, this also
+        marks the earlier active runs with that key as ``CANCELING``.
         """
         options, version = call.coalescing, self._context.store.apply_version
         if options is None or not options.on_conflict or version < TRIGGER_OPTIONS:

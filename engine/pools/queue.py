@@ -1,16 +1,16 @@
-"""Hierarchical round-robin scheduling, which decides which invocation in a pool starts next.
+"""Chooses the next invocation to start in a pool, using hierarchical round-robin scheduling.
 
 Pools form a tree whose leaves are queues of invocations (see ``engine/tables/pools.py``). A node's
-children are its *branches*. They wait in the node's FIFOs, or *lines*, which are separated by
-priority. A branch has an entry, or *turn*, in its parent's line only while it has a free slot and
-something ready to start.
+children are its *branches*. Each node has numbered FIFOs, or *lines*, for the different priorities.
+A branch waits in its parent's FIFOs only while the branch has a free slot and work ready to start.
+Such a FIFO entry is called a *turn*.
 
-To choose an invocation, the scheduler descends from the root, takes the first branch at each level
-and moves it to the back of the line. Full branches are never visited, so each operation takes a few
-lookups regardless of how many invocations are waiting.
+To choose an invocation, the scheduler descends from the root. At each level, the first branch is
+picked and moved to the back of its FIFO. Full branches are never visited, so each operation takes a
+few lookups regardless of how many invocations are waiting.
 
-Rule changes and rate limits can make the lines stale. Turns are therefore validated when they are
-used, and ``refresh`` adds any that are missing.
+Rule changes and rate limits can make the FIFOs stale. Entries are therefore validated on use, and
+``PoolTree.refresh`` adds the missing ones.
 """
 
 from msgspec.structs import replace
@@ -112,11 +112,11 @@ class PoolTree:
     def find_full_queue(
         self, pools: tuple[bytes, ...], queue: bytes
     ) -> tuple[bytes, str, int] | None:
-        """Finds a pool whose queue limit leaves no room for a new invocation to wait.
+        """Finds a pool whose queue is too full to admit a new invocation.
 
-        Returns ``(pool, pattern, delay_ms)``, where ``pattern`` identifies the pool's rule and
-        ``delay_ms`` is the time until its rate limit or hold allows the next start. Returns None if
-        there is room to wait, or if the invocation could start right away.
+        Returns ``(pool, pattern, delay_ms)``. ``pattern`` identifies the pool's rule. ``delay_ms``
+        is the remaining wait imposed by a rate limit or hold. Returns None if every queue has room,
+        or if the invocation could start right away.
         """
         for pool in pools:
             matched = rule_of(self._store.ruleset, pool)
@@ -135,8 +135,8 @@ class PoolTree:
     ) -> bool:
         """Returns whether an invocation can run now.
 
-        A new invocation normally can't enter a rate-limited pool in which others are waiting, even
-        if the rate limit would allow it. ``may_overtake`` skips that check.
+        In a rate-limited pool, a new invocation normally has to queue if others are already
+        waiting. ``may_overtake`` skips this check, but the rate limit still applies.
         """
         store = self._store
         is_waited_for = False
@@ -176,9 +176,10 @@ class PoolTree:
     # --- Queues -----------------------------------------------------------------------------------
 
     def enqueue(self, queue: bytes, line: int, value: bytes) -> int:
-        """Appends an invocation to a queue, and returns its position for use with ``dequeue``.
+        """Appends an invocation to a queue.
 
-        A queue consists of several FIFOs, and ``line`` selects one of them (see ``line_of``).
+        A queue consists of several FIFOs, and ``line`` selects one (see the ``line_of`` function).
+        Returns the position to pass to ``dequeue``.
         """
         row, position = self._append(queue, self._store.pools.get(queue) or EMPTY, line, value)
         self._store.pools.put(queue, replace(row, waiting=row.waiting + 1))
@@ -188,22 +189,26 @@ class PoolTree:
         return position
 
     def dequeue(self, queue: bytes, line: int, position: int) -> None:
-        """Removes an invocation from its queue without starting it."""
+        """Removes a waiting invocation from a queue. No slots are acquired."""
         self._take_out(queue, line, position)
         self.refresh(queue)
 
     def withdraw_permit_request(self, root: bytes, invocation: InvocationId) -> None:
-        """Withdraws an invocation's request to retry a step under this root pool, if any."""
+        """Withdraws an invocation's request to retry a step.
+
+        Does nothing if no such request is queued under the pool ``root``.
+        """
         key = permit_key(root, invocation)
         if (request := self._store.pool_members.get(key)) is not None:
             self._store.pool_members.delete(key)
             self.dequeue(request.queue, request.line, request.position)
 
     def take_next(self, root: bytes) -> tuple[bytes, InvocationId] | None:
-        """Dequeues the next invocation under a root pool, and acquires its slots.
+        """Dequeues the next invocation to run under the pool ``root``.
 
-        Returns the queue and the invocation, or None if nothing can start. If the invocation needs
-        an object's lock, the lock is guaranteed to be free.
+        Returns ``(queue, invocation)``, or None if nothing can start. The invocation acquires its
+        slots, unless it is only retrying a step. If it needs an object's lock, the lock is
+        guaranteed to be free.
         """
         store = self._store
         while (candidate := self._walk(root)) is not None:
@@ -225,18 +230,18 @@ class PoolTree:
         return None
 
     def unpark(self, queue: bytes) -> None:
-        """Lets the scheduler serve a queue again after the object lock it needed is released."""
+        """Resumes scheduling a queue that was waiting for an object's lock."""
         row = self._store.pools.get(queue)
         if row is not None and row.is_parked:
             self._store.pools.put(queue, replace(row, is_parked=False))
             self.refresh(queue)
 
     def refresh(self, key: bytes) -> None:
-        """Updates the scheduler's view of a pool or queue after its state has changed.
+        """Updates the scheduler after a change to the pool or queue ``key``.
 
-        To be scheduled, it has to be listed in its parent's FIFOs, of which there is one per
-        priority and kind of work. This adds ``key`` to the FIFOs for which it has work ready, and
-        removes it from the others. If anything changes, the parent is refreshed in turn.
+        The scheduler only finds branches that are listed in their parent's FIFOs. There is one FIFO
+        per priority and kind of work. ``key`` is added wherever it has work ready, and removed from
+        the other FIFOs. Any change propagates up the tree.
         """
         while (parent := parent_of(key)) is not None:
             row = self._store.pools.get(key) or EMPTY
@@ -255,7 +260,10 @@ class PoolTree:
     # --- Rates ------------------------------------------------------------------------------------
 
     def hold(self, pool: bytes, duration_ms: int) -> None:
-        """Blocks all starts in a pool for ``duration_ms``. Never shortens an existing hold."""
+        """Puts a pool on hold, so that nothing starts there for ``duration_ms``.
+
+        An existing hold is never shortened.
+        """
         row = self._store.pools.get(pool) or EMPTY
         until_ms = max(row.held_until_ms, self._now_ms + duration_ms)
         self._store.pools.put(pool, replace(row, held_until_ms=until_ms))
@@ -272,10 +280,10 @@ class PoolTree:
         self._put(pool, replace(row, look_at_ms=0, held_until_ms=0))
 
     def wake_rate_limited(self, at_ms: int) -> bool:
-        """Wakes a batch of pools that were waiting for a rate limit or for a hold to expire.
+        """Wakes a batch of pools whose rate limit delay or hold has ended.
 
-        Returns True if more pools may be due. ``at_ms`` is the time of the timer that fired. If the
-        clock has since moved backwards, the timer's pools are given a new timer.
+        ``at_ms`` is the due time of the timer that fired. If the clock has since moved backwards,
+        pools that are still rate-limited get a new timer. Returns True if more pools may be due.
         """
         store = self._store
         until_ms = max(self._now_ms, at_ms)
@@ -308,8 +316,8 @@ class PoolTree:
     def plan_wakeups(self) -> list[int]:
         """Schedules wake-ups for pools that are rate-limited or on hold.
 
-        Only pools affected by the current log record are considered. Their wake-up times are stored
-        in ``pool_times``. Returns the times that have changed, so that the caller can set timers.
+        Only pools affected by the current log record are considered. Wake-up times are stored in
+        the ``pool_times`` table. Returns the new times, so that the caller can set timers.
         """
         store = self._store
         times = []
@@ -339,10 +347,12 @@ class PoolTree:
     # --- The walk ---------------------------------------------------------------------------------
 
     def _walk(self, root: bytes) -> tuple[list[bytes], FifoRange] | None:
-        """Descends the pool tree to the next queue to serve. Returns None if nothing can start.
+        """Finds the next queue to serve by descending the pool tree.
 
-        The result holds the keys on the path from the root to the queue, and the FIFO to serve
-        within that queue. If a rule change or rate limit has blocked a branch on the path, the
+        Returns ``(path, fifo)``, or None if nothing can start. ``path`` lists the keys from the
+        root to the queue. ``fifo`` holds the queue's next invocation.
+
+        A rule change or rate limit may have blocked a branch along the way. In that case, the
         branch is refreshed and the search starts over.
         """
         store = self._store
@@ -369,10 +379,10 @@ class PoolTree:
         return None
 
     def _startable(self, key: bytes, row: Pool) -> tuple[int, ...]:
-        """Returns the priorities and kinds of work that a node of the pool tree could start now.
+        """Returns the kinds of work that the pool or queue ``key`` could start now.
 
-        Each combination is given as the number of the matching FIFO in the node's parent. If the
-        node is blocked by its rate limit, it is also marked as needing a wake-up.
+        The result is a tuple of FIFO numbers, as used by the parent. Each number encodes a priority
+        and a kind of work. If a rate limit blocks ``key``, this also requests a wake-up.
         """
         if not row.lines or row.held_until_ms:
             return ()
@@ -412,9 +422,9 @@ class PoolTree:
         return priorities[-1 - turn % (len(priorities) - 1)]
 
     def _park(self, queue: bytes) -> None:
-        """Sets a queue aside because its next invocation needs an object lock that is held.
+        """Stops scheduling new invocations from a queue while their object is locked.
 
-        The queue joins the object's inbox, and is unparked when its turn for the lock comes.
+        The queue joins the object's inbox. ``unpark`` is called when the queue reaches the front.
         """
         store = self._store
         group = lock_of_queue(queue)
@@ -431,10 +441,10 @@ class PoolTree:
     # --- Turns and lines --------------------------------------------------------------------------
 
     def _rotate_branch(self, key: bytes, priority: int) -> None:
-        """Moves a branch that was just served behind its siblings of the same priority.
+        """Sends a branch to the back of its parent's FIFOs after starting an invocation.
 
-        The branch stays in front if its weight allows it to start another invocation. It is removed
-        from any FIFO for which it has nothing left to start.
+        Only FIFOs of the given priority are rotated. The branch stays in front if its weight allows
+        another start. The branch leaves a FIFO when no matching work is ready.
         """
         parent = parent_of(key)
         row = self._store.pools.get(key) or EMPTY
@@ -458,10 +468,9 @@ class PoolTree:
         return counts == [1]
 
     def _stays_first(self, key: bytes, row: Pool) -> bool:
-        """Returns whether a pool that has just started an invocation may start the next one too.
+        """Counts one start against a pool's weight, and returns whether the pool may go again.
 
         A pool with weight n starts up to n invocations in a row before its siblings get a turn.
-        Each call to this method counts as one of those starts.
         """
         matched = rule_of(self._store.ruleset, key) if is_pool(key) else None
         weight = matched[1].weight if matched is not None else 1
@@ -507,7 +516,10 @@ class PoolTree:
             pool = parent_of(pool)
 
     def _put(self, key: bytes, row: Pool) -> None:
-        """Stores the row of a pool or queue, or deletes it if it is idle and has no wake-up due."""
+        """Stores the row of a pool or queue.
+
+        An idle row is deleted instead, unless a wake-up or hold is pending.
+        """
         is_used = row.usage or row.waiting or row.lines or row.turn or row.turns
         if is_used or row.look_at_ms or row.held_until_ms:
             self._store.pools.put(key, row)
@@ -543,7 +555,7 @@ class PoolTree:
         return _with_line(row, FifoRange(number, head, line.tail, line.count - 1))
 
     def _first(self, key: bytes, line: FifoRange) -> bytes:
-        """Returns the first value in a non-empty FIFO, which is always at position ``head``."""
+        """Returns the first value in a non-empty FIFO, without removing the value."""
         value = self._store.pool_turns.get(turn_key(key, line.number, line.head))
         invariant(value is not None, "the head of a line has a value", key=key)
         assert value is not None
@@ -565,7 +577,10 @@ def _is_free(store: PartitionStore, lock: bytes | None) -> bool:
 
 
 def _held(row: Pool) -> tuple[int, ...]:
-    """Returns the numbers of the parent's FIFOs in which a branch is currently queued."""
+    """Returns the FIFOs in which a branch is waiting, as sorted FIFO numbers.
+
+    ``row`` describes the branch. The FIFOs belong to the branch's parent.
+    """
     if not row.turns:
         return (PRIORITY_DEFAULT,) if row.turn else ()
     numbers = [number for number, _ in row.turns]
@@ -586,7 +601,10 @@ def _next_line(row: Pool, priority: int, numbers: tuple[int, ...]) -> FifoRange:
 
 
 def _with_line(row: Pool, line: FifoRange) -> Pool:
-    """Returns a copy of the row with one FIFO updated, or removed if it is now empty."""
+    """Returns a copy of ``row`` in which ``line`` replaces the FIFO of the same number.
+
+    If ``line`` is empty, the FIFO is removed instead.
+    """
     others = [each for each in row.lines if each.number != line.number]
     lines = [*others, line] if line.count else others
     return replace(row, lines=tuple(sorted(lines, key=_number) if len(lines) > 1 else lines))

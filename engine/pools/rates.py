@@ -1,9 +1,9 @@
 """Rate limiting with the generic cell rate algorithm (GCRA).
 
-A pool stores a single number, its *theoretical arrival time*: the time at which the next start
-would be due if all starts were evenly spaced. A start may occur up to ``burst - 1`` intervals
-earlier. Record timestamps are in milliseconds, so starts within one millisecond count as
-simultaneous.
+A pool stores a single number, its *theoretical arrival time* (``arrival_us``). This is when the
+next start would be due if all starts were evenly spaced. A start may occur up to ``rule.burst - 1``
+intervals earlier. Log records have millisecond timestamps, so starts within one millisecond count
+as simultaneous.
 """
 
 from perdure.engine.tables.ruleset import Rule
@@ -20,7 +20,7 @@ def after_start(arrival_us: int, rule: Rule, now_ms: int) -> int:
 
 
 def latest_arrival_us(arrival_us: int, rule: Rule, now_ms: int) -> int:
-    """Adapts a rate limiter's state, ``arrival_us``, to a changed rule and returns the new value.
+    """Returns ``arrival_us`` adjusted for a changed rate limit.
 
     A slower previous rate may have pushed ``arrival_us`` far into the future. The result is capped
     so that the next start waits for at most one interval of the new rate.

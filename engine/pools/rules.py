@@ -50,7 +50,10 @@ def has_rate_limit(ruleset: RuleTable, pool: str) -> bool:
 
 
 def find_rule(rules: Mapping[str, Rule], pool: str) -> tuple[str, Rule] | None:
-    """Returns ``(pattern, rule)`` for the most specific enabled rule matching a pool, or None."""
+    """Finds the most specific rule that matches a pool.
+
+    Returns ``(pattern, rule)``, or None if nothing matches. Disabled rules are skipped.
+    """
     # ``product`` varies the last segment fastest, which yields patterns in order of precedence.
     choices = ((part,) if part.startswith("@") else (part, "*") for part in pool.split("/"))
     for parts in product(*choices):

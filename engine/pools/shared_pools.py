@@ -47,9 +47,10 @@ from perdure.engine.tables.timers import POOL_TICKET_COUNTER
 def request_first_slot(
     context: ApplyContext, target: InvocationId, spec: Spec, is_new: bool
 ) -> None:
-    """Requests a slot from an invocation's first shared pool.
+    """Starts acquiring the slots that an invocation needs in shared pools.
 
-    ``is_new`` is true if the invocation hasn't started yet.
+    This creates a ticket and sends a request to the first pool. ``is_new`` is true if the
+    invocation hasn't started yet.
     """
     store, flow = context.store, spec.flow
     assert flow is not None
@@ -72,9 +73,10 @@ def request_first_slot(
 def request_next_slot(
     context: ApplyContext, target: InvocationId, spec: Spec, ticket: PoolTicket, is_new: bool
 ) -> bool:
-    """Records a granted slot and requests the next one. Returns False if no pools remain.
+    """Records a granted slot and requests the next one.
 
-    ``ticket`` is the invocation's ticket as it was before the grant.
+    ``ticket`` must not count the granted slot yet. Returns False if no pools remain. In that case,
+    a call awaiting admission is reported as accepted.
     """
     assert spec.flow is not None
     granted = ticket.granted + 1
@@ -89,19 +91,21 @@ def request_next_slot(
 
 
 def confirm_call(context: ApplyContext, target: InvocationId, spec: Spec) -> None:
-    """Reports a client's call as accepted. Call this once no shared pool can reject it.
+    """Reports a client's call as accepted.
 
-    If the call starts a reusable workflow, the workflow also takes over the key that it reserved.
+    Use this only when no shared pool can reject the call any more. If the call reserved the key of
+    a reusable workflow, the new invocation now takes over the key.
     """
     begin_if_pending(context, target, spec)
     context.actions.append(CallDecided(target, None))
 
 
 def prevent_rejection(context: ApplyContext, target: InvocationId) -> None:
-    """Ensures that no shared pool can reject an invocation, and confirms the client's call.
+    """Accepts an invocation that is awaiting admission to a shared pool.
 
-    A pool may reject a call from a client, but some calls, such as those from handlers, must never
-    be rejected. Use this when such a call joins an invocation that a client started.
+    A pool may reject a client's call, but must never reject certain others, such as a handler's.
+    Use this when one of those calls joins a client's invocation. The client's call is then reported
+    as accepted.
 
     A rejection may already be on its way. The slots are therefore requested again under a new
     ticket number, so that responses to the earlier requests are ignored.
@@ -135,13 +139,12 @@ def last_number(store: PartitionStore) -> int:
 
 
 def entry_order(ruleset: RuleTable, pools: tuple[str, ...]) -> tuple[str, ...]:
-    """Sorts shared pools into the order in which an invocation must acquire their slots.
+    """Sorts shared pools into the order for acquiring slots.
 
-    To prevent deadlock, all invocations use the same order: by the ``rank`` in each pool's rules,
-    and then by name.
+    To prevent deadlock, all invocations use the same order: by ``Rule.rank``, and then by name.
 
-    Sorting is skipped if no pool has a rank. Every rule for a shared pool sets one, so in that case
-    the pools have no limits and can't block.
+    Sorting is skipped if no pool has a rank. Every rule for a shared pool sets a rank, so unranked
+    pools have no limits and can't block.
     """
     ranks = ruleset.ranks
     if len(pools) < 2 or not ranks:
@@ -154,7 +157,7 @@ def entry_order(ruleset: RuleTable, pools: tuple[str, ...]) -> tuple[str, ...]:
 def request_slot(
     context: ApplyContext, target: InvocationId, spec: Spec, ticket: PoolTicket, is_new: bool
 ) -> None:
-    """Stores an invocation's ticket, and requests a slot from the next shared pool it needs."""
+    """Requests a slot from an invocation's next shared pool, and stores ``ticket``."""
     flow = spec.flow
     assert flow is not None
     context.store.pool_tickets.put(target, ticket)
@@ -169,9 +172,10 @@ def request_slot(
 
 
 def request_hold(context: ApplyContext, spec: Spec, effect: HoldBack) -> None:
-    """Asks a shared pool to stop granting slots for a while, on behalf of a running invocation.
+    """Asks a shared pool to stop granting slots temporarily.
 
-    The request is ignored unless the invocation belongs to that pool.
+    ``spec`` describes the running invocation that wants the hold. Nothing is sent unless the
+    invocation belongs to the pool.
     """
     pools = spec.flow.pools if spec.flow is not None else ()
     if any(effect.pool.encode() in path_of(pool) for pool in pools):
@@ -222,7 +226,10 @@ def release_slot(context: ApplyContext, command: ReleaseSlot) -> None:
 
 
 def remove_member(context: ApplyContext, key: bytes, member: PoolMember) -> None:
-    """Deletes a row from ``pool_members``, and releases its slot or queue position."""
+    """Releases an invocation's slot or queue position in a shared pool.
+
+    This also deletes ``key`` from the ``pool_members`` table.
+    """
     context.store.pool_members.delete(key)
     tree = context.pool_tree()
     if member.is_running:

@@ -1,9 +1,10 @@
 """Throttles step retries when an invocation's pool is rate-limited or on hold.
 
-Before a worker retries a step, it requests a *permit* from the pool. The invocation already has its
-slots, so the permit is granted once the rate limit allows it and the pool isn't on hold. An
-invocation has at most one request in each pool, and leaving the pool drops that request. Repeating
-a request that is still queued has no effect.
+Before retrying a step, a worker requests a *permit* from the pool. The invocation already has its
+slots, so only a rate limit or a hold can delay the permit.
+
+An invocation has at most one queued request per pool, and duplicates are ignored. The request is
+dropped when the invocation leaves the pool.
 """
 
 from perdure.core.ids import InvocationId
@@ -39,9 +40,10 @@ def request_permit(context: ApplyContext, target: InvocationId, spec: Spec, pool
 
 
 def queue_request(context: ApplyContext, request: AcquirePermit) -> None:
-    """Queues a request for permission to retry a step. Runs in the partition that has the pool.
+    """Queues a request for a permit to retry a step.
 
-    If the pool's limits allow it, the permit is granted while the same log record is being applied.
+    This runs in the partition that stores the pool. Unless a limit delays the permit, the current
+    log record also grants it. Duplicate requests are ignored.
     """
     queue = shared_queue(request.pool, request.service + STEPS_SUFFIX)
     key, members = permit_key(root_of(queue), request.id), context.store.pool_members
@@ -52,6 +54,9 @@ def queue_request(context: ApplyContext, request: AcquirePermit) -> None:
 
 
 def grant_permit(context: ApplyContext, queue: bytes, target: InvocationId) -> None:
-    """Sends a retry permit to an invocation whose request was just taken from ``queue``."""
+    """Sends an invocation a permit to retry a step, and deletes the stored request.
+
+    The caller must already have removed the request from ``queue``.
+    """
     context.store.pool_members.delete(permit_key(root_of(queue), target))
     context.send(target, GrantPermit(target, pool_of_queue(queue).decode()))

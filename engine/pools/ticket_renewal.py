@@ -1,8 +1,8 @@
-"""Repeats invocations' requests for slots in shared pools, which is called *renewing* a ticket.
+"""Sends slot requests to shared pools again after data loss or a change in pool order.
 
-A ticket (``PoolTicket``) tracks the slots that an invocation has requested and acquired. Tickets
-are renewed after data loss, and when the order in which slots must be acquired changes. Many
-invocations may be affected, so each log record renews one batch and sets a timer for the next.
+A ticket (``PoolTicket``) tracks the slots that an invocation has requested and acquired. *Renewing*
+a ticket repeats the requests under a new ticket number. Many invocations may be affected, so each
+log record renews one batch and sets a timer for the next.
 """
 
 from msgspec.structs import replace
@@ -60,7 +60,10 @@ def on_order_changed(context: ApplyContext) -> None:
 
 
 def continue_renewal(context: ApplyContext, target: InvocationId, reason: int, last: int) -> None:
-    """Renews the slot requests of the next batch of invocations, starting after ``target``."""
+    """Renews the next batch of tickets, starting after the invocation ``target``.
+
+    See ``_renew`` for the meaning of ``reason`` and ``last``.
+    """
     _renew(context, context.store.pool_tickets.after(target), reason, last)
 
 
@@ -85,11 +88,11 @@ def _partitions_to_inform(context: ApplyContext, lost: int) -> list[int]:
 
 
 def _renew(context: ApplyContext, lower: bytes, reason: int, last: int) -> None:
-    """Renews the slot requests of a batch of invocations, starting at the key ``lower``.
+    """Renews one batch of tickets, starting at the key ``lower``.
 
-    ``reason`` is either ``_NEW_ORDER`` or the number of the partition that lost data. Tickets
-    numbered above ``last`` are skipped, because they were issued after the renewal began. If more
-    tickets may remain, a timer is set for the next batch.
+    ``reason`` is the partition that lost data, or the constant ``_NEW_ORDER`` if the pools were
+    reordered. Tickets numbered above ``last`` are skipped, because they were issued after the
+    renewal began. If more tickets may remain, a timer is set for the next batch.
     """
     store = context.store
     rows = store.pool_tickets.scan(lower, POOLS_PER_RECORD_MAX)
@@ -147,6 +150,6 @@ def _report(
 
 
 def _accept(context: ApplyContext, target: InvocationId, spec: Spec, ticket: PoolTicket) -> None:
-    """Reports a client's call as accepted, if the client is still waiting for that decision."""
+    """Reports a client's call as accepted if the call was awaiting admission."""
     if ticket.may_reject:
         confirm_call(context, target, spec)
