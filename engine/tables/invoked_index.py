@@ -1,9 +1,9 @@
-"""The ready queues, which list runnable invocations in the order in which they became runnable.
+"""The ready queues, which list runnable invocations, longest waiting first.
 
 | table | key | row |
 | --- | --- | --- |
 | ``invoked_order`` | queue, session, id | 0 |
-| ``invoked_counts`` | queue | the queue's number of rows in ``invoked_order`` |
+| ``invoked_counts`` | queue | the length of the queue |
 | ``invoked_hosts`` | id | the host, if the invocation is in a per-host queue |
 
 An invocation is listed while its status is ``Invoked``. Its *session* number is the LSN at which it
@@ -13,8 +13,8 @@ Each handler has a queue, which the leader reads a few rows at a time. Since app
 ``HOST_QUEUES``, a handler also has a queue for each host. The tables are empty before apply version
 ``INVOKED_INDEX``.
 
-Most invocations end before anything reads the index, so new entries are buffered in the memtable
-and are written as rows only before the next read or flush.
+Most invocations end before anything reads the queues, so new entries are buffered in the memtable.
+They become rows just before the next read or flush.
 """
 
 from functools import lru_cache
@@ -69,13 +69,16 @@ class InvokedIndex:
         self._store.active.unindexed[id] = spec, session, host
 
     def host_of(self, id: InvocationId) -> str:
-        """Returns the host that an invocation is queued for, or an empty string."""
+        """Returns the host that a queued invocation must run on, or ``""`` if there is none."""
         if (noted := self._store.active.unindexed.get(id)) is not None:
             return noted[2]
         return self._hosts.get(id) or ""
 
     def remove(self, spec: Spec, id: InvocationId) -> None:
-        """Dequeues an invocation. Call this before its row in ``statuses`` changes."""
+        """Removes an invocation from its ready queue.
+
+        Call this before updating the ``statuses`` table, which is used to find the queue entry.
+        """
         if self._store.active.unindexed.pop(id, None) is not None:
             return
         session = self._statuses.get(status_key(Status.INVOKED, spec.created_at_ms, id))
@@ -102,7 +105,7 @@ class InvokedIndex:
         return self._counts.get(_group_of(queue)) or 0
 
     def read(self, queue: str, first: Position, limit: int) -> list[Position]:
-        """Returns up to ``limit`` of a queue's invocations, starting at ``first``."""
+        """Returns up to ``limit`` positions from a queue, starting at the position ``first``."""
         self.write_rows()
         group = _group_of(queue)
         rows = self._order.scan(group + first[0].to_bytes(_SESSION_BYTES) + first[1], limit)

@@ -1,14 +1,16 @@
 """Journals, which record an invocation's commands and their results.
 
+Every key starts with the id of the invocation that owns the journal.
+
 | table | key | row |
 | --- | --- | --- |
 | ``journal`` | id, u32 index | ``Entry`` |
-| ``notifications`` | id, notification id | journal index, and whether the notification failed |
-| | id, id of a shared invocation that it has joined | how many calls to it were cancelled |
-| | id, digest of a reusable workflow's key | how many times the run has started it |
+| ``notifications`` | id, completion id or signal id | journal index and failure flag |
+| | id, id of a shared callee, such as a batch | the number of cancelled calls to the callee |
+| | id, digest of a reusable workflow's key | how many times this run has started the workflow |
 | ``events`` | id, u32 number | a diagnostic ``Event``, such as a failed attempt |
-| ``late_awakeables`` | id, u32 number | ``Entry`` of a signal that arrived after the end |
-| ``awakeable_forwards`` | id, id of a rerun that retained its awakeables | 0 |
+| ``late_awakeables`` | id, u32 number | a signal's ``Entry``, received after the invocation ended |
+| ``awakeable_forwards`` | id, id of a rerun that inherited the awakeables | 0 |
 """
 
 from enum import IntEnum
@@ -26,7 +28,10 @@ _JOINED = b"r"
 
 
 class CallInfo(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A call's child invocation and options, resolved once when the call is journaled."""
+    """Records the callee and options of an outgoing call.
+
+    These are resolved only once, when the call is added to the journal.
+    """
 
     child: InvocationId
     kind: int
@@ -47,12 +52,15 @@ class CallInfo(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def own_child(self) -> InvocationId | None:
-        """The invocation that this call started, or None if other calls may share it."""
+        """The id of the child invocation, or None if the child may be shared with other calls."""
         return self.child if self.coalescing is None else None
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A journaled command or notification, with its payload exactly as it was received."""
+    """One command or notification (a completion or signal) in a journal.
+
+    The payload is preserved exactly as received.
+    """
 
     type: int
     payload: bytes
@@ -92,47 +100,51 @@ class Event(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 def completion_suffix(completion_id: int) -> bytes:
-    """Returns the ``notifications`` key suffix for a completion."""
+    """Encodes a completion id as a key suffix for the ``notifications`` table."""
     return b"c" + completion_id.to_bytes(4)
 
 
 def signal_suffix(index: int) -> bytes:
-    """Returns the ``notifications`` key suffix for a numbered signal."""
+    """Encodes a signal number as a key suffix for the ``notifications`` table."""
     return b"s" + index.to_bytes(4)
 
 
 def named_signal_suffix(name: str) -> bytes:
-    """Returns the ``notifications`` key suffix for a named signal."""
+    """Encodes a signal name as a key suffix for the ``notifications`` table."""
     return b"n" + text_suffix(name)
 
 
 def joined_suffix(shared: InvocationId) -> bytes:
-    """Returns the ``notifications`` key suffix that records a handler's calls to ``shared``.
+    """Returns the key suffix for recording that a caller has joined the invocation ``shared``.
 
-    ``shared`` is an invocation that several calls can join, such as a batch. The row belongs to the
-    calling invocation, and counts how many of its calls to ``shared`` were cancelled.
+    A shared invocation, such as a batch, serves several calls. Each caller has a row in the
+    ``notifications`` table. The row counts the caller's cancelled calls to ``shared``.
     """
     return _JOINED + shared
 
 
 def start_count_suffix(digest: bytes) -> bytes:
-    """Returns the key suffix of the row that counts a run's starts of a reusable workflow.
+    """Returns the key suffix for counting how often a caller has started a reusable workflow.
 
-    The row is in ``notifications``, and ``digest`` is the digest of the workflow's key.
+    The count is stored in the ``notifications`` table, and covers one run of the caller. ``digest``
+    is a hash that identifies the workflow and its key.
     """
     return b"w" + digest
 
 
 def parse_joined_suffix(suffix: bytes) -> InvocationId | None:
-    """Extracts the invocation id from a ``joined_suffix``. Returns None for any other suffix."""
+    """Decodes a key suffix built by ``joined_suffix`` into the shared invocation's id.
+
+    Returns None for any other kind of suffix.
+    """
     return InvocationId(suffix[len(_JOINED) :]) if suffix.startswith(_JOINED) else None
 
 
 def pack_notification(index: int, failed: bool) -> int:
-    """Packs a journal index and a failure flag into a row of ``notifications``."""
+    """Packs a journal index and a failure flag into one integer for the ``notifications`` table."""
     return index << 1 | failed
 
 
 def unpack_notification(row: int) -> tuple[int, bool]:
-    """Unpacks a ``notifications`` row into its journal index and failure flag."""
+    """Unpacks a row of the ``notifications`` table into ``(journal index, failed)``."""
     return row >> 1, bool(row & 1)

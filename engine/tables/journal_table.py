@@ -1,16 +1,17 @@
 """Stores journal entries, and deduplicates the large state values in them.
 
-Each call of an object records the state that it reads and writes, so consecutive journals contain
-nearly the same bytes. Such payloads are stored as chunks (see ``chunking.py``) that entries share.
-Readers always get the original payload.
+A virtual object's handlers journal the state that they read and write, so consecutive journals
+contain nearly the same bytes. Large state values are therefore split into shared chunks (see
+``chunking.py``). Readers always get the original payload.
 
 | table | key | row |
 | --- | --- | --- |
 | ``chunks`` | partition key, chunk id | the chunk's bytes |
 | ``chunk_counts`` | partition key, chunk id | references from entries and parent chunks, >= 1 |
-| ``chunk_roots`` | id, u32 index | ``Entry.root``, so that deleting a journal needn't read it |
+| ``chunk_roots`` | id, u32 index | a copy of ``Entry.root`` |
 
-The partition key keeps the chunks of an object together, so a flush changes few pages.
+The ``chunk_roots`` table allows a journal to be deleted without being read. The partition key keeps
+the chunks of an object together, so a flush changes few pages.
 """
 
 from collections.abc import Callable
@@ -69,9 +70,10 @@ class JournalTable:
         return restore_entry(invocation, entry, self._chunks.get)
 
     def peek_input(self, invocation: bytes, read: Callable[[memoryview], T]) -> T | None:
-        """Passes the payload of a journal's first entry to ``read``, without copying it.
+        """Calls ``read`` with a zero-copy view of the invocation's input.
 
-        The view is valid only during that call. Returns None if there is no journal.
+        The view contains the payload of the first journal entry, and is valid only until ``read``
+        returns. Returns the result of ``read``, or None if there is no journal.
         """
 
         def read_row(row: Entry | memoryview) -> T:
@@ -82,7 +84,7 @@ class JournalTable:
         return self._entries.peek(invocation, index_suffix(0), read_row)
 
     def scan(self, invocation: bytes) -> list[tuple[bytes, Entry]]:
-        """Returns all entries of a journal in order."""
+        """Returns a journal's entries in order, as ``(key suffix, entry)`` pairs."""
         return [
             (suffix, restore_entry(invocation, entry, self._chunks.get))
             for suffix, entry in self._entries.scan(invocation)
@@ -91,8 +93,8 @@ class JournalTable:
     def put(self, invocation: bytes, suffix: bytes, entry: Entry) -> None:
         """Writes a journal entry. A large state value is split into chunks for deduplication.
 
-        Don't overwrite an existing entry, because its chunks wouldn't be released. The Input entry
-        is an exception, since it never has any.
+        Don't overwrite an existing entry, because its chunks would leak. Only the input entry is
+        safe to overwrite, since it is never chunked.
         """
         size = len(entry.payload)
         if (
@@ -120,10 +122,9 @@ class JournalTable:
         self._roots.clear(invocation)
 
     def _retain(self, prefix: bytes, id: bytes, chunks: dict[bytes, bytes]) -> None:
-        """Adds a reference to a chunk.
+        """Increments a chunk's reference count.
 
-        If this is the first one, the chunk is stored and each of its children gains a reference
-        too.
+        The first reference also stores the chunk and retains its children recursively.
         """
         key = prefix + id
         count = self._counts.get(key) or 0
@@ -136,10 +137,9 @@ class JournalTable:
                 self._retain(prefix, child, chunks)
 
     def _release(self, prefix: bytes, id: bytes) -> None:
-        """Removes a reference to a chunk.
+        """Decrements a chunk's reference count.
 
-        If this was the last one, the chunk is deleted and each of its children loses a reference
-        too.
+        When the count reaches zero, this deletes the chunk and releases its children recursively.
         """
         key = prefix + id
         count = self._counts.get(key)

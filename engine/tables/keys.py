@@ -35,7 +35,7 @@ assert 1 + GROUP_BYTES_MAX + SUFFIX_BYTES_MAX + 1 <= LMDB_KEY_BYTES_MAX
 
 @lru_cache(maxsize=_OBJECTS_CACHED)
 def object_group(service: str, key: str) -> bytes:
-    """Returns the group (key prefix) of a virtual object's or workflow's rows."""
+    """Returns the key prefix (*group*) that identifies a virtual object or workflow."""
     encoded = _escape(service) + _escape(key)
     if len(encoded) < GROUP_BYTES_MAX:
         return encoded
@@ -71,7 +71,7 @@ def is_hashed_group(group: bytes) -> bool:
 
 
 def group_length(key: bytes) -> int:
-    """Returns the length of the ``object_group`` prefix at the start of a row key."""
+    """Returns how many leading bytes of ``key`` identify the object (see ``object_group``)."""
     position = -1
     terminators = 0
     while terminators < 2:
@@ -111,9 +111,9 @@ def scoped_prefix(service: str) -> bytes:
 
 
 def key_range(service: str, prefix: str) -> tuple[bytes, bytes]:
-    """Returns the scan bounds for a service's objects whose keys start with ``prefix``.
+    """Returns the ``(lower, upper)`` bounds for scanning a service's objects by key prefix.
 
-    A long prefix is truncated, so the range may include keys that don't match.
+    A long ``prefix`` is truncated, so the range may include objects that don't match.
     """
     lower = _escape(service) + _escape(prefix)[: -len(_TERMINATOR)]
     capacity = GROUP_BYTES_MAX - len(_HASHED) - _HASH_BYTES
@@ -127,7 +127,7 @@ def text_suffix(text: str) -> bytes:
 
 
 def state_suffix(key: bytes) -> bytes:
-    """Encodes an object's state key as a table key suffix. Long keys are hashed to fit."""
+    """Encodes the name of a state entry as a key suffix. Long names are hashed to fit."""
     return _hash_if_long(key, SUFFIX_BYTES_MAX)
 
 
@@ -141,10 +141,11 @@ def sequence_suffix(sequence: int) -> bytes:
 
 
 def invocation_key(invocation_id: InvocationId | bytes) -> bytes:
-    """Converts an invocation id to a table key by moving its UUID in front of its partition key.
+    """Converts an invocation id to a table key.
 
-    The UUIDs of new invocations start with a timestamp, so new rows are stored next to each other
-    and a flush changes fewer pages (see DESIGN.md).
+    An id is a partition key followed by a UUID, and this swaps the two parts. The UUIDs of new
+    invocations start with a timestamp. New rows are therefore adjacent, so a flush changes fewer
+    pages (see DESIGN.md).
     """
     return invocation_id[PARTITION_KEY_BYTES:] + invocation_id[:PARTITION_KEY_BYTES]
 
@@ -164,7 +165,7 @@ def timer_key(fire_at_ms: int, kind: int, invocation_id: InvocationId, number: i
 
 
 def split_timer_key(key: bytes) -> tuple[int, int, InvocationId, int]:
-    """Splits a timer's key into the time in ms, kind, invocation id and number."""
+    """Splits a timer's key into ``(fire_at_ms, kind, invocation_id, number)``."""
     return (
         int.from_bytes(key[:8]),
         key[8],

@@ -4,7 +4,8 @@
 | --- | --- | --- |
 | ``labels`` | hash of name and value, creation time, id | 0 |
 
-Keys have the same suffix as in ``statuses`` and ``targets``, so all three share a sort order.
+Keys in the ``statuses`` and ``targets`` indexes also end with the creation time and id, so all
+three indexes list invocations in the same order.
 """
 
 from hashlib import blake2b
@@ -20,5 +21,5 @@ def label_prefix(name: str, value: str) -> bytes:
 
 
 def label_key(label: tuple[str, str], created_at_ms: int, invocation: InvocationId) -> bytes:
-    """Returns an invocation's key in ``labels`` for one of its labels."""
+    """Returns the key under which an invocation is indexed by ``label``, a (name, value) pair."""
     return label_prefix(*label) + created_at_ms.to_bytes(8) + invocation

@@ -1,8 +1,10 @@
 """The memtable, which buffers the rows written since the last flush.
 
-A plain table maps keys to rows. A grouped table maps each group to its rows by suffix, and supports
-deleting a whole group. A value of None is a tombstone, which hides the row in older layers. Rows
-are immutable, so another thread can safely encode a frozen memtable.
+An ungrouped table maps keys to rows. A grouped table splits each key into a prefix (the *group*)
+and a suffix, so that a whole group can be deleted at once.
+
+A value of None is a tombstone, which hides any older version of the row. Rows are immutable, so
+another thread can safely encode them during a flush.
 """
 
 from bisect import bisect_left
@@ -55,8 +57,8 @@ class Memtable:
     def next_key(self, table: int, lower: bytes, is_grouped: bool) -> bytes | None:
         """Returns a table's first buffered key at or after ``lower``, or None if there is none.
 
-        For a grouped table, the result is a group's key prefix. Keys are compared as they are, so
-        don't use this for a table that encodes its keys before storing them.
+        For a grouped table, the result is a group's key prefix. This method compares unencoded
+        keys, so it only works for tables that store their keys unchanged.
         """
         rows = self.groups[table] if is_grouped else self.rows[table]
         keys = self._ordered[table]
@@ -69,8 +71,8 @@ class Memtable:
     def _sorted_keys(self, table: int, encode_key: Callable[[bytes], bytes]) -> list[bytes]:
         """Returns an ungrouped table's encoded keys in sorted order.
 
-        Keys are never removed from a memtable, so the list is cached and only new keys are added to
-        it. This keeps paginated scans cheap.
+        The list is cached to keep paginated scans cheap. Keys are never removed from a memtable, so
+        each call only has to add the new ones.
         """
         rows, keys = self.rows[table], self._ordered[table]
         if len(keys) < len(rows):

@@ -20,7 +20,7 @@ _FIRST_KEY, _AFTER_KEYS = b"", b"\xff"  # keys begin with the number of their ta
 
 
 class Meta(msgspec.Struct, frozen=True, array_like=True):
-    """Records which partition the tables belong to, and how much of its log they reflect.
+    """Identifies a partition's tables, and records how much of the log has been applied.
 
     Every flush rewrites this row in the same transaction as the data.
     """

@@ -22,7 +22,7 @@ from perdure.engine.tables.invocations import Result
 
 
 class Lock(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A virtual object's lock. Those waiting for it are queued in the ``inbox`` table."""
+    """A held lock on a virtual object. Waiters are queued in the ``inbox`` table."""
 
     holder: InvocationId
     acquired_at_ms: int
@@ -46,10 +46,10 @@ class WaitingMutation(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=Fa
 
 
 class WaitingQueue(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
-    """A placeholder that waits for an object's lock on behalf of the calls in a pool's queue.
+    """An inbox entry that stands in for a whole queue of calls.
 
-    Calls normally wait for the lock in the object's inbox. Exclusive calls that have a scope wait
-    in their pool's queue instead, so this entry represents that queue in the inbox.
+    Calls normally wait for an object's lock in the inbox. Exclusive calls with a scope wait in a
+    pool's queue instead, and this entry holds their place in the inbox.
     """
 
     # The queue's key in ``pools``.
@@ -62,7 +62,7 @@ Waiting = WaitingInvocation | WaitingMutation | WaitingQueue
 class StateEntry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A key-value pair in an object's state.
 
-    The key is repeated here because a long key is hashed when it is used in the table key.
+    The row stores ``key`` in full, because long keys are hashed for lookup.
     """
 
     key: bytes
@@ -80,7 +80,7 @@ class InitialValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Promise(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A workflow's promise. Callers that wait for its result are in ``listeners``."""
+    """A workflow's promise. Waiting callers are stored separately, in the ``listeners`` table."""
 
     name: str
     result: Result | None
@@ -88,15 +88,18 @@ class Promise(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ObjectNames(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """An object's full service name and key, stored when they are too long for its table keys."""
+    """The full service name and key of an object.
+
+    This row is only needed when the two strings are too long to fit in a table key.
+    """
 
     service: str
     key: str
 
 
 def listeners_group(group: bytes, promise_suffix: bytes) -> bytes:
-    """Returns the key prefix for a promise's rows in ``listeners``.
+    """Returns a promise's key prefix in the ``listeners`` table.
 
-    It ends in a fixed-length hash, so one promise's prefix never matches another promise's rows.
+    The prefix ends in a fixed-length hash, so it never matches another promise's rows.
     """
     return group + hashlib.sha256(promise_suffix).digest()

@@ -1,16 +1,16 @@
-"""A partition's tables, stored in memtables on top of LMDB.
+"""A partition's tables, stored in LMDB behind in-memory write buffers (*memtables*).
 
-Reads check the active memtable, then the frozen one, and then LMDB. A flush writes the frozen
-memtable and its applied LSN in a single synced commit, so the tables always reflect exactly one
-LSN, even after a crash.
+Writes go to the active memtable. A flush freezes that memtable, and saves its rows and the applied
+LSN in a single synced commit. The tables therefore always reflect exactly one LSN, even after a
+crash. Reads check the active memtable, then the frozen one, and then LMDB.
 
 All methods run on the event loop, except for ``Flush.run``, which runs on a storage thread.
 
 Invariants:
 
 - ``durable_lsn <= applied_lsn``.
-- Only the engine's ``apply`` writes rows, in LSN order.
-- A memtable is frozen only between two records.
+- Only the engine's ``apply`` function writes rows, in LSN order.
+- A memtable is never frozen while a log record is being applied.
 """
 
 import msgspec
@@ -107,9 +107,10 @@ class Flush:
 
 
 class PartitionStore(Layers):
-    """Provides access to all of a partition's tables, each of which is an attribute.
+    """Exposes each of a partition's tables as an attribute.
 
-    It also tracks how much of the log has been applied, and how much of that has been flushed.
+    The store also tracks the last log record applied (``applied_lsn``) and the last one flushed
+    (``durable_lsn``).
     """
 
     def __init__(self, env: KeyValueStore, fingerprint: bytes, partition: int) -> None:
@@ -170,7 +171,10 @@ class PartitionStore(Layers):
         self.pool_members: Rows[PoolMember] = Rows(self, TableId.POOL_MEMBERS, PoolMember)
 
     def reset(self) -> None:
-        """Resets the in-memory state to LSN 0, in preparation for replacing the tables in LMDB."""
+        """Resets the in-memory state to LSN 0 before the tables in LMDB are replaced.
+
+        The memtable and the cached cluster rules are discarded.
+        """
         invariant(self.frozen is None, "no flush is running", partition=self.opened_meta.partition)
         opened = self.opened_meta
         self.active = Memtable(TABLE_COUNT)
@@ -178,9 +182,9 @@ class PartitionStore(Layers):
         self.ruleset.clear()
 
     def reload(self) -> None:
-        """Resets the in-memory state after the tables in LMDB have been replaced with a copy.
+        """Reloads the store after its tables in LMDB have been replaced with a copy.
 
-        The memtable is discarded, and the metadata and rules are read again.
+        The memtable is discarded, and the metadata and cluster rules are read again.
         """
         invariant(self.frozen is None, "no flush is running", partition=self.opened_meta.partition)
         self.kv_store.refresh()
@@ -215,8 +219,8 @@ class PartitionStore(Layers):
     def next_scoped_object(self, lower: bytes, upper: bytes) -> bytes | None:
         """Finds the first object in ``[lower, upper)`` that has state, promises or a lock.
 
-        Returns the object's key prefix, or None. This is the counterpart of ``next_object`` for
-        scoped objects, which can't be found through ``targets`` because that index ignores scopes.
+        Returns the object's key prefix, or None if there is no such object. Use this method for
+        scoped objects. ``next_object`` relies on the ``targets`` index, which ignores scopes.
         """
         tables = (TableId.STATE, TableId.PROMISES, TableId.LOCKS)
         while (group := self._next_of(tables, lower, upper)) is not None:
@@ -228,15 +232,20 @@ class PartitionStore(Layers):
         return group
 
     def _next_of(self, tables: tuple[TableId, ...], lower: bytes, upper: bytes) -> bytes | None:
-        """Returns the lowest object key prefix in ``[lower, upper)`` across the given tables.
+        """Finds the first object in ``[lower, upper)`` that appears in any of ``tables``.
 
-        The object's rows may have been deleted since the last flush, so the caller has to check.
+        Returns the object's key prefix, or None if there is no such object. Unflushed deletions are
+        ignored, so the caller must check that the object still has rows.
         """
         groups = (self._next_group(table, lower, upper) for table in tables)
         return min((each for each in groups if each is not None), default=None)
 
     def _next_group(self, table: TableId, lower: bytes, upper: bytes) -> bytes | None:
-        """Returns the lowest object key prefix in ``[lower, upper)`` in one table, or None."""
+        """Finds the first object in ``[lower, upper)`` that appears in ``table``.
+
+        Returns the object's key prefix, or None if there is no such object. Unflushed deletions are
+        ignored.
+        """
         prefix = bytes([table])
         stored = next(self.kv_store.scan(prefix + lower, prefix + upper), None)
         keys = [stored[0][1:]] if stored is not None else []

@@ -3,21 +3,23 @@
 | table | key | row |
 | --- | --- | --- |
 | ``pools`` | pool, branch or queue | ``Pool`` |
-| ``pool_turns`` | key in ``pools``, line number, position | branch key or invocation id |
+| ``pool_turns`` | key in ``pools``, FIFO number, position | branch key or invocation id |
 | ``pool_times`` | wake-up time in ms, rate-limited pool | 0 |
 | ``pool_tickets`` | invocation id | ``PoolTicket`` |
 | ``pool_members`` | shared pool and invocation id, or a ``permit_key`` | ``PoolMember`` |
 
 A scope and a limit key identify up to three nested pools, such as ``acme``, ``acme/growth`` and
 ``acme/growth/alice``. An invocation waits in a queue under its innermost pool. There is one queue
-per service, and one per object for exclusive calls. A pool's queues are grouped under a single
-branch, such as ``acme/growth/``, which is a sibling of its child pools. Calling more services
-therefore doesn't earn a larger share. Rate-limited retries have a separate queue per service, so
-they alternate with new calls.
+per service, and one per object for exclusive calls. Rate-limited retries have a separate queue per
+service, so they alternate with new calls.
 
-The name of a **shared pool** starts with ``@``, as in ``@openai/acme``. All rows under ``@openai``
-are stored in its *home*, the partition that this name hashes to. Members can be in any partition:
-``pool_tickets`` is stored with the invocation, and ``pool_members`` with the pool.
+A pool's queues are grouped under a single *branch*, such as ``acme/growth/``. The branch takes
+turns with the child pools as one unit, so calling more services doesn't earn more turns.
+
+The name of a **shared pool** starts with ``@``, as in ``@openai/acme``. The first segment is hashed
+to select the pool's *home* partition, which stores all rows under ``@openai``. Invocations in any
+partition can use the pool. A ``PoolTicket`` is stored with the invocation, and a ``PoolMember``
+with the pool.
 """
 
 from functools import lru_cache
@@ -56,7 +58,7 @@ _QUEUE_MARK = b"//"  # Can't occur in a pool's name, because segments are never 
 
 
 class FifoRange(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The bounds of one FIFO (a *line*), whose entries are stored in ``pool_turns``.
+    """The bounds of one FIFO (a *line*) in the ``pool_turns`` table.
 
     The FIFO has ``count`` entries, at positions in ``[head, tail)``. Removed entries leave gaps.
     """
@@ -111,7 +113,7 @@ class PoolTicket(msgspec.Struct, frozen=True, array_like=True, gc=False):
     order: tuple[str, ...] = ()
 
     def pools(self, flow: FlowControl) -> tuple[str, ...]:
-        """Returns the invocation's shared pools in acquisition order."""
+        """Returns the invocation's shared pools, in the order in which slots are requested."""
         return self.order or flow.pools
 
     def current_pool(self, flow: FlowControl) -> str | None:
@@ -141,7 +143,7 @@ EMPTY = Pool()
 
 @lru_cache(maxsize=4096)
 def pools_of(flow: FlowControl) -> tuple[bytes, ...]:
-    """Returns the keys of the pools that an invocation's scope and limit key place it in.
+    """Returns the keys of the nested pools for an invocation's scope and limit key.
 
     The outermost pool comes first. For example, scope ``acme`` and limit key ``growth`` give
     ``(b"acme", b"acme/growth")``.
@@ -157,9 +159,10 @@ def path_of(pool: str) -> tuple[bytes, ...]:
 
 
 def innermost_pools(flow: FlowControl) -> tuple[str, ...]:
-    """Returns the names of the pools that an invocation belongs to, without their ancestors.
+    """Returns the names of the pools that an invocation belongs to directly.
 
-    The pool for its scope and limit key comes first, if it has one, followed by its shared pools.
+    If the invocation has a scope, the first name is ``scope`` or ``scope/limit_key``. The shared
+    pools follow. Ancestor pools are left out.
     """
     return (pools_of(flow)[-1].decode(), *flow.pools) if flow.scope else flow.pools
 
@@ -184,15 +187,15 @@ def shared_queue(pool: str, service: str) -> bytes:
 
 
 def member_key(root: bytes, invocation: bytes) -> bytes:
-    """Returns the ``pool_members`` key for an invocation that uses a shared pool.
+    """Returns an invocation's key in the ``pool_members`` table.
 
-    ``root`` is the first segment of the pool's name, such as ``@openai``.
+    ``root`` is the first segment of the shared pool's name, such as ``@openai``.
     """
     return root + b"/" + invocation
 
 
 def permit_key(root: bytes, invocation: bytes) -> bytes:
-    """Returns the ``pool_members`` key for an invocation's request to retry a step."""
+    """Returns the key under which the ``pool_members`` table stores a request to retry a step."""
     return root + _QUEUE_MARK + invocation
 
 
@@ -208,16 +211,19 @@ def queue_of(flow: FlowControl, target: Target) -> bytes:
 
 
 def line_of(flow: FlowControl, is_new: bool) -> int:
-    """Returns the number of the FIFO in which an invocation waits within its queue.
+    """Selects the FIFO (*line*) for a waiting invocation, and returns the FIFO's number.
 
-    Each priority has two FIFOs: an even-numbered one for resuming invocations, and an odd-numbered
-    one for new invocations.
+    A queue has two FIFOs per priority: an even-numbered one for resuming invocations, and an
+    odd-numbered one for new invocations.
     """
     return 2 * flow.priority + is_new
 
 
 def queue_and_line_of(row: Inboxed | Queued) -> tuple[bytes, int]:
-    """Returns the queue and FIFO in which an invocation waits for a slot in its scope."""
+    """Returns ``(queue key, FIFO number)`` for a scoped invocation that is waiting for a slot.
+
+    Rate-limited retries use the service's retry queue, where they count as new invocations.
+    """
     flow, target = row.spec.flow, row.spec.target
     assert flow is not None
     if isinstance(row, Queued) and row.needs_start:
@@ -227,11 +233,10 @@ def queue_and_line_of(row: Inboxed | Queued) -> tuple[bytes, int]:
 
 
 def branch_line(line: int) -> int:
-    """Converts the number of a FIFO in a queue to the matching number in the queue's ancestors.
+    """Converts a queue's FIFO number to the numbering that branches and pools use.
 
-    Both have separate FIFOs for new and resuming invocations at each priority, but number them
-    differently. Queues use the scheme in ``line_of``. Branches and pools use ``priority`` for new
-    invocations and ``priority + STARTED`` for resuming ones.
+    Queues use ``2 * priority + is_new`` (see ``line_of``). Branches and pools use ``priority`` for
+    new invocations and ``priority + STARTED`` for resuming ones.
     """
     return line >> 1 if line & 1 else (line >> 1) + STARTED
 
@@ -267,9 +272,9 @@ def pool_of_queue(key: bytes) -> bytes:
 
 
 def lock_of_queue(key: bytes) -> bytes | None:
-    """Returns the key of the object lock that a queue's calls need.
+    """Returns the key of the lock needed by a queue of exclusive calls.
 
-    Returns None unless the queue holds exclusive calls.
+    Returns None for any other kind of queue.
     """
     name = key.partition(_QUEUE_MARK)[2]
     return name if b"\0" in name else None
@@ -281,7 +286,7 @@ def root_of(key: bytes) -> bytes:
 
 
 def turn_key(key: bytes, line: int, position: int) -> bytes:
-    """Returns the key under which an entry of a FIFO is stored in ``pool_turns``.
+    """Returns the key of a FIFO entry in the ``pool_turns`` table.
 
     ``key`` is the pool, branch or queue that owns the FIFO, and ``line`` is the FIFO's number.
     """
@@ -289,5 +294,5 @@ def turn_key(key: bytes, line: int, position: int) -> bytes:
 
 
 def time_key(at_ms: int, pool: bytes) -> bytes:
-    """Returns the ``pool_times`` key for a pool's wake-up. These keys sort by time."""
+    """Returns the key of a wake-up timer in the ``pool_times`` table. Keys sort by time."""
     return at_ms.to_bytes(8) + pool
