@@ -1,7 +1,7 @@
-"""The context in which a log record is applied: its tables, time, messages and actions.
+"""The context in which the engine applies a log record.
 
-Messages to invocations in the same partition are applied within the same record, after the current
-command, which saves a log write. Messages to other partitions go through the outbox.
+A message within the same partition is applied as part of the current record, after the current
+command. This saves a log write. Messages to other partitions go through the outbox.
 """
 
 from perdure.core.ids import InvocationId, PartitionId, partition_key_of, partition_of
@@ -57,10 +57,10 @@ Message = (
 
 
 class ApplyContext:
-    """The state shared by all engine code while it applies one log record.
+    """The state that the engine uses to apply one log record.
 
-    It provides the partition's tables and the record's timestamp, and collects the actions and
-    local messages that the record produces.
+    The context provides the partition's tables and the record's timestamp. It also collects the
+    resulting actions, and any messages addressed to this same partition.
     """
 
     __slots__ = (
@@ -114,7 +114,10 @@ class ApplyContext:
         self.send_to_partition(partition, key, message)
 
     def send_to_partition(self, partition: int, key: int, message: Message | PeerDataLoss) -> None:
-        """Stores a message for another partition in the outbox."""
+        """Queues a message for delivery to another partition.
+
+        The message is stored in the outbox, and a ``SendMessage`` action notifies the leader.
+        """
         counter = outbox_counter(partition)
         sequence = (self.store.sequences.get(counter) or 0) + 1
         payload = encode_stored_command(message, self.store.apply_version)
@@ -139,17 +142,18 @@ class ApplyContext:
     ) -> None:
         """Stores a housekeeping timer, such as a retention expiry or a pool's wake-up time.
 
-        Unlike ``set_timer``, this never puts the timer in a per-handler queue.
+        A ``SetTimer`` action tells the leader about the new deadline. Unlike ``set_timer``, this
+        method never uses a per-handler timer queue.
         """
         key = timer_key(min(fire_at_ms, TIME_MS_MAX), kind, target, number)
         timers_of(self.store, kind).put(key, lsn)
         self.actions.append(SetTimer(key))
 
     def object(self, service: str, key: str) -> bytes:
-        """Returns the key prefix ("group") of an object's rows in the state and lock tables.
+        """Returns an object's "group": the prefix of its rows in the state and lock tables.
 
-        A prefix that would be too long is hashed. In that case, this also saves the original
-        service name and key in the ``names`` table, so that they can be looked up later.
+        An overlong prefix is hashed. In that case, ``service`` and ``key`` are saved in the
+        ``names`` table for later lookup.
         """
         group = object_group(service, key)
         if is_hashed_group(group):
@@ -159,25 +163,25 @@ class ApplyContext:
         return group
 
     def object_of(self, spec: Spec) -> bytes:
-        """Returns the key prefix for the rows of the object or workflow targeted by ``spec``.
+        """Returns the row prefix of the object or workflow that ``spec`` targets.
 
-        Like ``object``, this may add a row to the ``names`` table.
+        Like the ``object`` method, this may add a row to the ``names`` table.
         """
         assert spec.target.key is not None
         return self.object(filed_service(spec.target.service, spec.flow), spec.target.key)
 
     def take_lock(self, spec: Spec, holder: InvocationId) -> None:
-        """Acquires an object's lock, which must be free, for an invocation that is starting."""
+        """Gives an object's lock to the starting invocation ``holder``. The lock must be free."""
         group = self.object_of(spec)
         lock = self.store.locks.get(group)
         head, tail = (lock.head, lock.tail) if lock is not None else (0, 0)
         self.store.locks.put(group, Lock(holder, self.now_ms, head, tail))
 
     def pool_tree(self) -> PoolTree:
-        """Returns the scheduler for the partition's pools, creating it on first use.
+        """Returns the partition's pool scheduler, which is created on first use.
 
-        Once the scheduler exists, the state machine checks for queued invocations that can start
-        after it has applied the current record.
+        Calling this method also triggers a scheduling pass: after the current record is applied,
+        the state machine starts any eligible queued invocations.
         """
         if self.pools is None:
             self.pools = PoolTree(self.store, self.now_ms)
@@ -202,11 +206,11 @@ class ApplyContext:
             self.send_by_key(home_key(pool), ReleaseSlot(target, ticket.number, pool))
 
     def forget_names(self) -> None:
-        """Deletes the original names of hashed object keys that are no longer in use.
+        """Deletes unused rows from the ``names`` table.
 
-        ``object`` saves these in the ``names`` table, which would otherwise keep a row for every
-        long key that was ever used. A row is deleted once its object has no lock, state or
-        promises. Only the objects that the current log record has accessed are checked.
+        The table maps each hashed prefix to an object's service name and key, and would otherwise
+        grow forever. A row is unused once its object has no lock, state or promises. Only objects
+        accessed by the current log record are checked.
         """
         store = self.store
         for group in self.hashed_groups:

@@ -25,7 +25,8 @@ from perdure.engine.tables.schedules import RunStatus
 class StartAttempt(msgspec.Struct, frozen=True):
     """Tells the leader to start an attempt of the invocation, skipping any retry delay.
 
-    The attempt's effects are tagged with ``session``, so that outdated ones can be ignored.
+    The attempt's effects are tagged with ``session``, so that the engine can ignore effects from
+    outdated attempts.
     """
 
     id: InvocationId
@@ -35,16 +36,17 @@ class StartAttempt(msgspec.Struct, frozen=True):
 
 
 class QueueChanged(msgspec.Struct, frozen=True):
-    """Tells the leader that an invocation now waits for its next attempt in a different queue.
+    """Tells the leader that an invocation has moved to another queue in the ``invoked`` index.
 
-    The queues are stored in the ``invoked`` index.
+    Invocations wait in these queues for their next attempt. A move happens when an invocation
+    changes host, or is cancelled before doing any work.
     """
 
     id: InvocationId
 
 
 class AbortAttempt(msgspec.Struct, frozen=True):
-    """Tells the leader to abort an invocation's attempt and stop its steps."""
+    """Tells the leader to abort an invocation's attempt and stop any running steps."""
 
     id: InvocationId
     # The running steps that were recorded in the invocation's row.
@@ -97,7 +99,7 @@ class InvocationEnded(msgspec.Struct, frozen=True, eq=False):
 
 
 class SetTimer(msgspec.Struct, frozen=True):
-    """Tells the leader that a timer was stored, so that it can wake up when the timer is due."""
+    """Tells the leader to wake up when a newly stored timer is due."""
 
     key: bytes
 
@@ -124,11 +126,14 @@ class ScanLostCalls(msgspec.Struct, frozen=True):
 
 
 class ScanPools(msgspec.Struct, frozen=True):
-    """Tells the leader to propose ``RefreshPools``, because queued work may be able to start."""
+    """Tells the leader to scan the pools for queued invocations that can start.
+
+    The leader does so by proposing ``RefreshPools`` commands.
+    """
 
 
 class LeaderAnnounced(msgspec.Struct, frozen=True):
-    """An ``Announce`` record was applied, so its writer is now the leader."""
+    """Reports that the writer of an ``Announce`` record is now the leader."""
 
     epoch: int
     incarnation: int
@@ -137,10 +142,10 @@ class LeaderAnnounced(msgspec.Struct, frozen=True):
 
 
 class WorkflowDropped(msgspec.Struct, frozen=True):
-    """Reports that a workflow's state was deleted when the workflow ended.
+    """Reports that a completed workflow's state was deleted.
 
-    This is emitted only before apply version ``ALL_DROP_WORKFLOWS``. Until then, a replica that
-    runs an older release may still have the state.
+    This action is emitted only before apply version ``ALL_DROP_WORKFLOWS``. Until that version,
+    replicas on an older release may keep the state.
     """
 
     service: str
@@ -148,9 +153,9 @@ class WorkflowDropped(msgspec.Struct, frozen=True):
 
 
 class ScheduleDue(msgspec.Struct, frozen=True):
-    """Tells the leader that a schedule has a new wake-up time, which may be in the future.
+    """Tells the leader when a schedule next needs attention.
 
-    ``key`` identifies the row in the ``schedule_times`` table.
+    The time may be in the future. ``key`` identifies the row in the ``schedule_times`` table.
     """
 
     key: bytes
@@ -190,20 +195,24 @@ class CallRejected(msgspec.Struct, frozen=True):
 
 
 class SubscriptionsChanged(msgspec.Struct, frozen=True):
-    """Subscriptions, or the systems that they read from, have changed."""
+    """Tells the leader that the subscriptions or their source connections have changed."""
 
 
 class SourcePartitionChanged(msgspec.Struct, frozen=True):
-    """Tells a subscription's reader that one of the invocations it tracks has finished.
+    """Tells the leader that a source partition has fewer unfinished invocations.
 
-    A reader that was held back by too many unfinished invocations may now be able to continue.
+    A subscription stops reading while too many of its invocations are unfinished. Reading may now
+    be able to continue.
     """
 
     key: bytes
 
 
 class CallDecided(msgspec.Struct, frozen=True):
-    """A shared pool with a bounded queue has accepted or rejected a client's call."""
+    """Reports that a shared pool has admitted or rejected a client's call.
+
+    This applies only to pools with a bounded queue. ``refusal`` is None if the call was admitted.
+    """
 
     id: InvocationId
     refusal: "Rejected | None"
@@ -277,7 +286,7 @@ class Existing(msgspec.Struct, frozen=True):
 
 
 class Rejected(msgspec.Struct, frozen=True):
-    """The call was rejected because a pool's queue is full. Nothing was stored."""
+    """The outcome of a call rejected because a pool's queue is full. Nothing was stored."""
 
     pool: str
     # The pattern of the rule that limits the queue.
@@ -287,7 +296,7 @@ class Rejected(msgspec.Struct, frozen=True):
 
 
 class Recorded(msgspec.Struct, frozen=True, gc=False):
-    """The outcome of a successful ``Effects`` command: the indices of its new journal entries."""
+    """The outcome of a successful ``Effects`` command. Lists the new journal entries by index."""
 
     # The journal index of each appended command or step result, in order.
     indices: tuple[int, ...]
@@ -299,26 +308,32 @@ class Recorded(msgspec.Struct, frozen=True, gc=False):
 
 
 class Stale(msgspec.Struct, frozen=True):
-    """The outcome of an ``Effects`` command that was ignored because its attempt is outdated."""
+    """The outcome of an ``Effects`` command from an outdated attempt. The command was ignored."""
 
 
 class NoOutput(msgspec.Struct, frozen=True):
-    """The outcome of an ``Effects`` command that ends an attempt without a result.
+    """The outcome of an ``Effects`` command whose attempt ended without a result.
 
-    The journal has no Output entry, so the attempt counts as failed.
+    The journal has no ``Output`` entry, so the attempt counts as failed.
     """
 
     recorded: Recorded
 
 
 class RunsAccepted(msgspec.Struct, frozen=True):
-    """The status of each requested schedule run, such as running, queued or skipped."""
+    """The outcome of a ``StartRuns`` command.
+
+    ``statuses`` gives the status of each requested run, such as running, queued or skipped.
+    """
 
     statuses: tuple[RunStatus, ...]
 
 
 class Ingested(msgspec.Struct, frozen=True):
-    """The outcome of ``Ingest``. ``is_applied`` is false if the batch was ignored as stale."""
+    """The outcome of an ``Ingest`` command.
+
+    ``is_applied`` is false if the batch was ignored as stale.
+    """
 
     is_applied: bool
 

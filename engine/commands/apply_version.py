@@ -1,8 +1,9 @@
 """Apply versions, which keep replicas identical during a rolling upgrade.
 
-Different releases must apply each record in the same way. A partition's tables therefore store a
-version that selects the behaviour of ``apply``, even if the release supports a newer one. The
-version starts at 1, and the leader raises it with a log record once all nodes support the next one.
+Different releases must apply each record in the same way. Each partition therefore stores an apply
+version in its tables. The state machine follows the stored version, even if the running release
+supports a newer one. Versions start at 1. Once all nodes support the next version, the leader logs
+a record to switch to it.
 
 The constants below give the version that introduced each feature. docs/contributing.md explains how
 to add a version.
@@ -129,7 +130,10 @@ ATTEMPT_HISTORIES = 7
 
 
 def version_of_release(release: str) -> int:
-    """Returns the latest apply version supported by a release such as "0.5.1", or 1 if unknown."""
+    """Returns the latest apply version that ``release`` supports.
+
+    ``release`` is a string such as "0.5.1". Returns 1 if the string can't be parsed.
+    """
     numbers = _minor_release(release)
     return max((v for v, first in VERSIONS.items() if _minor_release(first) <= numbers), default=1)
 
@@ -140,10 +144,12 @@ def _minor_release(release: str) -> list[int]:
 
 
 def check_known(partition: int, version: int, release: str, known: int) -> None:
-    """Checks that this release supports a partition's apply version.
+    """Checks that the running server supports a partition's apply version.
+
+    ``release`` is the release that the error message tells the operator to start.
 
     Raises:
-        DataDirectoryTooNew: ``version`` is newer than ``known``.
+        DataDirectoryTooNew: ``version`` is newer than ``known``, the latest supported version.
     """
     if version > known:
         raise DataDirectoryTooNew(

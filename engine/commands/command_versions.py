@@ -87,7 +87,7 @@ _SINCE: dict[type[Command], int] = {
 
 
 def needed_version(command: Command) -> int:
-    """Returns the first apply version that supports a command and all the fields it uses."""
+    """Returns the minimum apply version for ``command``, given its type and field values."""
     for call in _calls_in(command):
         if call.host:
             return HOST_QUEUES

@@ -1,8 +1,10 @@
-"""The commands in a partition's log, which are the only way to change its tables.
+"""The commands in a partition's log.
 
-Commands are encoded as tagged arrays, so tags must never be reused and fields may only be appended.
-The proposing leader resolves everything non-deterministic (the time, random ids and registry
-lookups) and includes it in the command or its record.
+Only commands can change a partition's tables. Commands are encoded as tagged arrays, so tags must
+never be reused and fields may only be appended.
+
+Before proposing a command, the leader resolves all non-deterministic values: the time, random IDs
+and registry lookups. These values are stored in the command or its log record.
 """
 
 import msgspec
@@ -33,9 +35,10 @@ RECORD_KIND_COMMAND = 2
 
 
 class Announce(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):
-    """Announces a new leader in the first record of a log segment.
+    """Announces a new leader.
 
-    The node that wrote the record becomes the leader once it has applied the record.
+    This is the first record of a log segment. The writing node becomes the leader after applying
+    the record.
     """
 
     epoch: int
@@ -69,10 +72,12 @@ class Invoke(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
 
 
 class ClaimKey(msgspec.Struct, frozen=True, array_like=True, tag=68, gc=False):
-    """Reserves an idempotency key for a call that also has a unique key.
+    """Reserves, releases or checks a call's claim on an idempotency key.
 
-    The outcome is ``Accepted``, and its ``invocation`` is the call for which the key is now
-    reserved. See ``invocations/key_claims.py`` for why this is needed.
+    Only calls that also have a unique key need a claim. ``invocations/key_claims.py`` explains why.
+
+    The outcome of a reservation is ``Accepted``, whose ``invocation`` field identifies the claim's
+    current holder. The outcome of a successful release is None.
     """
 
     # The ID that a plain call with this idempotency key would have.
@@ -91,7 +96,8 @@ class Effects(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
     """Records what a running attempt has done, such as adding journal entries or suspending.
 
     The effects are applied in order, unless ``session`` shows that the attempt is outdated. ``pin``
-    identifies the deployment running the attempt, and is stored with its first journal entry.
+    identifies the deployment running the attempt. The pin is stored when the attempt first adds a
+    journal entry.
     """
 
     id: InvocationId
@@ -119,14 +125,14 @@ class Signal(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
 
 
 class SignalOnce(msgspec.Struct, frozen=True, array_like=True, tag=67, gc=False):
-    """Delivers a signal, unless the invocation has received one with the same idempotency key."""
+    """Delivers a signal at most once per invocation and idempotency key."""
 
     signal: Signal
     key_digest: bytes
 
 
 class Complete(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
-    """Delivers a callee's result to the caller that awaits it. ``sink`` is the return address."""
+    """Delivers a result to a waiting caller. ``sink`` is the caller's return address."""
 
     sink: CallerSink
     # The notification to store in the journal. For a schedule, this is a single byte with the
@@ -136,9 +142,10 @@ class Complete(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
 
 
 class Attach(msgspec.Struct, frozen=True, array_like=True, tag=6, gc=False):
-    """Asks for an existing invocation's result to be sent to the return address ``sink``.
+    """Requests the result of an existing invocation.
 
-    If there is no result yet and ``wait`` is false, an empty completion is sent instead.
+    The reply goes to the return address ``sink``. If there is no result yet and ``wait`` is false,
+    the reply is an empty completion.
     """
 
     id: InvocationId
@@ -147,9 +154,10 @@ class Attach(msgspec.Struct, frozen=True, array_like=True, tag=6, gc=False):
 
 
 class AttachWorkflow(msgspec.Struct, frozen=True, array_like=True, tag=69, gc=False):
-    """Requests the result of the latest workflow with a given key. See ``Attach``.
+    """Requests the result of the latest workflow with a given key.
 
-    ``key_id`` is the invocation id that is derived from the workflow's service and key.
+    ``key_id`` is the invocation ID derived from the workflow's service and key. The other fields
+    work as in the ``Attach`` command.
     """
 
     key_id: InvocationId
@@ -158,13 +166,14 @@ class AttachWorkflow(msgspec.Struct, frozen=True, array_like=True, tag=69, gc=Fa
 
 
 class TraceStart(msgspec.Struct, frozen=True, array_like=True, tag=70, gc=False):
-    """Walks one step up a workflow's chain of callers, to find out who started it.
+    """Continues the search for the invocation that started a workflow.
 
-    This is needed when a rerun calls a workflow that already exists. ``reruns`` lists the reruns
-    that led to the new call. If an earlier run of one of those invocations started the workflow,
-    directly or indirectly, the workflow's result is sent to ``sink``. Otherwise, the call fails.
+    The search begins when a rerun calls an existing workflow, and follows the workflow's call chain
+    upwards. ``id`` is the next caller to examine, ``depth`` levels above the workflow.
 
-    ``id`` is the next caller to examine, and is ``depth`` levels above the workflow.
+    ``reruns`` lists the reruns that led to the new call. Each of them repeats an earlier run. If
+    such an earlier run started the workflow, directly or indirectly, the workflow's result goes to
+    the return address ``sink``. Otherwise, the new call fails.
     """
 
     id: InvocationId
@@ -175,7 +184,7 @@ class TraceStart(msgspec.Struct, frozen=True, array_like=True, tag=70, gc=False)
 
 
 class Cancel(msgspec.Struct, frozen=True, array_like=True, tag=7, gc=False):
-    """Asks an invocation to clean up and end. See ``Cancellation`` for the fields."""
+    """Asks an invocation to clean up and end. The ``Cancellation`` struct explains the fields."""
 
     id: InvocationId
     reason: int = CancelReason.REQUESTED
@@ -220,9 +229,10 @@ class TrimOutbox(msgspec.Struct, frozen=True, array_like=True, tag=12, gc=False)
 
 
 class Resume(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False):
-    """Resumes a paused or suspended invocation.
+    """Resumes a paused or suspended invocation, or skips the retry delay of a failing one.
 
-    If the invocation is pinned to a deployment, ``pin`` moves it to another one.
+    ``pin`` selects another deployment. It applies only to a paused or suspended invocation that is
+    already pinned.
     """
 
     id: InvocationId
@@ -230,9 +240,10 @@ class Resume(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False):
 
 
 class Move(msgspec.Struct, frozen=True, array_like=True, tag=55, gc=False):
-    """Moves a sticky invocation, which must run on one particular host, to ``host``.
+    """Moves a sticky invocation to ``host``.
 
-    If ``host`` is empty, the next attempt chooses one.
+    A sticky invocation must run on one particular host. If ``host`` is empty, the next attempt
+    chooses the host.
     """
 
     id: InvocationId
@@ -248,7 +259,7 @@ class Pause(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=False):
 class CurrentOptions(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The flow control options and labels that a new call to the handler would get.
 
-    ``Restart`` and ``Rerun`` use them in place of the original invocation's values.
+    The ``Restart`` and ``Rerun`` commands use these in place of the original invocation's values.
     """
 
     flow: FlowControl | None
@@ -256,11 +267,13 @@ class CurrentOptions(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Restart(msgspec.Struct, frozen=True, array_like=True, tag=15, gc=False):
-    """Restarts a completed invocation as ``new_id``, copying its journal up to ``from_index``.
+    """Restarts a completed invocation under the ID ``new_id``.
 
-    Both IDs belong to the same partition. ``pin`` selects the deployment to run on. By default, the
-    new invocation stays on the original deployment, or starts unpinned if only the input is copied.
-    See ``Rerun`` for the other fields.
+    Both IDs belong to the same partition. The journal is copied up to and including ``from_index``.
+
+    ``pin`` selects the deployment to run on. By default, the new invocation stays on the original
+    deployment, or starts unpinned if only the input is copied. The ``Rerun`` command explains the
+    other fields.
     """
 
     id: InvocationId
@@ -274,7 +287,7 @@ class Restart(msgspec.Struct, frozen=True, array_like=True, tag=15, gc=False):
 
 
 class Rerun(msgspec.Struct, frozen=True, array_like=True, tag=57, gc=False):
-    """Starts a new run of an invocation, which replays the first ``cut`` journal entries."""
+    """Starts a new run of an invocation. The run replays the first ``cut`` journal entries."""
 
     id: InvocationId
     # Identifies the run to repeat.
@@ -303,18 +316,18 @@ class Rerun(msgspec.Struct, frozen=True, array_like=True, tag=57, gc=False):
 class DataLoss(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):
     """Tells a partition that it has lost log records and is continuing from an earlier state.
 
-    The records were lost when the log segment of ``epoch`` was closed. This command is written as
-    the second record of every new segment, after ``Announce``, until it has been applied.
+    The records were lost when the log segment of ``epoch`` was closed. Until this command has been
+    applied, every new segment repeats it directly after the ``Announce`` record.
 
-    It is a separate command so that older releases halt when they reach it. They would silently
-    ignore a new field in ``Announce``.
+    Using a separate command makes older releases halt here. They would silently ignore a new field
+    in ``Announce``.
     """
 
     epoch: int
 
 
 class PeerDataLoss(msgspec.Struct, frozen=True, array_like=True, tag=17, gc=False):
-    """A message from ``partition`` to another partition, announcing that it lost log records."""
+    """Tells another partition that the sender, ``partition``, has lost log records."""
 
     partition: int
     # If true, the message instead acknowledges the receiver's own loss.
@@ -329,7 +342,10 @@ class SkipMessages(msgspec.Struct, frozen=True, array_like=True, tag=18, gc=Fals
 
 
 class RequestResults(msgspec.Struct, frozen=True, array_like=True, tag=19, gc=False):
-    """Repeats the given invocations' outstanding requests for results after data loss."""
+    """Asks again for the results that the given invocations are awaiting.
+
+    This is part of recovery from data loss.
+    """
 
     ids: tuple[InvocationId, ...]
     # In the final batch, the LSN since which all invocations have been processed. Otherwise 0.
@@ -337,10 +353,11 @@ class RequestResults(msgspec.Struct, frozen=True, array_like=True, tag=19, gc=Fa
 
 
 class RequestResult(msgspec.Struct, frozen=True, array_like=True, tag=20, gc=False):
-    """Asks again for an invocation's result, because data loss may have swallowed the reply.
+    """Asks again for an invocation's result after data loss.
 
-    This works like ``Attach``. If the invocation itself no longer exists, it is recreated from
-    ``call``. If ``call`` is None, the caller gets a ``CallLost`` failure instead.
+    This works like the ``Attach`` command, unless the invocation no longer exists. A missing
+    invocation is recreated from ``call``. If ``call`` is None, the caller gets a ``CallLost``
+    failure instead.
     """
 
     id: InvocationId
@@ -371,10 +388,10 @@ class CompletePromise(msgspec.Struct, frozen=True, array_like=True, tag=23, gc=F
 
 
 class AdoptRules(msgspec.Struct, frozen=True, array_like=True, tag=32, gc=False):
-    """Updates the partition's copy of the cluster's rules, such as limits and hooks.
+    """Copies changes to the cluster rules, such as limits and hooks, into a partition.
 
     ``put`` and ``removed`` identify each rule by its key in the ``book`` table. The command is
-    ignored if the partition already has this ``version`` of the rules. Requires apply version 3.
+    ignored unless ``version`` is newer than the stored rules. Requires apply version 3.
     """
 
     version: int
@@ -383,7 +400,7 @@ class AdoptRules(msgspec.Struct, frozen=True, array_like=True, tag=32, gc=False)
 
 
 class PlannedRun(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One occurrence of a schedule: when it is due, and the call to make."""
+    """One run of a schedule, with the planned time and the call to make."""
 
     planned_ms: int
     # None if the time was missed, or if the call couldn't be built.
@@ -393,7 +410,7 @@ class PlannedRun(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class SchedulePlan(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A schedule's due runs and next run time. See ``Schedule`` for the time fields."""
+    """A schedule's due runs and next run time. The ``Schedule`` struct explains the time fields."""
 
     name: str
     # The schedule's ``plan_lsn`` when the leader made this plan.
@@ -406,7 +423,10 @@ class SchedulePlan(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class PlanSchedules(msgspec.Struct, frozen=True, array_like=True, tag=36, gc=False):
-    """Starts the due runs of a batch of schedules, and stores their next run times."""
+    """Advances a batch of schedules.
+
+    For each schedule, this starts the due runs and stores the time of the next run.
+    """
 
     plans: tuple[SchedulePlan, ...]
 
@@ -448,9 +468,9 @@ class StartRuns(msgspec.Struct, frozen=True, array_like=True, tag=40, gc=False):
 class Ingest(msgspec.Struct, frozen=True, array_like=True, tag=52, gc=False):
     """Starts invocations for a batch of source records, and advances the read position.
 
-    ``part`` is a partition of the source, such as a Kafka partition. ``seen`` is the position that
-    the reader started from, and ``version`` is the version of the subscription. The command is
-    ignored unless both still match the stored values (see F-4 in ``node/sources/DESIGN.md``).
+    ``part`` is a partition of the source, such as a Kafka partition. ``seen`` is the reader's
+    starting position, and ``version`` is the subscription's version. The command is ignored unless
+    ``seen`` and ``version`` still match the stored values (see F-4 in ``node/sources/DESIGN.md``).
     """
 
     subscription: str
@@ -469,7 +489,10 @@ class Ingest(msgspec.Struct, frozen=True, array_like=True, tag=52, gc=False):
 
 
 class LeaveInvocation(msgspec.Struct, frozen=True, array_like=True, tag=54, gc=False):
-    """Detaches a caller from a shared invocation. The invocation ends if no other calls remain."""
+    """Withdraws one caller's calls from a shared invocation.
+
+    If there are no other calls, the invocation is cancelled, or killed if the caller was killed.
+    """
 
     id: InvocationId
     caller: InvocationId
@@ -483,10 +506,11 @@ class LeaveInvocation(msgspec.Struct, frozen=True, array_like=True, tag=54, gc=F
 
 
 class ReleaseParked(msgspec.Struct, frozen=True, array_like=True, tag=53, gc=False):
-    """Retries or discards source records that were parked because they couldn't become calls.
+    """Retries or discards parked source records.
 
-    ``records`` contains ``(record number, call)`` pairs. Each record is deleted, and its call is
-    made unless it is None.
+    ``records`` contains ``(record number, call)`` pairs. Every listed record is deleted. A pair
+    with a call retries the record by making that call, and a pair with None only discards the
+    record.
     """
 
     subscription: str

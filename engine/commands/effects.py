@@ -10,9 +10,9 @@ from perdure.engine.tables.journal import AttemptFailure, CallInfo
 
 
 class Append(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):
-    """Appends an entry to the journal for an operation that the handler has performed.
+    """Records one of the handler's operations as a new journal entry.
 
-    ``call`` is set if the operation calls another handler (Call or OneWayCall).
+    ``call`` is set for ``Call`` and ``OneWayCall`` entries, which call another handler.
     """
 
     type_code: int
@@ -21,9 +21,10 @@ class Append(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):
 
 
 class CompleteRun(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
-    """Records the result of a step, which the service protocol calls a "run".
+    """Records the result of a step.
 
-    ``payload`` is the encoded completion to append to the journal.
+    "Run" is the service protocol's term for a step. ``payload`` is the encoded completion to append
+    to the journal.
     """
 
     completion_id: int
@@ -32,7 +33,7 @@ class CompleteRun(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False)
 
 
 class Suspend(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
-    """The attempt has suspended until ``awaiting`` completes."""
+    """Suspends the invocation until the future ``awaiting`` completes."""
 
     awaiting: Future
     # The number of journal entries that were sent to the attempt.
@@ -40,7 +41,7 @@ class Suspend(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
 
 
 class End(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
-    """The attempt has finished. The journal's last Output is the invocation's result."""
+    """Completes the invocation. The result is the journal's last ``Output`` entry."""
 
     # The handler's declared output type, or None if the leader didn't provide it.
     content_type: str | None = None
@@ -94,7 +95,7 @@ class BackOff(msgspec.Struct, frozen=True, array_like=True, tag=9, gc=False):
 
 
 class Attempted(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):
-    """Carries the number of attempts so far, so that hook events can include it.
+    """Reports the number of attempts so far, for use in hook events.
 
     The leader logs this effect only if hooks are configured.
     """
@@ -111,9 +112,10 @@ class ReportSteps(msgspec.Struct, frozen=True, array_like=True, tag=10, gc=False
 
 
 class BindHost(msgspec.Struct, frozen=True, array_like=True, tag=11, gc=False):
-    """Binds a sticky invocation to the host on which its attempt has started.
+    """Binds an invocation to the host where the current attempt started.
 
-    Ignored if an operator has moved the invocation to another host in the meantime.
+    This is for sticky invocations, which must stay on one host. The effect is ignored if an
+    operator has since moved the invocation to another host.
     """
 
     host: str
@@ -136,9 +138,10 @@ class HoldBack(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=False):
 
 
 class RequestPermit(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):
-    """Asks for permission to retry a step, which is subject to the rate limit of ``pool``.
+    """Asks ``pool`` for permission to retry a step.
 
-    Ignored unless the invocation belongs to the pool.
+    The retry counts towards the pool's rate limit. The request is ignored unless the invocation
+    belongs to the pool.
     """
 
     pool: str
@@ -156,7 +159,11 @@ class RecordAttempt(msgspec.Struct, frozen=True, array_like=True, tag=17, gc=Fal
 
 
 class RecordRetry(msgspec.Struct, frozen=True, array_like=True, tag=18, gc=False):
-    """Records when the handler was retried, on the last failed attempt in its attempt history."""
+    """Records when a retry of the handler started.
+
+    The time is added to the handler's latest entry in the attempt history. An existing retry time
+    is never overwritten.
+    """
 
     started_at_ms: int
 

@@ -6,7 +6,11 @@ from perdure.core.ids import InvocationId
 
 
 class Erase(msgspec.Struct, frozen=True, array_like=True, tag=61, gc=False):
-    """Kills and deletes an invocation if it matches ``selector`` or was caused by ``parent``."""
+    """Kills and deletes the invocation ``id`` if an erasure covers it.
+
+    An invocation is covered if it matches ``selector`` or was caused by the invocation ``parent``.
+    The fields below refine this rule.
+    """
 
     id: InvocationId
     # A hash of a label or an object, so that the erased value doesn't appear in the log.
@@ -42,9 +46,10 @@ class ScheduleScrub(msgspec.Struct, frozen=True, array_like=True, tag=63, gc=Fal
 
 
 class ErasePool(msgspec.Struct, frozen=True, array_like=True, tag=64, gc=False):
-    """Deletes an idle pool's row, which resets its rate limiter and cancels any ``HoldPool``.
+    """Deletes an idle pool's row.
 
-    The command is ignored if invocations are running or waiting in the pool.
+    This resets the pool's rate limiter and lifts any hold set by a ``HoldPool`` command. Nothing
+    happens if invocations are running or waiting in the pool.
     """
 
     pool: str

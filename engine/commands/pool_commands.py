@@ -20,8 +20,8 @@ class RefreshPools(msgspec.Struct, frozen=True, array_like=True, tag=25, gc=Fals
 class AcquireSlot(msgspec.Struct, frozen=True, array_like=True, tag=26, gc=False):
     """Requests a slot in a shared pool for the invocation ``id``.
 
-    It is sent to the partition that stores the pool (its "home"), which replies with
-    ``SlotDecision``.
+    The request goes to the pool's "home", the partition that stores the pool. The reply is a
+    ``SlotDecision`` message.
     """
 
     id: InvocationId
@@ -46,10 +46,10 @@ class ReleaseSlot(msgspec.Struct, frozen=True, array_like=True, tag=27, gc=False
 
 
 class SlotDecision(msgspec.Struct, frozen=True, array_like=True, tag=28, gc=False):
-    """A shared pool's response to ``AcquireSlot``.
+    """A shared pool's reply to an ``AcquireSlot`` request.
 
-    It is sent when the slot is granted. A request with ``may_reject`` also gets a response when it
-    is queued or rejected.
+    The pool replies when it grants the slot. If the request has ``may_reject`` set, the pool also
+    replies on queuing or rejecting the request.
     """
 
     id: InvocationId
@@ -62,26 +62,30 @@ class SlotDecision(msgspec.Struct, frozen=True, array_like=True, tag=28, gc=Fals
 
 
 class ForgetMembers(msgspec.Struct, frozen=True, array_like=True, tag=29, gc=False):
-    """Discards all shared pool slots held or requested by the invocations in ``partition``.
+    """Removes one partition's invocations from shared pools.
 
-    That partition sends this after data loss, and then registers its running and waiting
-    invocations again.
+    Both held slots and queued requests are discarded. ``partition`` sends this message after losing
+    data, and then registers its running and waiting invocations again.
     """
 
     partition: int
 
 
 class HoldPool(msgspec.Struct, frozen=True, array_like=True, tag=60, gc=False):
-    """Tells the partition that stores a shared pool to stop granting slots for ``duration_ms``."""
+    """Stops a shared pool from granting slots for ``duration_ms``.
+
+    The message goes to the partition that stores the pool.
+    """
 
     pool: str
     duration_ms: int
 
 
 class AcquirePermit(msgspec.Struct, frozen=True, array_like=True, tag=72, gc=False):
-    """Asks whether a pool's rate limit allows a running invocation to retry a step.
+    """Asks a pool to let a running invocation retry a step.
 
-    It is sent to the partition that stores the pool, which replies with ``GrantPermit``.
+    The request goes to the partition that stores the pool. A ``GrantPermit`` message comes back
+    once the rate limit allows the retry.
     """
 
     id: InvocationId
@@ -91,9 +95,10 @@ class AcquirePermit(msgspec.Struct, frozen=True, array_like=True, tag=72, gc=Fal
 
 
 class GrantPermit(msgspec.Struct, frozen=True, array_like=True, tag=73, gc=False):
-    """Allows an invocation to retry a step, in response to ``AcquirePermit``.
+    """Allows an invocation to retry a step, in reply to an ``AcquirePermit`` request.
 
-    It is sent once the pool's rate limit allows the retry and any ``HoldPool`` has expired.
+    The pool replies once its rate limit allows the retry. Any hold set by a ``HoldPool`` command
+    must also have expired.
     """
 
     id: InvocationId
