@@ -26,10 +26,10 @@ _Call = pb.CallCommandMessage | pb.OneWayCallCommandMessage
 def identify_start(
     store: PartitionStore, caller: InvocationId, spec: Spec, start: Append
 ) -> Append:
-    """Assigns a deterministic id to a call that starts a reusable workflow, and returns the call.
+    """Returns the call ``start`` with a deterministic id for its reusable workflow.
 
-    Use this exactly once, before appending the call to the journal, because it increments the
-    counter for the workflow key. A call with an idempotency key is returned unchanged.
+    This increments the counter for the workflow key, so use it exactly once, before appending the
+    call to the journal. A call with an idempotency key is returned unchanged.
     """
     call, message = start.call, _parse(start.type_code, start.payload)
     assert call is not None
@@ -46,10 +46,10 @@ def identify_start(
 
 
 def _count_kept_starts(store: PartitionStore, caller: InvocationId, start: _Call) -> None:
-    """Counts the workflows already started in the journal entries that a rerun has retained.
+    """Restores a rerun's workflow counters from the retained journal entries.
 
-    The rerun continues counting from there. Only calls to the same service and handler as ``start``
-    are counted. A marker row ensures that the journal is scanned only once per service.
+    Only calls to the same service and handler as ``start`` are counted. A marker row ensures that
+    the journal is scanned only once per service.
     """
     marker = _suffix(start.service_name)
     if store.notifications.get(caller, marker) is not None:

@@ -1,4 +1,4 @@
-"""Child invocations, and what happens to them when their parent's run ends."""
+"""Finds a run's child invocations, and kills, cancels or detaches them when the run ends."""
 
 from collections.abc import Iterable, Iterator
 
@@ -28,9 +28,10 @@ from perdure.proto.frames import MessageType as T
 def children(
     context: ApplyContext, target: InvocationId, progress: Progress
 ) -> Iterator[InvocationId]:
-    """Yields the id of each invocation called by ``target``, including through one-way calls.
+    """Yields the ids of the invocations that ``target`` has called.
 
-    Debounced, batched and unique calls are omitted, because they may share their invocations.
+    One-way calls are included. Debounced, batched and unique calls are omitted, because their
+    invocations may have other callers.
     """
     for index in range(1, progress.journal_length):
         entry = context.store.journal.get(target, index_suffix(index))
@@ -57,7 +58,10 @@ def callees(entries: Iterable[Entry]) -> dict[int, InvocationId]:
 
 
 def unfinished_cancelled_calls(store: PartitionStore, target: InvocationId) -> tuple[int, ...]:
-    """Returns the completion ids of a run's cancelled calls that are still cleaning up."""
+    """Finds a run's cancelled calls that haven't finished yet.
+
+    Returns the completion ids under which their results will arrive.
+    """
     journal = [entry for _, entry in store.journal.scan(target)]
     signals = (
         pb.SendSignalCommandMessage.FromString(entry.payload)
@@ -84,18 +88,19 @@ def unfinished_cancelled_calls(store: PartitionStore, target: InvocationId) -> t
 
 
 def first_own_lsn(spec: Spec) -> int:
-    """Returns the LSN from which an invocation's calls count as belonging to its current run.
+    """Returns the starting LSN of the oldest run whose calls belong to the current run.
 
-    This is normally the current run's ``accepted_lsn``. If a rerun has inherited calls from earlier
-    runs, it is the ``accepted_lsn`` of the oldest of those runs.
+    This is normally the current run's own ``spec.accepted_lsn``. The LSN is lower for a rerun that
+    has inherited calls from earlier runs.
     """
     adopted = spec.prefix.adopted if spec.prefix is not None else ()
     return adopted[0][0] if adopted else spec.accepted_lsn
 
 
 def kill_all(end: Termination) -> None:
-    """Kills the children of a killed invocation, and withdraws its calls from shared invocations.
+    """Propagates a kill from an invocation to its children.
 
+    A shared invocation may have other callers, so it is only asked to drop the parent's calls.
     Cancellations are propagated by the SDK instead, and erasures by ``erasure.py``.
     """
     context, is_erased = end.context, end.result is ERASED
@@ -108,7 +113,7 @@ def kill_all(end: Termination) -> None:
 
 
 def detach(handover: ContinueHandover) -> None:
-    """Unlinks the new run from the old run's children on ``continue_as_new``.
+    """Detaches an invocation's children when it continues as new.
 
     Unfinished children keep running independently.
     """
@@ -116,12 +121,12 @@ def detach(handover: ContinueHandover) -> None:
 
 
 def keep_or_cancel(rerun: RerunHandover) -> None:
-    """Transfers an unfinished invocation's children to its rerun, or cancels them.
+    """Transfers an invocation's children to its rerun, or cancels them.
 
-    The new run inherits the calls in the part of the journal that it retains. It will make the
-    later calls again, so their children are cancelled if they would otherwise run twice.
+    The rerun inherits the children of the retained calls. The discarded calls will be repeated, so
+    their children are cancelled where necessary to avoid duplicates.
 
-    If the invocation has already completed, its children are left alone.
+    The children of a completed invocation are left alone.
     """
     old = rerun.row.spec
     if rerun.attaches_to_workflows:
@@ -143,11 +148,11 @@ def keep_or_cancel(rerun: RerunHandover) -> None:
 
 
 def _child_to_repeat(entry: Entry) -> InvocationId | None:
-    """Returns the child to cancel when a rerun discards this journal entry, if any.
+    """Returns the child to cancel when a rerun discards ``entry``, or None.
 
-    A child is cancelled if repeating the call would start a duplicate. That excludes workflows,
-    shared invocations and calls with an idempotency key, for which the repeated call can attach to
-    the existing child.
+    A child is cancelled only if repeating the call would start a duplicate. This doesn't apply to
+    workflows, shared invocations or calls with an idempotency key. In those cases, the repeated
+    call can attach to the existing child.
     """
     if entry.call is None or handler_kind(entry.call.kind) == HandlerKind.WORKFLOW_RUN:
         return None

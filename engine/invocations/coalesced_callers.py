@@ -43,9 +43,10 @@ def note_joined(context: ApplyContext, command: Complete) -> None:
 def invocation_of_call(
     store: PartitionStore, caller: InvocationId, info: CallInfo, id_completion: int
 ) -> InvocationId | None:
-    """Returns the invocation that received a call's input, or None if the caller doesn't know yet.
+    """Returns the id of the invocation that handles a call.
 
-    ``id_completion`` identifies the completion that reports the invocation's id.
+    For a debounced, batched or unique call, the id arrives later, in the completion numbered
+    ``id_completion``. Until then, the result is None.
     """
     return info.child if info.coalescing is None else reported_callee(store, caller, id_completion)
 
@@ -67,10 +68,10 @@ def reported_callee(
 
 
 def leave_invocation(context: ApplyContext, command: LeaveInvocation) -> None:
-    """Withdraws one caller's calls from a shared invocation.
+    """Withdraws a handler's calls from a shared invocation.
 
-    If the invocation has no other calls, it is cancelled instead, or killed if the caller was
-    killed.
+    If no calls would remain, the shared invocation is stopped instead. It is killed if the handler
+    was killed, and cancelled otherwise.
     """
     store, shared = context.store, command.id
     calls = {
@@ -102,12 +103,13 @@ def _select_leaving(
 ) -> dict[bytes, CallerSink]:
     """Returns the subset of ``calls`` that ``command`` withdraws from a shared invocation.
 
-    A handler may have made several calls to the same invocation, and a cancellation doesn't say
-    which one it is for. The calls are therefore withdrawn together, once the handler has sent as
-    many cancellations as there are calls.
+    A handler can call the same invocation several times, but a cancellation doesn't identify a
+    particular call. The calls are therefore withdrawn together, once the handler has sent one
+    cancellation per call.
 
-    A cancelled handler cancels only the calls that it awaits. One-way calls are therefore withdrawn
-    only if all of its calls are one-way. Calls made before ``continue_as_new`` are never withdrawn.
+    A cancelled handler cancels only the calls that it awaits. Cancellation therefore withdraws
+    one-way calls only if the handler made no other kind. Calls made before ``continue_as_new`` are
+    never withdrawn.
     """
     own = {suffix: sink for suffix, sink in calls.items() if sink.caller == command.caller}
     since_lsn = command.since_lsn if store.apply_version >= LIFECYCLE else 0

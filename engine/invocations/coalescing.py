@@ -1,8 +1,11 @@
-"""Debounces and batches calls, so that one invocation receives the last input or all of them.
+"""Combines debounced or batched calls into one shared invocation.
 
-The first call in a group creates a scheduled invocation. Later calls share that invocation: they
-update its input and start time, and receive its result. Every input belongs to exactly one shared
-invocation. Once it has started, the next call creates a new one.
+A debounced invocation receives the last call's input, and a batch receives all the inputs. Every
+input belongs to exactly one shared invocation.
+
+The calls to be combined form a *group*. The first call creates a scheduled invocation. Later calls
+update the input and the start time, and receive the same result. Once the invocation has started,
+the next call opens a new group.
 """
 
 import msgspec
@@ -83,9 +86,9 @@ def join_inputs(context: ApplyContext, shared: InvocationId) -> None:
 
 
 def forget_group(context: ApplyContext, shared: InvocationId, row: Scheduled) -> None:
-    """Stops collecting calls for a shared invocation that is starting or was cancelled.
+    """Closes a shared invocation to new calls when it starts or is cancelled.
 
-    This deletes the group that new calls would join, and the separately stored inputs.
+    This deletes the group's row and, for a batch, the inputs of the individual calls.
     """
     context.store.coalescing_groups.delete(row.group)
     context.store.coalesced_inputs.clear(shared)
@@ -94,7 +97,11 @@ def forget_group(context: ApplyContext, shared: InvocationId, row: Scheduled) ->
 def coalesce_call(
     context: ApplyContext, command: Invoke, options: CoalescingOptions
 ) -> Accepted | Existing | Rejected:
-    """Adds a call to its group's shared invocation, creating the invocation if necessary."""
+    """Adds a debounced or batched call to a shared invocation.
+
+    The first call in a group creates the invocation. A batch starts as soon as it is full. If the
+    caller is a handler, it is sent the invocation's id.
+    """
     store = context.store
     if store.invocations.get(command.id) is not None:
         return accept(context, command)  # the first call of a group was repeated
@@ -142,7 +149,10 @@ def coalesce_call(
 
 
 def _repeat(context: ApplyContext, command: Invoke, shared: InvocationId) -> Accepted | Existing:
-    """Builds the response to a duplicate of a call that has already joined ``shared``."""
+    """Builds the response to a duplicate call.
+
+    ``shared`` is the invocation that the original call joined.
+    """
     row = context.store.invocations.get(shared)
     if row is None:  # Before apply version 7, the entry can outlive the invocation.
         return Accepted(0, shared)
@@ -153,10 +163,10 @@ def _repeat(context: ApplyContext, command: Invoke, shared: InvocationId) -> Acc
 def _join(
     context: ApplyContext, command: Invoke, options: CoalescingOptions, group: OpenGroup
 ) -> int:
-    """Updates a group's scheduled invocation for a new call, and returns its start time.
+    """Merges a new call into the group's scheduled invocation.
 
     A debounced call replaces the input and postpones the start. Any call can extend the retention
-    periods, and change the labels and the deadline.
+    periods, and change the labels and the deadline. Returns the invocation's start time.
     """
     store, shared = context.store, group.invocation
     row = store.invocations.get(shared)
@@ -183,10 +193,12 @@ def _join(
 def _merge_options(
     context: ApplyContext, shared: InvocationId, spec: Spec, command: Invoke, *, is_batch: bool
 ) -> Spec:
-    """Updates the labels and the deadline of a shared invocation when a call joins it.
+    """Merges a new call's labels and deadline into a shared invocation.
 
-    A debounced invocation takes both from its last call. A batch has only the labels that all its
-    calls share, and expires only when all their deadlines have passed.
+    A debounced invocation takes both from the latest call. A batch keeps only the labels common to
+    all calls, and expires only after every call's deadline.
+
+    Updates the label index and the deadline timer, and returns the new spec.
     """
     labels, deadline_ms = command.labels, command.deadline_ms
     if is_batch:
@@ -204,15 +216,14 @@ def _merge_options(
 
 
 def add_caller(context: ApplyContext, shared: InvocationId, sink: CallerSink | None) -> bytes:
-    """Records a caller of a debounced or batched invocation in the ``attachers`` table.
+    """Registers a caller with a shared invocation.
 
-    ``sink`` is the return address for the result, or None for a client. Each call from a handler
-    has its own row, so that it can be withdrawn. Clients can't withdraw their calls, so they all
-    share one row. Returns the key suffix of the row.
+    The caller gets a row in the ``attachers`` table, and the row's key suffix is returned. ``sink``
+    is the reply address, or None for a client. Calls from handlers get separate rows, because they
+    can be withdrawn. Calls from clients can't be withdrawn, and share one row.
 
-    A subscription uses one return address for several calls, and counts the completions to track
-    how many are unfinished. If its address is already recorded, the new call is reported as
-    complete immediately, which keeps that count accurate.
+    A subscription uses one reply address for several calls, and expects one completion per call. If
+    the address is already registered, the new call is therefore reported as complete immediately.
     """
     if sink is None:
         sink = CallerSink(shared, 0, 0, MessageType.CALL_INVOCATION_ID_COMPLETION)
@@ -235,9 +246,9 @@ def add_caller(context: ApplyContext, shared: InvocationId, sink: CallerSink | N
 def take_out(context: ApplyContext, shared: InvocationId, group: bytes, calls: set[bytes]) -> None:
     """Removes calls from a debounced or batched invocation that hasn't started.
 
-    ``calls`` identifies each call by the key suffix of its row in the ``attachers`` table. A batch
-    loses the inputs of those calls. A debounced invocation keeps its last input regardless, because
-    the earlier ones have been overwritten.
+    ``calls`` holds the key suffixes that ``add_caller`` returned. A batch loses the inputs of those
+    calls. A debounced invocation always keeps its last input, because the earlier inputs have been
+    overwritten.
     """
     store, size = context.store, 0
     for suffix, item in store.coalesced_inputs.scan(shared):
@@ -257,10 +268,10 @@ def take_out(context: ApplyContext, shared: InvocationId, group: bytes, calls: s
 def _record_spans(
     context: ApplyContext, shared: InvocationId, inputs: list[tuple[bytes, CoalescedInput]]
 ) -> None:
-    """Records where each call's input starts and ends in a batch's combined JSON array.
+    """Records the byte range of each input within a batch's JSON array.
 
-    A retry of the batch uses these byte ranges to leave out individual calls. They are recorded
-    only for calls made by handlers.
+    A retry of the batch uses the ranges to leave out individual calls. Ranges are recorded only for
+    calls from handlers.
     """
     calls, start = dict(context.store.calls.scan(shared)), len(b"[")
     for number, item in inputs:

@@ -41,9 +41,9 @@ NOT_FOUND = Failure(404, "not found")
 
 
 def complete(context: ApplyContext, command: Complete) -> None:
-    """Delivers a result to the handler, schedule or subscription that is waiting for it.
+    """Delivers a result to the waiting handler, schedule or subscription.
 
-    For a handler, the result is appended to its journal, or dropped if the handler has ended.
+    A handler receives the result in its journal. If the handler has ended, the result is dropped.
     """
     sink = command.sink
     if sink.type == SinkType.SCHEDULE:
@@ -72,10 +72,10 @@ def complete(context: ApplyContext, command: Complete) -> None:
 
 
 def signal(context: ApplyContext, command: Signal) -> None:
-    """Delivers a signal to an invocation. The cancel signal is handled by ``cancel``.
+    """Delivers a signal to an invocation.
 
-    If the invocation has ended, the signal is dropped unless it is an awakeable's result, which is
-    passed on to the invocation's reruns.
+    The cancel signal is passed to the ``cancel`` function instead. If the invocation has ended,
+    awakeable results are forwarded to its reruns, and other signals are dropped.
     """
     if command.index == notifications.CANCEL_SIGNAL:
         cancel(context, command.id, CancelReason.REQUESTED)
@@ -128,7 +128,10 @@ def attach(context: ApplyContext, command: Attach) -> None:
 
 
 def attach_workflow(context: ApplyContext, command: AttachWorkflow) -> None:
-    """Like ``attach``, but looks up the invocation by workflow key."""
+    """Looks up a workflow by key, and attaches a caller to its invocation.
+
+    If the key is unknown, the caller receives ``NOT_FOUND``. Otherwise, this works like ``attach``.
+    """
     target = resolve_key(context.store, command.key_id)
     if target is None:
         context.send(command.sink.caller, encode_completion(command.sink, NOT_FOUND))
@@ -166,10 +169,10 @@ def fire_timers(context: ApplyContext, keys: list[bytes]) -> None:
 
 
 def awaits_results(row: Invocation | None) -> TypeGuard[Started | Inboxed]:
-    """Returns whether an invocation is in a status in which it accepts completions.
+    """Returns whether an invocation currently accepts completions.
 
-    This normally means that it has started and hasn't ended. A rerun also accepts them while it
-    waits for its lock and slots, because its retained commands may have results outstanding.
+    An invocation normally accepts them from when it starts until it ends. A rerun also accepts them
+    while waiting for a lock or slot, because the retained commands may still need results.
     """
     return isinstance(row, Started) or (isinstance(row, Inboxed) and row.spec.run is not None)
 
@@ -186,7 +189,8 @@ def _wake(
 def is_adopted(spec: Spec, sink: CallerSink) -> bool:
     """Returns whether the current run should accept a result addressed to an earlier run.
 
-    A rerun accepts such a result if it has retained the command that ``sink`` refers to.
+    ``sink`` identifies the command that requested the result. A rerun accepts only the results of
+    retained commands.
     """
     adopted = spec.prefix.adopted if spec.prefix is not None else ()
     return any(sink.accepted_lsn == lsn and sink.completion_id <= last for lsn, last in adopted)

@@ -1,6 +1,7 @@
 """Implements ``continue_as_new``, which starts a new run with the same id and an empty journal.
 
-The new run has its own ``accepted_lsn``, so completions and timers of the old run are ignored.
+Completions and timers identify their run by its starting LSN (``Spec.accepted_lsn``). The new run
+has a different LSN, so it ignores the old run's completions and timers.
 """
 
 from collections import Counter
@@ -45,9 +46,10 @@ def continue_as_new(
 def _pending_signals(
     journal: list[Entry], continuation: Continuation, earlier_cancels: int
 ) -> tuple[list[Entry], int | None]:
-    """Returns the signals that the handler hasn't consumed, which carry over to the next run.
+    """Collects the unconsumed signals, which carry over to the next run.
 
-    The second value is the journal index of the first cancel signal among them, or None.
+    Returns ``(signals, cancel_index)``. The index locates the first unconsumed cancel signal in
+    ``journal``, and is None if there is no such signal.
     """
     received = Counter[str | int]({**continuation.signals})
     received[notifications.CANCEL_SIGNAL] = max(continuation.cancels, earlier_cancels)

@@ -1,6 +1,6 @@
-"""Ends invocations, and deletes their records when they expire or are purged.
+"""Ends invocations, and later deletes the expired or purged ones.
 
-Every invocation ends through ``end``, whatever its status or outcome.
+Every invocation goes through the ``end`` function, whatever its status or outcome.
 """
 
 import msgspec
@@ -40,10 +40,12 @@ def end(
     result: Result,
     outcome: InvocationOutcome,
 ) -> None:
-    """Ends an unfinished invocation. ``progress`` may be newer than ``row.progress``.
+    """Ends an invocation with the given result and outcome.
 
     The invocation is normally kept for its retention period. If a user cancels or kills it before
     its first run has started, it is deleted immediately, as on Restate's server.
+
+    ``progress`` is passed separately because it may be newer than ``row.progress``.
     """
     spec, status = row.spec, STATUS_OF[type(row)]
     reason = None
@@ -70,7 +72,10 @@ def end(
 
 
 def progress_of(context: ApplyContext, row: Scheduled | Inboxed | Started) -> Progress:
-    """Returns an invocation's progress, or its initial progress if it hasn't started."""
+    """Returns an invocation's ``Progress``, which holds its journal length and other counters.
+
+    Scheduled and inboxed invocations don't store one, so they get the initial values.
+    """
     if isinstance(row, Scheduled | Inboxed):
         return first_progress(row.spec, row.has_attachers, context.now_ms)
     return row.progress

@@ -16,9 +16,10 @@ _SCAN_COUNT = 1024
 
 
 def update_queue(context: ApplyContext, target: InvocationId, row: Invoked) -> None:
-    """Moves a sticky invocation to the queue of its current host, if it isn't there already.
+    """Moves a sticky invocation to the queue of its current host.
 
-    An invocation that was cancelled before doing any work goes to ``CANCELLED_QUEUE`` instead.
+    An invocation that was cancelled before doing any work goes to a separate queue,
+    ``CANCELLED_QUEUE``. The leader is notified if the queue has changed.
     """
     store = context.store
     if store.apply_version < HOST_QUEUES:
@@ -46,9 +47,10 @@ def build_host_queues(context: ApplyContext) -> None:
 
 
 def has_begun(store: PartitionStore, target: InvocationId, row: Started) -> bool:
-    """Returns whether the handler is known to have done any work.
+    """Returns whether an invocation's handler is known to have done any work.
 
-    That is the case once it has recorded a command, suspended, continued as new or been rerun.
+    Recording a command, suspending, continuing as new and being rerun all count as evidence of
+    work.
     """
     if row.progress.command_count > 1 or row.spec.run is not None:
         return True

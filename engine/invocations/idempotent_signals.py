@@ -1,4 +1,4 @@
-"""Deduplicates signals by idempotency key, so an invocation receives each at most once."""
+"""Deduplicates an invocation's incoming signals by idempotency key."""
 
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.commands import SignalOnce
@@ -9,7 +9,11 @@ from perdure.engine.tables.invocations import Completed
 
 
 def signal_once(context: ApplyContext, command: SignalOnce) -> None:
-    """Delivers a signal, unless any run of the invocation has received it before."""
+    """Delivers a signal at most once per idempotency key.
+
+    The key is remembered across all runs of the invocation. If the invocation is unknown or has
+    completed, the signal is dropped.
+    """
     store, target, suffix = context.store, command.signal.id, SIGNAL + command.key_digest
     row = store.invocations.get(target)
     if row is None or isinstance(row, Completed) or store.calls.get(target, suffix) is not None:

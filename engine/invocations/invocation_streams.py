@@ -1,8 +1,10 @@
-"""Streams owned by an invocation. They are written by its attempts and closed when it ends.
+"""Manages the streams that belong to an invocation.
 
-A stream is created by its first append, so an invocation that publishes nothing needs no rows. That
-append also sets the invocation's ``has_attachers`` flag. If the flag isn't set when the invocation
-ends, the scan for its streams is skipped.
+Attempts write to these streams, which are closed when the invocation ends.
+
+A stream is created on the first append, so an invocation that publishes nothing needs no rows.
+Creating a stream also sets the invocation's ``has_attachers`` flag. An invocation without this flag
+can end without a scan for streams.
 """
 
 import msgspec
@@ -60,9 +62,9 @@ OUTCOME_WORDS = {
 
 
 def open_stream(context: ApplyContext, append: StreamAppend) -> Stream | StreamResult:
-    """Returns the stream that an attempt is appending to, creating it if necessary.
+    """Finds or creates the stream that an attempt is appending to.
 
-    Returns ``STALE_ATTEMPT`` if the attempt doesn't belong to a run that is still in progress.
+    Returns ``STALE_ATTEMPT`` instead if the attempt's run isn't in progress.
     """
     assert append.opens is not None
     owner = split_stream_name(append.opens.name)
@@ -80,9 +82,10 @@ def open_stream(context: ApplyContext, append: StreamAppend) -> Stream | StreamR
 
 
 def expect_end(context: ApplyContext, target: InvocationId, row: Invocation) -> None:
-    """Flags an invocation as having attached callers, streams or other rows to handle when it ends.
+    """Marks an invocation as needing cleanup when it ends.
 
-    The flag is ``has_attachers``. Without it, ending the invocation skips the scans for such rows.
+    This sets the ``has_attachers`` flag. Without the flag, the engine skips the final scans for
+    attached callers, streams and other related rows.
     """
     match row:
         case Scheduled() | Inboxed():
@@ -124,13 +127,13 @@ def hand_over(handover: ContinueHandover) -> None:
 
 
 def keep_retained(rerun: RerunHandover) -> None:
-    """Carries an invocation's streams over to its rerun, without the output of the discarded work.
+    """Carries an invocation's streams over to its rerun.
 
-    A message is kept if the rerun retains the step or call that published it. Messages from before
-    the last ``continue_as_new`` are always kept.
+    A message is kept only if the rerun retains the step or call that published it. As an exception,
+    messages from before the last ``continue_as_new`` are always kept.
 
-    A rerun with the same id reuses the streams, after the other messages have been removed. A rerun
-    with a new id gets copies.
+    A rerun with the same id reuses the streams, and the discarded messages are removed. A rerun
+    with a new id gets copies of the kept messages.
     """
     is_in_place = rerun.new_id == rerun.id
     if not is_in_place and not rerun.row.progress.has_attachers:
@@ -149,7 +152,7 @@ def keep_retained(rerun: RerunHandover) -> None:
 
 
 def _rewind(context: ApplyContext, key: bytes, messages: KeptMessages) -> None:
-    """Removes the messages that a rerun discards from a stream, and reopens it for the new run."""
+    """Removes a stream's discarded messages, and reopens the stream for the rerun."""
     stream = remove_items(context, messages.stream, 0, messages.is_discarded)
     writers, group = context.store.stream_writers, stream_group(stream.spec.number)
     for suffix, _ in scan_pages(writers.scan_from, group, b""):
@@ -189,11 +192,11 @@ def _copy(rerun: RerunHandover, messages: KeptMessages) -> None:
 
 
 def _refuse_calls(rerun: RerunHandover, calls: list[str]) -> None:
-    """Prevents calls that a rerun has discarded from appending to its streams later.
+    """Blocks discarded calls from appending to a rerun's streams.
 
-    ``calls`` are the old run's calls to ``perdure.Streams`` that may still be in flight. They are
-    recorded on the invocation's main stream, which is created if necessary, but are blocked from
-    all of its streams.
+    ``calls`` identifies the old run's unfinished calls to the ``perdure.Streams`` service. The ids
+    are stored with the main stream, which is created if necessary. The block applies to all of the
+    invocation's streams.
     """
     context, name = rerun.context, format_invocation_id(rerun.id)
     main = context.store.streams.get(stream_key(name))
@@ -244,7 +247,10 @@ def drop_streams(context: ApplyContext, target: InvocationId) -> None:
 
 
 def _streams_of_run(handover: Handover) -> list[tuple[bytes, Stream]]:
-    """Returns the old run's streams, ignoring any earlier invocation with the same id."""
+    """Returns the old run's streams as (key, stream) pairs.
+
+    An earlier invocation with the same id may have left streams behind. Those are skipped.
+    """
     row = handover.row
     streams = _streams_of(handover.context, handover.id) if row.progress.has_attachers else []
     return [(key, each) for key, each in streams if each.spec.accepted_lsn == row.spec.accepted_lsn]

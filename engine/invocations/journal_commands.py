@@ -81,7 +81,7 @@ class CommandContext(msgspec.Struct):
 
     @property
     def group(self) -> bytes:
-        """The key prefix of the object's rows."""
+        """The key prefix under which this virtual object or workflow stores its rows."""
         # An empty prefix would match the rows of every object.
         invariant(bool(self.object_group), "only keyed handlers have state", id=self.id)
         return self.object_group
@@ -131,10 +131,10 @@ def make_child(
     sink: CallerSink | None,
     execute_at_ms: int,
 ) -> Invoke:
-    """Builds the ``Invoke`` command for a call from one handler to another.
+    """Builds the ``Invoke`` command for a call between handlers.
 
-    Building it again for the same call gives the same command. Only the labels can differ, because
-    the child inherits the caller's current ones.
+    The same call always produces the same command, except for the labels. The child inherits the
+    caller's current labels, which may have changed.
     """
     headers = [(header.key, header.value) for header in message.headers]
     if call.traceparent is not None and all(name != "traceparent" for name, _ in headers):
@@ -177,8 +177,8 @@ def _coalesce(
 ) -> CoalescingOptions | None:
     """Returns the options for a debounced, batched or unique call, or None for any other call.
 
-    Their ``notified`` field is set to the caller's return address, so that the caller is told which
-    invocation its call has joined.
+    The options include a reply address in the ``notified`` field. The caller receives the shared
+    invocation's id at this address.
     """
     if call.coalescing is None:
         return None
@@ -233,10 +233,12 @@ def _clear_all_state(invocation: CommandContext, command: Append) -> None:
 
 
 def _save_for_rollback(invocation: CommandContext, key: bytes | None) -> None:
-    """Saves a state value before it changes, so that a rerun can restore it.
+    """Saves a state value so that a rerun can restore it.
 
-    This is needed only for a workflow that has continued as new, whose journal doesn't contain the
-    earlier runs' writes. If ``key`` is None, all values are saved.
+    Call this before changing the value. If ``key`` is None, all values are saved.
+
+    This only affects a workflow that has continued as new, because its journal lacks the writes of
+    earlier runs.
     """
     store, group, run = invocation.context.store, invocation.group, invocation.spec.run
     is_workflow = invocation.spec.target.kind == HandlerKind.WORKFLOW_RUN

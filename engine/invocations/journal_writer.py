@@ -111,7 +111,10 @@ class JournalWriter:
     def complete(
         self, type_code: int, completion_id: int, payload: bytes, failed: bool = False
     ) -> int:
-        """Appends a completion and indexes it by its id. Returns its journal index."""
+        """Appends a completion, and returns its journal index.
+
+        The completion is also recorded in the ``notifications`` table, for lookups by id.
+        """
         index = self.append(type_code, payload)
         row = pack_notification(index, failed)
         self._context.store.notifications.put(self._id, completion_suffix(completion_id), row)
@@ -120,11 +123,11 @@ class JournalWriter:
     def notify(self, entry: tuple[int, bytes], key: tuple[bytes, bool]) -> int:
         """Appends a notification (a completion or a signal), and returns its journal index.
 
-        The notification is also indexed in the ``notifications`` table.
+        The notification is also recorded in the ``notifications`` table.
 
         Args:
             entry: The notification's type code and payload.
-            key: The key suffix to index it under, and whether it reports a failure.
+            key: The key suffix for the table, and whether the notification reports a failure.
         """
         index = self.append(*entry)
         self._context.store.notifications.put(self._id, key[0], pack_notification(index, key[1]))
@@ -195,7 +198,10 @@ def deliver_notification(
     entry: tuple[int, bytes],
     key: tuple[bytes, bool],
 ) -> None:
-    """Adds a completion or signal to the journal, and resumes the invocation if its wait is over.
+    """Appends a completion or signal to a started invocation's journal.
+
+    A suspended invocation resumes if it now has the results that it was waiting for. If the status
+    is invoked, the leader is told about the new entry.
 
     See ``JournalWriter.notify`` for ``entry`` and ``key``.
     """
@@ -231,10 +237,10 @@ def start_session(
     counters: tuple[int, int] = (0, 0),
     needs_start: bool = False,
 ) -> None:
-    """Resumes an invocation that has run before, or queues it until its pools have free slots.
+    """Resumes an invocation as soon as its pools have free slots.
 
-    ``before`` is its previous status, and ``counters`` holds its retry and failure counts so far.
-    If ``needs_start`` is true, resuming counts towards rate limits.
+    Until then, the invocation is queued. ``before`` is its previous status, and ``counters`` holds
+    its retry and failure counts. If ``needs_start`` is true, resuming counts towards rate limits.
     """
     spec, store = row.spec, context.store
     flow = spec.flow
@@ -261,9 +267,10 @@ def enter_shared_pools(
     counters: tuple[int, int] = (0, 0),
     needs_start: bool = False,
 ) -> None:
-    """Queues a resuming invocation for its shared pools, or runs it now if it doesn't use any.
+    """Requests the slots in shared pools that an invocation needs to resume.
 
-    The invocation must already hold any slots that it needs in its scope.
+    The invocation is queued until the slots are granted. If it uses no shared pools, it resumes
+    immediately. It must already hold any slots that its scope requires.
     """
     flow = row.spec.flow
     if flow is None or not flow.pools:
@@ -282,10 +289,10 @@ def run_session(
     before: Status | None,
     counters: tuple[int, int] = (0, 0),
 ) -> None:
-    """Marks an invocation as invoked, and asks the leader to start an attempt.
+    """Sets an invocation's status to invoked, and asks the leader to start an attempt.
 
-    The invocation must already hold its lock and all of its slots. ``before`` is its previous
-    status, or None if it is new. See ``StartAttempt`` for ``counters``.
+    The invocation must already hold its lock and slots. ``before`` is the previous status, or None
+    for a new invocation. ``counters`` holds the retry and failure counts so far.
     """
     context.store.invocations.put(target, row)
     update_indexes(context.store, target, row.spec, before, Status.INVOKED, row.session)
@@ -368,8 +375,8 @@ def notification_lookup(store: PartitionStore, target: InvocationId, delivered: 
     """Returns callbacks that check which completions and signals an invocation has received.
 
     Signals before journal index ``delivered`` are ignored, because the attempt has already consumed
-    them. This matters because the same signal can be sent several times. An invocation waiting for
-    the next one would otherwise keep being resumed by the previous one.
+    them. The same signal can be sent several times, and an old delivery must not wake an invocation
+    that is waiting for a new one.
     """
     rows = store.notifications
 
@@ -392,7 +399,7 @@ def notification_lookup(store: PartitionStore, target: InvocationId, delivered: 
 
 
 def _truncated(failure: AttemptFailure) -> AttemptFailure:
-    """Truncates a failure's message, stack trace and command name to the limit for events."""
+    """Shortens a failure's message, stack trace and command name to fit in a diagnostic event."""
     limit = EVENT_TEXT_CHARACTERS_MAX
     name = failure.command_name
     longest = max(len(failure.message), len(failure.stacktrace), len(name or ""))

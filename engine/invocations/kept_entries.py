@@ -36,12 +36,13 @@ _REPEATED_IF_FAILED = (T.RUN_COMPLETION,)
 def retain(
     context: ApplyContext, journal: list[Entry], command: Rerun
 ) -> tuple[list[Entry], list[Entry]]:
-    """Builds a rerun's initial journal from the old journal's entries before ``command.cut``.
+    """Builds a rerun's initial journal from the old journal.
 
-    If one of those commands received its result after the cut, the result is kept too. Sleeps and
-    failed steps are exceptions: their late results are dropped, so that they run again.
+    The entries before index ``command.cut`` are retained. So are their results, even those recorded
+    after that index. Sleeps and failed steps are exceptions: they lose such late results and run
+    again.
 
-    Returns the new entries, and the commands among them that still have no result.
+    Returns the new journal, and the retained commands that still have no result.
     """
     entries = journal[: command.cut]
     if command.input is not None:
@@ -85,10 +86,10 @@ def retain(
 def retain_completed(
     journal: list[Entry], length: int, keeps_awakeables: bool
 ) -> list[Entry] | None:
-    """Builds a restart's initial journal from the first ``length`` entries of the old one.
+    """Builds the initial journal for restarting a completed invocation.
 
-    If one of those commands received its result later in the journal, the result is included too.
-    Returns None if any of them never received a result.
+    The first ``length`` entries of ``journal`` are retained, along with any results that they
+    received later. Returns None if a retained command never received its result.
     """
     prefix, suffix = journal[:length], journal[length:]
     pending_ids: set[int] = set()
@@ -112,10 +113,9 @@ def retain_completed(
 
 
 def has_unknown_callee(entries: list[Entry], pending: list[Entry]) -> bool:
-    """Returns whether a rerun would retain a call without knowing which invocation received it.
+    """Returns whether any retained call is still waiting for its callee's invocation id.
 
-    This can happen with debounced, batched and unique calls, whose invocation ids are reported
-    asynchronously.
+    This can happen with debounced, batched and unique calls, which receive the id asynchronously.
     """
     called = callees(entries)
     calls = (entry.payload for entry in pending if entry.type == T.CALL_COMMAND)
@@ -132,13 +132,13 @@ def wait_again(
     entries: list[Entry],
     pending: list[Entry],
 ) -> Spec:
-    """Makes a rerun wait for the results that its retained commands are still missing.
+    """Requests the missing results of a rerun's retained commands.
 
-    For a call, the rerun attaches to the existing callee. Steps are skipped, because the SDK reruns
-    them. All other commands, such as sleeps, are applied again.
+    For a call, the rerun attaches to the existing callee. Steps are skipped, because the SDK runs
+    them again. All other commands, such as sleeps, are reapplied.
 
-    Results that are available immediately are added to the journal, so this returns a copy of
-    ``spec`` with the new journal length.
+    Results that are available immediately are appended to the journal. Returns a copy of ``spec``
+    with the new journal length.
     """
     journal = JournalWriter(context, target, first_progress(spec, False, context.now_ms))
     group = b"" if spec.target.key is None else group_of(context, target, spec)

@@ -1,11 +1,11 @@
 """Decides which stream messages a rerun retains.
 
-A message is retained if the step or call that published it is retained. The message's chunk name
-normally identifies that step or call. There are two exceptions:
+Each message is retained or discarded together with its publisher, which is a step or a call. The
+message's chunk name normally identifies the publisher. There are two exceptions:
 
-- Messages that calls published in release 0.6.0 are matched to those calls by content.
-- Other unnamed chunks from that release, and the output of steps in other SDKs, are judged by their
-  position in the stream. When in doubt, they are retained.
+- In release 0.6.0, calls published unnamed chunks. These are matched to the calls by content.
+- For that release's other unnamed chunks, and for steps in other SDKs, the decision depends on the
+  position in the stream. In doubtful cases, the message is retained.
 """
 
 from collections import deque
@@ -37,9 +37,9 @@ class _AppendInput(msgspec.Struct):
 
 
 class _Call(msgspec.Struct, frozen=True):
-    """A call that the old run made to ``perdure.Streams``, and whether the rerun retains it.
+    """A call from the old run to the ``perdure.Streams`` service.
 
-    ``completion_id`` is None for a one-way call.
+    ``is_kept`` is true if the rerun retains the call. ``completion_id`` is None for a one-way call.
     """
 
     input: bytes
@@ -48,12 +48,13 @@ class _Call(msgspec.Struct, frozen=True):
 
 
 class KeptCommands:
-    """The old run's commands that can publish messages, and whether the rerun retains them.
+    """Tracks which steps and publishing calls a rerun retains.
 
     Attributes:
         steps: The completion ids of the retained steps. Steps without a result run again, so they
             count as discarded.
-        calls: The calls to ``perdure.Streams`` by id, in journal order.
+        calls: All of the old run's calls to the ``perdure.Streams`` service, in journal order. The
+            keys are the callees' invocation ids.
     """
 
     def __init__(self, rerun: RerunHandover) -> None:
@@ -66,7 +67,7 @@ class KeptCommands:
         self.calls = dict(_calls(journal, rerun.command.cut))
 
     def discarded_in_flight(self) -> list[str]:
-        """Returns the ids of calls that the rerun discards, but that may still publish messages."""
+        """Returns the ids of the discarded calls that may still publish messages."""
         discarded = {id: call for id, call in self.calls.items() if not call.is_kept}
         completed = {
             pb.NotificationMessage.FromString(entry.payload).completion_id
@@ -80,8 +81,9 @@ class KeptMessages:
     """Decides which of a stream's items a rerun retains, in a single forward pass.
 
     Attributes:
-        stream: The stream being examined. Older streams didn't record ``spec.first_run`` and
-            ``spec.settled``, so this copy has estimates for them.
+        stream: The stream being examined. Legacy streams don't record the run number and position
+            of the last ``continue_as_new``. For those streams, this is a copy with estimates in
+            ``spec.first_run`` and ``spec.settled``.
     """
 
     def __init__(self, store: PartitionStore, commands: KeptCommands, stream: Stream) -> None:
@@ -96,9 +98,10 @@ class KeptMessages:
             self.stream = msgspec.structs.replace(stream, spec=spec)
 
     def is_discarded(self, position: int, item: StreamItem) -> bool:
-        """Returns whether the rerun discards an item published since the last ``continue_as_new``.
+        """Returns whether the rerun discards ``item``.
 
-        Call this for each item in stream order, because the result can depend on earlier items.
+        Call this for each item published since the last ``continue_as_new``. Pass the items in
+        stream order, because each decision can affect later ones.
         """
         commands, chunk = self._commands, self._call_chunks.get(position, item.chunk)
         if (step := step_of_chunk(chunk)) is not None:
@@ -121,10 +124,10 @@ class KeptMessages:
                 yield item if chunk is None else msgspec.structs.replace(item, chunk=chunk)
 
     def _match_unmarked_calls(self) -> dict[int, str]:
-        """Works out which call published each item that was written before apply version 7.
+        """Matches legacy stream items to the calls that published them.
 
-        Such items have no chunk name, so they are matched to calls by content. Returns a mapping
-        from each matched item's position to its call's chunk name.
+        Items written before apply version 7 have no chunk name, so they are matched by content.
+        Returns ``{position: chunk_name}``.
         """
         stream, group = self.stream, stream_group(self.stream.spec.number)
         chunks: dict[bytes, list[str]] = {}
@@ -144,10 +147,11 @@ class KeptMessages:
         }
 
     def _estimate_settled(self) -> int:
-        """Estimates the stream position at which the output of earlier runs ends.
+        """Estimates where the current run's output starts in a legacy stream.
 
-        This is needed for older streams, which didn't record the position on ``continue_as_new``.
-        The estimate is the first item known to come from the current run.
+        Legacy streams didn't record this position on ``continue_as_new``. The estimate is the
+        position of the first item known to come from the current run. If there is no such item, the
+        estimate is the end of the stream.
         """
         commands, stream = self._commands, self.stream
         if not commands.run_number or stream.spec.created_at_ms > commands.started_at_ms:
@@ -162,9 +166,9 @@ class KeptMessages:
 
 
 def is_plain_piece(chunk: str) -> bool:
-    """Returns whether ``chunk`` is a non-empty chunk name that isn't tied to a step or a call.
+    """Returns whether a chunk name stays the same in every run.
 
-    Such a name is the same in every run.
+    The result is False if the name is empty, or if it identifies a step or a call.
     """
     return bool(chunk) and not chunk.startswith(CALL_CHUNK) and step_of_chunk(chunk) is None
 
@@ -191,9 +195,9 @@ def _calls(journal: list[Entry], cut: int) -> Iterator[tuple[str, _Call]]:
 
 
 def _payload_of(call: _Call) -> bytes:
-    """Returns the bytes that a ``perdure.Streams`` call appends, judging by the call's input.
+    """Reconstructs the bytes that ``call`` appends to its stream.
 
-    The result is empty if the input is invalid.
+    The result is empty if the call's input is invalid.
     """
     try:
         return b",".join(map(bytes, msgspec.json.decode(call.input, type=_AppendInput).messages))

@@ -1,12 +1,12 @@
-"""Binds an idempotency key to the first unique key that a client uses it with.
+"""Deduplicates calls that have both an idempotency key and a unique key.
 
-A service call with a unique key is routed by that key. Two calls with the same idempotency key but
-different unique keys could therefore reach different partitions, and neither would be recognized as
-a duplicate.
+A service call is routed by its unique key, if it has one. Two calls with the same idempotency key
+but different unique keys could therefore reach different partitions. Neither call would be
+recognized as a duplicate.
 
-To prevent this, the ingress first reserves the idempotency key for the call. This *claim* is stored
-in the partition that the call would go to if it had no unique key. The claim is released only once
-the call can't be found and is too old to still be in transit.
+To prevent this, the ingress reserves the idempotency key for the first call. The reservation is
+called a *claim*, and is routed like a call without a unique key. A claim is released only once its
+call can't be found and is too old to still be in transit.
 """
 
 from msgspec.structs import replace
@@ -28,9 +28,11 @@ assert _IN_TRANSIT_MS > 2 * ROUTE_TIMEOUT_MS
 
 
 def apply_claim(context: ApplyContext, command: ClaimKey) -> Accepted | Existing | None:
-    """Acquires, releases or looks up a call's claim on an idempotency key.
+    """Acquires, releases or checks a claim on an idempotency key.
 
-    See ``ClaimKey`` for the meaning of the return values.
+    An acquisition or release returns ``Accepted`` with the call that now holds the claim, or None
+    if the key is free. A check (``command.is_lookup``) returns ``Existing`` if the claiming call
+    still exists, and None otherwise.
     """
     if command.is_lookup:
         return _look_up(context, command)
@@ -51,11 +53,11 @@ def apply_claim(context: ApplyContext, command: ClaimKey) -> Accepted | Existing
 
 
 def on_call_timer(context: ApplyContext, id: InvocationId) -> None:
-    """Handles a ``FORGET_CALL`` timer by checking whether deduplication data is still needed.
+    """Handles the expiry timer (``FORGET_CALL``) of a call's deduplication data.
 
-    The timer has two uses. If ``id`` identifies a claim on an idempotency key, this asks whether
-    the call that made the claim still exists, and sets the timer again. Otherwise, ``id``
-    identifies a call that joined a shared invocation, which ``expire_call`` handles.
+    If ``id`` identifies a claim, this asks the call's partition whether the call still exists, and
+    sets the timer again. Otherwise, ``id`` identifies a call that joined a shared invocation. The
+    ``expire_call`` function handles that case.
     """
     claim = context.store.calls.get(id, CLAIM)
     if isinstance(claim, KeyClaim):

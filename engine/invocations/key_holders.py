@@ -1,7 +1,7 @@
 """Passes a unique key from one invocation to the next.
 
-A unique key is held by one unfinished invocation at a time, and at most one other, its *successor*,
-waits for it. New calls with a unique key are handled in ``unique_keys.py``.
+Only one unfinished invocation can hold a unique key at a time. At most one other invocation, the
+*successor*, can wait for the key. New calls with a unique key are handled in ``unique_keys.py``.
 """
 
 from perdure.core.invariant import invariant
@@ -23,7 +23,7 @@ from perdure.proto.frames import MessageType
 def is_key_contested(context: ApplyContext, row: Started | Completed) -> bool:
     """Returns whether another invocation holds or is waiting for this invocation's unique key.
 
-    In that case, a rerun would conflict with the newer call.
+    If so, a rerun would conflict with the other invocation.
     """
     holder = context.store.unique.get(row.spec.unique) if row.spec.unique else None
     return holder is not None and (isinstance(row, Completed) or holder.successor is not None)
@@ -42,10 +42,10 @@ def take_key(rerun: RerunHandover) -> None:
 
 
 def release_key(end: Termination) -> None:
-    """Releases an ending invocation's unique key.
+    """Releases an invocation's unique key when the invocation ends.
 
-    If another invocation is waiting for the key, it takes over and is scheduled to start. If the
-    ending invocation was itself still waiting, the current holder keeps the key.
+    The successor, if any, acquires the key and is scheduled to start. If the ending invocation is
+    itself the successor, the current holder keeps the key.
     """
     context, store, key = end.context, end.context.store, end.spec.unique
     holder = store.unique.get(key)
