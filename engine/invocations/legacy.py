@@ -1,7 +1,7 @@
-"""The invocation lifecycle before apply version 7. This module's behaviour is frozen.
+"""Implements the invocation lifecycle for apply versions before 7.
 
-Logs written by earlier releases, and records applied during an upgrade, must produce exactly the
-tables that those releases would. Nothing here runs once a partition has reached version 7.
+This behaviour is frozen. Old logs, and records applied during an upgrade, must produce exactly the
+same tables as in earlier releases. Nothing here runs once a partition has reached version 7.
 """
 
 import msgspec
@@ -45,7 +45,10 @@ from perdure.proto.runs import Run
 
 
 def has_cancel_signal(store: PartitionStore, target: InvocationId) -> bool:
-    """Returns whether the journal has a cancel signal, even one that a rerun has retained."""
+    """Returns whether an invocation's journal contains a cancel signal.
+
+    A signal retained from an earlier run also counts.
+    """
     return store.notifications.get(target, signal_suffix(notifications.CANCEL_SIGNAL)) is not None
 
 
@@ -62,7 +65,7 @@ def is_repeated_cancel(store: PartitionStore, target: InvocationId, reason: int)
 def adjust(end: Termination, reason: int | None) -> None:
     """Modifies a ``Termination`` to match the behaviour before apply version 7.
 
-    The outcome is inferred from the error message. An invocation that hasn't started is retained
+    The outcome is inferred from the error message. A scheduled or pending invocation is retained
     only if it missed its deadline.
     """
     end.outcome = guess_outcome(end.result)
@@ -78,7 +81,10 @@ def adjust(end: Termination, reason: int | None) -> None:
 
 
 def remove_unstarted(end: Termination) -> None:
-    """Removes an invocation that hasn't started, even if it is a rerun."""
+    """Deletes a scheduled or pending invocation, and sends its result to the callers.
+
+    The invocation is never retained, even if it is a rerun.
+    """
     context, store, target, spec = end.context, end.context.store, end.id, end.spec
     if spec.deadline_ms:
         store.timers.delete(deadline_key(spec.deadline_ms, target))
@@ -106,10 +112,10 @@ def rerun(
     entries: list[Entry],
     pending: list[Entry],
 ) -> None:
-    """Reruns a completed invocation in the way that apply versions before 7 did.
+    """Reruns a completed invocation under the rules for apply versions before 7.
 
-    ``journal`` is the old journal, ``entries`` is the part of it to retain, and ``pending`` lists
-    the retained commands that have no result yet.
+    ``journal`` is the old journal, and ``entries`` is the part to retain. ``pending`` lists the
+    retained commands that have no result yet.
     """
     store, commands = context.store, sum(is_command(entry.type) for entry in entries)
     run = next_run(context, command.new_id, run_of(command.id, row.spec), commands - 1)

@@ -22,12 +22,12 @@ from perdure.engine.tables.objects import Lock, WaitingInvocation, WaitingMutati
 
 
 def release_lock(context: ApplyContext, spec: Spec, holder: InvocationId) -> None:
-    """Releases an object's lock, and passes it to the next invocation in the object's inbox.
+    """Passes an object's lock to the next waiting invocation, or frees the lock.
 
-    Any state changes that an operator has queued ahead of that invocation are applied first.
+    If an operator has queued state changes ahead of that invocation, they are applied first.
 
-    If the object is in a scope, the next invocation also needs a slot. The inbox is then processed
-    at the end of the log record, when slots are handed out.
+    If the object is in a scope, the next invocation also needs a slot. In that case, the lock is
+    passed on when slots are assigned, after the log record's other changes.
     """
     store = context.store
     group = context.object_of(spec)
@@ -61,7 +61,10 @@ def release_lock(context: ApplyContext, spec: Spec, holder: InvocationId) -> Non
 
 
 def withdraw(context: ApplyContext, target: InvocationId, row: Invocation) -> None:
-    """Removes an invocation from its queue, or deletes the timer that would start it."""
+    """Removes a waiting invocation from its queue, or deletes its start or retry timer.
+
+    Does nothing unless the invocation is scheduled, pending or queued.
+    """
     match row:
         case Scheduled():
             context.store.timers.delete(context.store.timers.start_key(target, row.spec))
@@ -76,9 +79,9 @@ def withdraw(context: ApplyContext, target: InvocationId, row: Invocation) -> No
 
 
 def _leave_inbox(context: ApplyContext, target: InvocationId, row: Inboxed) -> None:
-    """Removes an invocation that hasn't started from its inbox or pool queue.
+    """Removes a pending invocation from its inbox or pool queue.
 
-    If the invocation already holds its object's lock, the lock is released.
+    If the invocation already holds an object lock, the lock is released.
     """
     spec, store = row.spec, context.store
     # An invocation that is waiting for a shared pool already holds its lock.

@@ -34,7 +34,7 @@ def value(completion_id: int, content: bytes) -> bytes:
 
 
 def result(completion_id: int, outcome: Result) -> bytes:
-    """Encodes an invocation's or promise's result as a completion, omitting stack traces."""
+    """Encodes a success or failure as a completion, omitting any stack trace."""
     if isinstance(outcome, Success):
         return value(completion_id, outcome.value)
     message = pb.NotificationMessage(completion_id=completion_id, failure=encode_failure(outcome))
@@ -42,9 +42,10 @@ def result(completion_id: int, outcome: Result) -> bytes:
 
 
 def result_for(sink: CallerSink, outcome: Result) -> bytes:
-    """Encodes a result as a completion for the caller with the return address ``sink``.
+    """Encodes a result as a completion for a waiting caller.
 
-    The payload is empty if the caller is a schedule or a subscription.
+    ``sink`` is the caller's return address. Returns empty bytes if the caller is a schedule or a
+    subscription.
     """
     return b"" if sink.type >= SinkType.SCHEDULE else result(sink.completion_id, outcome)
 
@@ -79,12 +80,12 @@ def is_cancel_signal(entry: Entry) -> bool:
 
 
 def signal_name(payload: bytes) -> str:
-    """Returns the name in the payload of a named signal."""
+    """Extracts the name from an encoded signal, or returns "" for a numbered signal."""
     return pb.NotificationMessage.FromString(payload).signal_name
 
 
 def input_entry(headers: list[tuple[str, str]], body: bytes) -> bytes:
-    """Returns the payload of an invocation's Input entry."""
+    """Encodes a request's headers and body as an Input journal entry."""
     message = pb.InputCommandMessage()
     add = message.headers.add  # Passing a list of messages would copy them.
     for name, text in headers:
@@ -96,7 +97,7 @@ def input_entry(headers: list[tuple[str, str]], body: bytes) -> bytes:
 
 
 def encode_failure(outcome: Failure) -> pb.Failure:
-    """Returns a failure as a protobuf message."""
+    """Converts a ``Failure`` to a protobuf message, omitting any stack trace."""
     return pb.Failure(
         code=outcome.code,
         message=outcome.message,
@@ -111,7 +112,10 @@ def decode_failure(message: pb.Failure) -> Failure:
 
 
 def output_result(payload: bytes) -> Result | None:
-    """Returns the result in an Output entry, or None if the SDK sent none."""
+    """Decodes the handler's result from an Output entry.
+
+    Returns None if the entry contains neither a value nor a failure.
+    """
     if at := find_value(payload):
         return Success(payload[at:])
     message = pb.OutputCommandMessage.FromString(payload)
@@ -125,9 +129,10 @@ def output_result(payload: bytes) -> Result | None:
 
 
 def output_ending(payload: bytes) -> Ending | None:
-    """Decodes the ``Ending`` attached to an Output entry, such as a request to continue as new.
+    """Decodes the optional ``ending`` field of an Output entry.
 
-    Returns None if the entry has no valid ``Ending``.
+    The field carries details such as a request to continue as new. Returns None if the field is
+    missing or invalid.
     """
     if not payload.startswith(ENDING_TAG):
         return None
@@ -135,10 +140,11 @@ def output_ending(payload: bytes) -> Ending | None:
 
 
 def find_value(payload: bytes) -> int:
-    """Returns the offset of the value in an Output entry, without using the protobuf parser.
+    """Returns the byte offset at which an Output entry's value starts.
 
-    This fast path handles very short and very large entries that contain nothing but a value. It
-    returns 0 for all other entries, including failures and invalid ones.
+    This is a fast path that avoids the protobuf parser. The entry must be very short or very large,
+    and must contain only a value. Returns 0 for all other entries, including failures and invalid
+    ones.
     """
     size = len(payload)
     if size <= _SHORT_OUTPUT_BYTES:

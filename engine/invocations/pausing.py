@@ -39,7 +39,7 @@ from perdure.proto.step_reports import without_delays
 def pause(context: ApplyContext, target: InvocationId) -> OperatorResult:
     """Pauses an invocation until an operator resumes it.
 
-    A running attempt is allowed to finish first, so that the steps it has executed are recorded.
+    A running attempt is allowed to finish first, so that its step results are recorded.
     """
     row = _find_started(context, target)
     match row:
@@ -80,9 +80,12 @@ def set_paused(
 
 
 def resume(context: ApplyContext, target: InvocationId, pin: Pin | None = None) -> OperatorResult:
-    """Resumes a paused or suspended invocation, or skips the retry delay of a failing one.
+    """Resumes an invocation at an operator's request.
 
-    If a paused or suspended invocation is pinned to a deployment, ``pin`` moves it to another one.
+    Any retry delays are skipped, and a pause that hasn't taken effect is cancelled.
+
+    ``pin`` selects a different deployment. It applies only to a paused or suspended invocation that
+    is already pinned.
     """
     row = _find_started(context, target)
     if not isinstance(row, OperatorResult):
@@ -111,7 +114,7 @@ def resume(context: ApplyContext, target: InvocationId, pin: Pin | None = None) 
 
 
 def move(context: ApplyContext, target: InvocationId, host: str) -> OperatorResult:
-    """Sets the host for an invocation's later attempts. A running attempt is left alone."""
+    """Sets the host for an invocation's future attempts. A running attempt is unaffected."""
     waiting = context.store.invocations.get(target)
     if isinstance(waiting, Scheduled | Inboxed) and waiting.spec.host and host:
         spec = msgspec.structs.replace(waiting.spec, host=host)
@@ -142,9 +145,10 @@ def _skip_step_delays(context: ApplyContext, target: InvocationId, row: Started)
 
 
 def _find_started(context: ApplyContext, target: InvocationId) -> Started | OperatorResult:
-    """Returns the row of an invocation in progress, or an ``OperatorResult`` if there is none.
+    """Returns the row of an invocation in progress.
 
-    The result says whether the invocation is unknown, hasn't started or has completed.
+    If the invocation is unknown, hasn't started or has completed, returns the corresponding
+    ``OperatorResult`` instead.
     """
     row = context.store.invocations.get(target)
     match row:

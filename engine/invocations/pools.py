@@ -1,7 +1,8 @@
-"""Flow control: invocations acquire slots when they start, and release them when they stop.
+"""Queues and starts invocations according to the limits of their pools.
 
-Queued invocations are started at the end of any record that may have freed a slot, after all of the
-record's other changes. ``pools/queue.py`` decides which invocation is next.
+An invocation acquires slots on starting and releases them on stopping. When a log record frees a
+slot, waiting invocations start after all of the record's other changes. ``pools/queue.py`` decides
+which invocation is next.
 """
 
 from msgspec.structs import replace
@@ -60,7 +61,10 @@ def back_off(
     progress: Progress,
     effect: BackOff,
 ) -> None:
-    """Queues an invocation until its next retry is due, releasing its slots in the meantime."""
+    """Marks an invocation as queued until its next retry is due.
+
+    Sets a retry timer and releases the invocation's slots.
+    """
     store, retry_at_ms = context.store, effect.retry_at_ms
     needs_start = (
         effect.needs_start
@@ -76,14 +80,20 @@ def back_off(
 
 
 def end_retry_delay(context: ApplyContext, target: InvocationId, accepted_lsn: int) -> None:
-    """Resumes an invocation when its retry timer fires, or queues it if it can't get a slot."""
+    """Resumes a queued invocation when its retry timer fires.
+
+    The invocation may still have to wait for a slot. A stale timer is ignored.
+    """
     row = context.store.invocations.get(target)
     if isinstance(row, Queued) and row.retry_at_ms and row.spec.accepted_lsn == accepted_lsn:
         _join_queue(context, target, row)
 
 
 def retry_now(context: ApplyContext, target: InvocationId, row: Queued) -> None:
-    """Skips an invocation's retry delay, if any. It may still have to wait for a slot."""
+    """Skips a queued invocation's retry delay, if any.
+
+    The invocation may still have to wait for a slot.
+    """
     if row.retry_at_ms:
         _delete_timer(context, target, row)
         _join_queue(context, target, row)
@@ -97,10 +107,10 @@ def resume_cancelled(context: ApplyContext, target: InvocationId, row: Queued) -
 
 
 def leave_queue(context: ApplyContext, target: InvocationId, row: Inboxed | Queued) -> bool:
-    """Removes an invocation from its pool's queue, or cancels its retry timer.
+    """Removes an invocation from its pool queue, or cancels its retry timer.
 
-    Any slots that it has already acquired are released. If it is only waiting in its object's
-    inbox, this does nothing and returns False.
+    Releases any slots acquired so far, and returns True. If the invocation is only waiting in an
+    object's inbox, does nothing and returns False.
     """
     flow = row.spec.flow
     assert flow is not None
@@ -116,10 +126,10 @@ def leave_queue(context: ApplyContext, target: InvocationId, row: Inboxed | Queu
 
 
 def start_waiting(context: ApplyContext, tree: PoolTree) -> None:
-    """Starts any queued invocations that can now run.
+    """Starts any waiting invocations that can now run.
 
-    Call this after applying all of a log record's other changes. Starting invocations may send
-    messages to this same partition. If so, apply those messages and call this function again.
+    Call this last when applying a log record. Starting an invocation may send messages to the
+    current partition. If so, apply those messages and call this function again.
     """
     while tree.freed_locks:
         _pass_lock(context, tree, tree.freed_locks.pop(0))
@@ -136,9 +146,10 @@ def plan_wakeups(context: ApplyContext, tree: PoolTree) -> None:
 def take_granted(
     context: ApplyContext, target: InvocationId, row: Inboxed | Queued, ticket: PoolTicket
 ) -> None:
-    """Advances a waiting invocation after a shared pool has granted it a slot.
+    """Handles a shared pool's grant of a slot to a waiting invocation.
 
-    The invocation requests a slot from its next shared pool, or starts if this was the last one.
+    If the invocation needs a slot in another shared pool, that slot is requested next. Otherwise,
+    the invocation runs.
     """
     if request_next_slot(context, target, row.spec, ticket, is_new=isinstance(row, Inboxed)):
         return
@@ -150,29 +161,38 @@ def take_granted(
 
 
 def wake_rate_limited(context: ApplyContext, at_ms: int) -> None:
-    """Wakes the rate-limited pools that are due when the timer for ``at_ms`` fires."""
+    """Wakes the rate-limited pools that are due at ``at_ms``.
+
+    If there are too many for one log record, sets another timer for the rest.
+    """
     if context.pool_tree().wake_rate_limited(at_ms):
         # More pools are due than one record can process.
         context.set_shared_timer(max(context.now_ms, at_ms), TimerKind.POOLS_DUE, _NO_INVOCATION, 0)
 
 
 def scan_later(context: ApplyContext) -> None:
-    """Asks the leader to scan all pools for invocations that are queued despite a free slot."""
+    """Asks the leader to scan all pools for invocations that can now start.
+
+    The request is also stored in the ``sequences`` table until the scan finishes.
+    """
     context.store.sequences.put(POOLS_TO_SCAN, context.lsn)
     context.actions.append(ScanPools())
 
 
 def on_rules_changed(context: ApplyContext) -> None:
-    """Schedules a scan of the pools under the new rules. Running invocations are unaffected."""
+    """Schedules a scan of all pools after the cluster rules change.
+
+    Running invocations are unaffected.
+    """
     if context.store.pools.scan(b"", 1):
         scan_later(context)
 
 
 def pools_with_waiting(store: PartitionStore, lower: bytes) -> tuple[tuple[bytes, ...], bytes]:
-    """Returns the next page of pools that a rule change may affect, for ``RefreshPools``.
+    """Lists one page of the pools that a rule change may affect.
 
-    The page starts at ``lower``. The second value is the cursor for the following page, and is
-    empty after the last page.
+    The page starts at the key ``lower``. Returns the pool keys for a ``RefreshPools`` command, and
+    a cursor for the next page. The cursor is empty after the last page.
     """
     rows = store.pools.scan(lower, POOLS_PER_RECORD_MAX)
     pools = tuple(key for key, row in rows if (row.waiting or row.arrival_us) and is_pool(key))
@@ -180,7 +200,10 @@ def pools_with_waiting(store: PartitionStore, lower: bytes) -> tuple[tuple[bytes
 
 
 def refresh_pools(context: ApplyContext, command: RefreshPools) -> None:
-    """Re-evaluates a batch of pools against the current rules."""
+    """Re-evaluates a batch of pools against the current cluster rules.
+
+    The last batch of a scan also deletes the stored scan request.
+    """
     store, tree = context.store, context.pool_tree()
     for pool in command.pools:
         tree.on_rule_changed(pool)
@@ -190,10 +213,10 @@ def refresh_pools(context: ApplyContext, command: RefreshPools) -> None:
 
 
 def _start_in(context: ApplyContext, tree: PoolTree, root: bytes) -> None:
-    """Starts as many queued invocations in a top-level pool and its subpools as limits allow.
+    """Starts waiting invocations until a pool's limits are reached.
 
-    One log record can start at most ``POOL_STARTS_PER_RECORD_MAX`` invocations. The rest are left
-    for a later scan.
+    ``root`` is a top-level pool, and its subpools are included. One log record can start at most
+    ``POOL_STARTS_PER_RECORD_MAX`` invocations. A scan is scheduled for the rest.
     """
     while tree.starts < POOL_STARTS_PER_RECORD_MAX:
         taken = tree.take_next(root)
@@ -225,9 +248,9 @@ def _start_in(context: ApplyContext, tree: PoolTree, root: bytes) -> None:
 
 
 def _pass_lock(context: ApplyContext, tree: PoolTree, group: bytes) -> None:
-    """Passes an object's released lock to the next waiting invocation that can start.
+    """Passes a released object lock to the next invocation that can start.
 
-    Any state changes queued ahead of that invocation in the object's inbox are applied first.
+    If state changes are queued ahead of the invocation, they are applied first.
     """
     store = context.store
     while (lock := store.locks.get(group)) is not None and lock.holder == FREE:

@@ -1,6 +1,6 @@
-"""Retention of completed invocations: their rows, results and journals.
+"""Stores and deletes the rows, results and journals of completed invocations.
 
-In this module, a *record* is an invocation's ``Completed`` row, not a log record.
+In this module's function names, *record* means an invocation's ``Completed`` row.
 """
 
 import msgspec
@@ -54,10 +54,13 @@ def write_record(end: Termination) -> None:
 
 
 def supersede_record(rerun: RerunHandover) -> None:
-    """Sets the source, creation time and retention for the rerun of a completed invocation.
+    """Makes a rerun supersede a completed invocation.
 
-    If the rerun has the same id, the original's row and result are deleted. Otherwise, the
-    original's ``rerun_as`` is set to the new id.
+    If both have the same id, the original row and result are deleted. Otherwise, the new id is
+    stored in the original row's ``rerun_as`` field. The rerun gets its own source, creation time
+    and retention periods.
+
+    Does nothing if the original invocation is unfinished.
     """
     context, row, command = rerun.context, rerun.row, rerun.command
     if not isinstance(row, Completed):
@@ -85,9 +88,10 @@ def delete_record(removal: Removal) -> None:
 
 
 def trim_journal(end: Termination) -> None:
-    """Deletes an ending invocation's journal, unless the journal has a retention period.
+    """Cleans up the journal when an invocation ends.
 
-    The index of its notifications is deleted in either case.
+    The notification index is always deleted. The journal, events and attempt histories are kept
+    only if both the invocation and the journal are retained.
     """
     store, progress = end.context.store, end.progress
     if progress.journal_length != progress.command_count:  # any other entry is a notification
@@ -101,9 +105,10 @@ def trim_journal(end: Termination) -> None:
 
 
 def replace_journal(handover: Handover) -> None:
-    """Deletes the old run's journal to make way for a new run with the same invocation id.
+    """Deletes the old journal when a new run reuses the invocation id.
 
-    Does nothing if the new run has a different id.
+    The notification index, events and attempt histories are deleted too. Does nothing if the new
+    run has a different id.
     """
     if handover.new_id == handover.id:
         store = handover.context.store
@@ -123,11 +128,11 @@ def delete_journal(removal: Removal) -> None:
 
 
 def begin_outcome_index(store: PartitionStore) -> None:
-    """Records which invocations are missing from the newly enabled ``outcomes`` index.
+    """Records the time from which the newly enabled ``outcomes`` index is complete.
 
-    Invocations that have already completed aren't added to the index, because a single log record
-    would have to read them all. Instead, this stores the creation time of the newest one. The index
-    is complete for invocations created after that time.
+    Existing completed invocations aren't indexed, because there may be too many to read while
+    applying one log record. Instead, this function stores their latest creation time. The index
+    covers invocations created after that time.
     """
     # The current time isn't a safe upper bound, because the clock may have been set back.
     completed = store.statuses.keys_back(bytes((Status.COMPLETED,)), bytes((Status.COMPLETED + 1,)))

@@ -1,12 +1,12 @@
-"""Decides whether a call to an existing workflow attaches to it or fails.
+"""Handles calls that try to start an existing workflow.
 
-Starting a workflow twice is normally an error. However, a rerun may repeat the call with which an
-earlier run of the same invocation started the workflow. The repeated call then attaches to the
-workflow and receives its result.
+Starting a workflow twice is normally an error. However, an invocation may start a workflow, be
+rerun, and then make the same call again. The repeated call attaches to the workflow and receives
+the result.
 
 Either call may have been made indirectly, through other handlers. The repeated call is easy to
-trace, because every call that stems from a rerun identifies that rerun in its ``Lineage``. Calls
-that stem from a first run don't, so ``TraceStart`` walks up the workflow's chain of callers.
+trace, because its ``Lineage`` identifies the rerun. Calls from a first run lack this information,
+so ``TraceStart`` messages walk up the workflow's chain of callers.
 """
 
 from perdure.core.ids import InvocationId
@@ -26,21 +26,23 @@ def attach_or_refuse(
     call: Source,
     sink: CallerSink,
 ) -> None:
-    """Handles a handler's attempt to start a workflow that already exists.
+    """Answers a handler that tries to start an existing workflow.
 
-    If a rerun is repeating the call that originally started the workflow, ``sink`` receives the
-    workflow's result. Otherwise, it receives ``ALREADY_INVOKED``. ``started_by`` and ``call`` are
-    the sources of the original call and the new one.
+    If a rerun is repeating the original call, the caller receives the workflow's result. Otherwise,
+    the caller receives an ``ALREADY_INVOKED`` error.
+
+    ``started_by`` is the source of the original call, and ``call`` is the source of the new one.
+    ``sink`` is the caller's return address.
     """
     reruns = call.lineage.reruns() if call.lineage is not None else ()
     _examine(context, workflow, sink, reruns, started_by.caller_lineage(), 0)
 
 
 def trace_start(context: ApplyContext, command: TraceStart) -> None:
-    """Takes one step up a workflow's chain of callers, looking for the run that started it.
+    """Continues the search for the run that started a workflow.
 
-    This continues the search begun by ``attach_or_refuse``. Each step is a separate message,
-    because the callers may be in different partitions.
+    ``attach_or_refuse`` begins the search, which moves up the call chain. Each message examines one
+    caller, because the callers may be in different partitions.
     """
     row = context.store.invocations.get(command.id)
     caller = row.spec.source.caller_lineage() if row is not None else None

@@ -1,8 +1,8 @@
-"""Reruns an invocation from a given command, retaining the journal entries before it.
+"""Reruns an invocation from a given command, retaining the earlier journal entries.
 
-An unfinished invocation is rerun under its own id, so it keeps its callers, lock and unique key. A
-completed invocation is rerun under a new id, unless it is a workflow, in which case the rerun
-replaces the original.
+An unfinished invocation is rerun under its own id, and keeps its callers, lock and unique key. A
+completed invocation is rerun under a new id. Workflows are the exception: the rerun keeps the id
+and replaces the original.
 
 This module also implements ``Restart``, the equivalent operation in Restate's API. Unlike a rerun,
 a restart can retain only commands that have a result.
@@ -38,12 +38,12 @@ _WORKFLOWS = (HandlerKind.WORKFLOW_RUN, HandlerKind.WORKFLOW_SHARED)
 
 
 def rerun(context: ApplyContext, command: Rerun) -> Accepted | OperatorResult:
-    """Starts a rerun, or returns the reason why it can't start.
+    """Starts a rerun, or returns the reason for rejecting the request.
 
-    The reason is ``COMPLETED`` if the command asks to retry an invocation that has already been
-    retried, or to interrupt a run that has already ended.
+    Returns ``OperatorResult.COMPLETED`` for a request to interrupt a finished run, or to retry the
+    same invocation a second time.
 
-    If the rerun gets a new id, the command is idempotent: repeating it doesn't start another rerun.
+    If the rerun gets a new id, repeating the command doesn't start another rerun.
     """
     row = context.store.invocations.get(command.id)
     if row is None:

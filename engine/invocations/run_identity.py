@@ -1,7 +1,7 @@
 """Assigns each run its own random seed and awakeable numbers.
 
-The commands that a rerun retains from the old journal keep their original seeds and numbers, so
-that they replay deterministically.
+In a rerun, the retained commands keep their original seeds and numbers, so replay stays
+deterministic.
 """
 
 import msgspec
@@ -20,9 +20,9 @@ _AWAKEABLE_NUMBERS = 1 << 31
 
 
 def run_of(target: InvocationId, spec: Spec) -> Run:
-    """Returns an invocation's current ``Run``, which holds its run number and random seed.
+    """Returns an invocation's current ``Run``, which holds the run number and random seed.
 
-    A first run doesn't store one, so it is built from ``spec``.
+    No ``Run`` is stored for a first run, so one is built from ``spec``.
     """
     seed = spec.random_seed or random_seed(spec.prefix.seed_of if spec.prefix else target)
     return spec.run or Run(0, seed)
@@ -51,10 +51,10 @@ def renew_after_kept_commands(rerun: RerunHandover) -> None:
 
 
 def next_run(context: ApplyContext, new_id: InvocationId, before: Run, last_command: int) -> Run:
-    """Builds the ``Run`` for a rerun of ``before``, with a new seed and fresh awakeable numbers.
+    """Builds the ``Run`` for a rerun, with a new seed and new awakeable numbers.
 
-    The result also records the original seeds and awakeable numbers of the commands up to
-    ``last_command``, which the rerun will replay.
+    ``before`` is the previous run. Commands up to ``last_command`` will be replayed, so the result
+    also records their original seeds and awakeable numbers.
     """
     retained: list[Retained] = []
     covered = 0
@@ -72,9 +72,9 @@ def next_run(context: ApplyContext, new_id: InvocationId, before: Run, last_comm
 
 
 def first_seed(run: Run) -> int:
-    """Returns the random seed that applies at the start of a run's journal.
+    """Returns the first random seed that a run uses.
 
-    A rerun has separate seeds for its retained commands and its new ones. SDKs that support only a
-    single seed are given this one.
+    A rerun has separate seeds for retained commands and new commands. An SDK that supports only one
+    seed receives the first.
     """
     return run.retained[0].seed if run.retained else run.seed

@@ -38,9 +38,10 @@ def inherited(
     new_id: InvocationId,
     pin: Pin | None,
 ) -> dict[str, Any]:
-    """Returns the ``Handover`` constructor arguments common to reruns and ``continue_as_new``.
+    """Returns the initial fields of a ``Handover`` as keyword arguments.
 
-    These are initial values, mostly taken from the old run. The transition may modify them.
+    These fields are common to reruns and ``continue_as_new``. Most come from the old run, and the
+    functions in ``transitions.py`` may change them later.
     """
     return {
         "context": context,
@@ -58,7 +59,8 @@ def inherited(
 def begin_run(handover: ContinueHandover | RerunHandover) -> None:
     """Starts or queues an invocation's next run, for a rerun or ``continue_as_new``.
 
-    The old run's resources, such as its streams, are first handed over (see ``transitions.py``).
+    First hands over the old run's resources, such as streams (see ``transitions.py``), and writes
+    the new journal.
     """
     context, target, row = handover.context, handover.new_id, handover.row
     if isinstance(handover, ContinueHandover):
@@ -82,7 +84,7 @@ def begin_run(handover: ContinueHandover | RerunHandover) -> None:
 
 
 def _write_entries(handover: ContinueHandover | RerunHandover) -> Spec:
-    """Writes the new run's journal, and returns its final spec.
+    """Writes the journal for a new run, and returns the run's final ``Spec``.
 
     A rerun also resumes waiting for any retained commands that have no result yet.
     """

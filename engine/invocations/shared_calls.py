@@ -1,9 +1,9 @@
 """Tracks which calls share a unique, debounced or batched invocation.
 
-A call that joins an existing invocation has no row of its own in ``invocations``, so the ``joined``
-table maps the call's ID to that invocation. An entry is valid for exactly as long as the invocation
-exists. Stale entries are deleted later by timers, so that purging an invocation takes constant time
-however many calls it had.
+A call that joins an existing invocation has no row in the ``invocations`` table. Instead, the
+``joined`` table links the call's ID to the invocation. A link is valid for as long as the
+invocation exists. Timers delete stale links later, so the cost of a purge doesn't depend on the
+number of calls.
 """
 
 from hashlib import blake2b
@@ -47,8 +47,11 @@ def record_call(
 ) -> None:
     """Records that a call has created or joined a shared invocation.
 
-    The record is used to detect duplicates of the call, and by bulk retries. ``input_number`` is
-    the suffix of the call's row in ``coalesced_inputs``, if it has one.
+    Duplicate detection and bulk retries rely on this information. If the call is linked to the
+    invocation in the ``joined`` table, an expiry timer is set too.
+
+    If the call has a row in the ``coalesced_inputs`` table, ``input_number`` is the row's key
+    suffix.
     """
     store, is_first = context.store, invocation == command.id
     if store.apply_version < ACCOUNTED_CALLS:
@@ -78,9 +81,10 @@ def record_call(
 
 
 def find_joined(store: PartitionStore, call: InvocationId) -> InvocationId | None:
-    """Returns the invocation that a call has joined, or None if it is unknown or was deleted.
+    """Returns the id of the invocation that a call has joined.
 
-    If the result is None, a call with the same id is treated as new rather than as a duplicate.
+    Returns None if the call is unknown or the invocation has been deleted. Another call with the
+    same id then counts as new, not as a duplicate.
     """
     entry = store.joined.get(call)
     if entry is None or store.apply_version < ACCOUNTED_CALLS:
@@ -91,9 +95,10 @@ def find_joined(store: PartitionStore, call: InvocationId) -> InvocationId | Non
 
 
 def expire_call(context: ApplyContext, call: InvocationId) -> None:
-    """Forgets which shared invocation a call has joined, once that invocation has been deleted.
+    """Handles the expiry timer of a call that joined a shared invocation.
 
-    This runs when the call's timer fires. If the invocation still exists, the timer is set again.
+    If the invocation has been deleted, removes the call's link to it. Otherwise, sets the timer
+    again.
     """
     store = context.store
     invocation = find_joined(store, call) if store.apply_version >= ACCOUNTED_CALLS else None
@@ -111,13 +116,19 @@ def expire_call(context: ApplyContext, call: InvocationId) -> None:
 
 
 def forget_unless_retained(end: Termination) -> None:
-    """Forgets which calls shared an ending invocation, unless the invocation is retained."""
+    """Deletes the list of calls to a shared invocation when the invocation ends.
+
+    Does nothing if the invocation is retained.
+    """
     if not end.is_retained:
         _forget(end.context, end.id, end.spec)
 
 
 def forget(removal: Removal) -> None:
-    """Forgets which calls shared a deleted invocation, so their idempotency keys can be reused."""
+    """Deletes the list of calls to a shared invocation during a purge or erasure.
+
+    The calls' idempotency keys can then be reused.
+    """
     record = removal.record
     if record is not None and (record.progress.has_attachers or record.spec.run is not None):
         _forget(removal.context, removal.id, removal.spec)
@@ -142,15 +153,15 @@ def _forget(context: ApplyContext, invocation: InvocationId, spec: Spec) -> None
 
 
 def find_summary(store: PartitionStore, invocation: InvocationId) -> CallSummary | None:
-    """Returns the summary of an invocation's calls, or None if they weren't recorded."""
+    """Returns the summary of the calls sharing an invocation, or None if none is stored."""
     summary = store.calls.get(invocation, SUMMARY)
     return summary if isinstance(summary, CallSummary) else None
 
 
 def is_superseded(store: PartitionStore, invocation: InvocationId, spec: Spec) -> bool:
-    """Returns whether a newer invocation has since been accepted with the same unique key.
+    """Returns whether a newer invocation has been accepted with the same unique key.
 
-    This is tracked only for calls with the ``replace`` policy. For all others, the result is False.
+    Always returns False unless the invocation uses the ``replace`` conflict policy.
     """
     summary = find_summary(store, invocation)
     if summary is None or not summary.is_replacing:
@@ -159,10 +170,10 @@ def is_superseded(store: PartitionStore, invocation: InvocationId, spec: Spec) -
 
 
 def hand_over(rerun: RerunHandover) -> None:
-    """Updates the ``calls`` table, which bulk retries rely on, when an invocation is rerun.
+    """Records a rerun in the ``calls`` table, for use by bulk retries.
 
-    If the rerun has the same id, this records which calls it will make again. If it has a new id
-    and a unique key, it is recorded as the latest invocation with that key.
+    If the invocation id is unchanged, records which calls the rerun will repeat. Otherwise, records
+    the rerun as the latest invocation for its unique key, if any.
     """
     context, store = rerun.context, rerun.context.store
     if rerun.new_id == rerun.id:
@@ -179,8 +190,8 @@ def _record_repeated_calls(
 ) -> None:
     """Records that a rerun will repeat the calls in the ``discarded`` journal entries.
 
-    A rerun under the same id replaces the journal, so these calls disappear from it. They could
-    then be mistaken for calls from before a ``continue_as_new``, which are never repeated.
+    A rerun under the same id removes these calls from the journal. Without a marker, they would
+    look like calls made before a ``continue_as_new``. Such calls are never repeated.
     """
     store.calls.put(invocation, REPEATED, Mark())
     for entry in discarded:
@@ -189,9 +200,10 @@ def _record_repeated_calls(
 
 
 def call_in(entry: Entry) -> InvocationId | None:
-    """Returns the callee ID in a journal entry, or None if it doesn't contain one.
+    """Extracts the callee's invocation ID from a journal entry.
 
-    The ID is found in call commands, and in the completions that report a callee's invocation ID.
+    The ID appears in a call command, and in the completion that reports the ID. Returns None for
+    all other entries.
     """
     if entry.call is not None:
         return entry.call.child
@@ -202,9 +214,10 @@ def call_in(entry: Entry) -> InvocationId | None:
 
 
 def _generation(store: PartitionStore, invocation: InvocationId) -> bytes:
-    """Returns bytes that tell an invocation apart from earlier ones that had the same ID.
+    """Returns a tag that distinguishes successive invocations with the same ID.
 
-    They encode the LSN at which it was accepted, and are empty if that wasn't recorded.
+    The tag encodes the log position (LSN) at which the invocation was accepted, or is empty if no
+    position was recorded.
     """
     summary = find_summary(store, invocation)
     return summary.accepted_lsn.to_bytes(_LSN_BYTES) if summary and summary.accepted_lsn else b""
@@ -217,9 +230,10 @@ def _expire_after(context: ApplyContext, call: InvocationId, delay_ms: int) -> N
 def _set_latest(
     context: ApplyContext, invocation: InvocationId, unique_key: bytes, is_replacing: bool
 ) -> InvocationId | None:
-    """Records the latest invocation for a unique key, and returns the previous one, if any.
+    """Records ``invocation`` as the latest one for a unique key.
 
-    Only the ``replace`` policy is tracked. With any other policy, the key's entry is deleted.
+    Only the ``replace`` conflict policy is tracked, so the key's entry is deleted instead if
+    ``is_replacing`` is false. Returns the previously recorded invocation, or None.
     """
     joined, key = context.store.joined, _latest_key(invocation, unique_key)
     previous = joined.get(key)
@@ -231,9 +245,10 @@ def _set_latest(
 
 
 def _latest_key(invocation: InvocationId, unique_key: bytes) -> InvocationId:
-    """Returns the key of the ``joined`` row that stores a unique key's latest invocation.
+    """Hashes ``unique_key`` into a row ID for the ``joined`` table.
 
-    ``invocation`` only supplies the partition key.
+    The row stores the latest invocation with this unique key. ``invocation`` only determines the
+    partition.
     """
     digest = blake2b(unique_key, digest_size=INVOCATION_ID_BYTES - PARTITION_KEY_BYTES).digest()
     return InvocationId(invocation[:PARTITION_KEY_BYTES] + digest)

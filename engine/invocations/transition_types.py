@@ -1,4 +1,4 @@
-"""The arguments passed to the functions in ``transitions.py``, one type per transition."""
+"""Defines the argument types for the lifecycle functions in ``transitions.py``."""
 
 import msgspec
 
@@ -23,10 +23,10 @@ from perdure.proto.runs import Continuation, Run
 
 
 class Handover(msgspec.Struct, kw_only=True):
-    """Collects what an invocation's next run inherits on a rerun or ``continue_as_new``.
+    """The data that one run of an invocation passes to the next.
 
-    The new run starts out with the old run's ``spec``. This object is then passed to one function
-    per resource (see ``transitions.py``), and each function updates the fields that concern it.
+    Both reruns and ``continue_as_new`` use this class. The ``spec`` field starts as a copy from the
+    old run. The functions in ``transitions.py`` then update the fields, one resource at a time.
     """
 
     context: ApplyContext
@@ -56,13 +56,13 @@ class Handover(msgspec.Struct, kw_only=True):
 
 
 class ContinueHandover(Handover, kw_only=True):
-    """The working state for starting the next run after ``continue_as_new``."""
+    """A ``Handover`` for ``continue_as_new``, which also carries the handler's request."""
 
     continuation: Continuation
 
 
 class RerunHandover(Handover, kw_only=True):
-    """The working state for starting a rerun, including what it retains from the old journal."""
+    """A ``Handover`` for a rerun, which also describes the retained commands."""
 
     command: Rerun
     # The number of the last retained command. The input is number 0.
@@ -76,7 +76,10 @@ class RerunHandover(Handover, kw_only=True):
 
 
 class Termination(msgspec.Struct):
-    """Describes an invocation that is ending. It is passed to each resource's ``on_end``."""
+    """Describes an invocation that is ending.
+
+    This is the argument to the ``on_end`` functions in ``transitions.py``.
+    """
 
     context: ApplyContext
     id: InvocationId
@@ -100,7 +103,10 @@ class Termination(msgspec.Struct):
 
 
 class Removal(msgspec.Struct):
-    """Describes an invocation being deleted, for each resource's ``on_purge`` or ``on_erase``."""
+    """Describes an invocation that is being deleted.
+
+    This is the argument to the ``on_purge`` and ``on_erase`` functions in ``transitions.py``.
+    """
 
     context: ApplyContext
     id: InvocationId

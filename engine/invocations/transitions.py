@@ -1,11 +1,10 @@
-"""The transition table, which defines what happens to each resource of an invocation.
+"""The transition table, which defines the lifecycle of an invocation's resources.
 
 Each row is a resource, and each column is a transition: continue, rerun, end, purge or erase. A
-cell is either the function that performs the transition, or a sentence that explains why there is
-nothing to do. A feature that adds a resource or a table is thus forced to handle all five
-transitions.
+cell holds either a function to call or a sentence explaining why no work is needed. This forces
+every new resource or storage table to account for all five transitions.
 
-Cells run from top to bottom. In the ``end`` column, this determines the order of messages, so
+Cells run from top to bottom. The cells in the ``end`` column send messages in this order, so
 reordering the rows requires a new apply version.
 """
 
@@ -67,9 +66,10 @@ Cell = Callable[[T], None] | If[T] | str
 
 
 class Resource(msgspec.Struct, frozen=True, kw_only=True):
-    """Something that an invocation owns, such as its journal, and how each transition treats it.
+    """A row of the transition table, describing one thing that an invocation owns.
 
-    This is one row of the transition table. ``on_erase`` defaults to ``on_purge``.
+    The journal is one example. Each ``on_*`` field defines the effect of one transition.
+    ``on_erase`` defaults to ``on_purge``.
     """
 
     name: str

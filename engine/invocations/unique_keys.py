@@ -1,8 +1,11 @@
-"""Admits calls with a unique key, which allows only one invocation per key to run at a time.
+"""Admits calls that have a unique key.
 
-If the key is taken, a new call either joins or replaces the invocation that holds it. As with
-debounced and batched calls, every caller is attached to the shared invocation and can leave it (see
-``coalesced_callers.py``). ``key_holders.py`` passes the key on when its holder ends.
+Only one invocation per key may run at a time, and is called the key's *holder*. If a key is taken,
+a new call either joins or replaces the holder. ``key_holders.py`` passes the key on when the holder
+ends.
+
+As with debounced and batched calls, each caller attaches to the shared invocation and can detach
+again (see ``coalesced_callers.py``).
 """
 
 from msgspec.structs import replace
@@ -69,11 +72,11 @@ def accept_unique_call(
 def _resolve_conflict(
     context: ApplyContext, command: Invoke, options: CoalescingOptions, holder: KeyHolder
 ) -> InvocationId:
-    """Handles a call whose unique key is taken, and returns the invocation that will serve it.
+    """Chooses the invocation for a call whose unique key is taken.
 
-    The call joins either the key's holder or the invocation that is waiting for the key. If it
-    can't join either, it becomes a new invocation that starts when the holder ends. With the
-    ``replace`` policy, the earlier invocations are cancelled.
+    If possible, the call joins the key's holder or its waiting successor. Otherwise, a new
+    invocation is created, to start when the holder ends. The ``replace`` conflict policy also
+    cancels the earlier invocations. Returns the chosen invocation's id.
     """
     store = context.store
     # A holder that sends its own successor doesn't join or cancel itself, or replace a newer call.
@@ -100,10 +103,10 @@ def _resolve_conflict(
 def _repeat(
     context: ApplyContext, command: Invoke, options: CoalescingOptions, shared: InvocationId
 ) -> Existing:
-    """Handles a duplicate of a call that has already created or joined the invocation ``shared``.
+    """Handles a duplicate of an earlier call.
 
-    The caller receives that invocation's result, or waits for it. The key's holder is never
-    replaced.
+    ``shared`` is the invocation that the earlier call created or joined. The caller receives the
+    result of ``shared`` as soon as one is available. A duplicate never replaces the key's holder.
     """
     row = context.store.invocations.get(shared)
     # Before apply version 7, an invocation that is replaced before it starts leaves no row.

@@ -46,10 +46,11 @@ Admit = Callable[[ApplyContext, Invoke], Admission]
 
 
 def accept_start(context: ApplyContext, command: Invoke, admit: Admit) -> Admission:
-    """Accepts a call that starts a workflow, unless another workflow is using its key.
+    """Accepts a call to start a workflow, unless the workflow key is in use.
 
-    ``admit`` is called to create the invocation. A reusable key becomes available again when its
-    latest workflow completes.
+    ``admit`` is called to create the invocation. If the key is in use, the caller receives an
+    ``ALREADY_INVOKED`` error. A reusable key becomes available again when its latest workflow
+    completes.
     """
     store, target = context.store, command.target
     if store.invocations.get(command.id) is not None:
@@ -79,10 +80,11 @@ def accept_start(context: ApplyContext, command: Invoke, admit: Admit) -> Admiss
 
 
 def accept_shared_call(context: ApplyContext, command: Invoke, admit: Admit) -> Admission:
-    """Accepts a call to a workflow's shared handler. ``admit`` creates the invocation.
+    """Accepts a call to a workflow's shared handler.
 
-    If the key is reusable, the call is bound to the latest workflow with that key. The call fails
-    if there is no such workflow, or if it is a one-way call and the workflow has completed.
+    ``admit`` is called to create the invocation. If the key is reusable, the call is bound to the
+    key's latest workflow, and fails if there is none. A one-way call also fails if that workflow
+    has completed.
     """
     store, kind = context.store, command.target.kind
     if store.invocations.get(command.id) is not None or find_joined(store, command.id) is not None:

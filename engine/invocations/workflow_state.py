@@ -1,13 +1,13 @@
-"""Retention and rollback of a workflow's state and promises.
+"""Deletes and rolls back the state and promises of workflows.
 
-State and promises are stored for as long as the workflow itself. A rerun rolls them back to the
-point that it starts from.
+State and promises are stored for as long as the workflow itself. Before a rerun, they are rolled
+back to the rerun's starting point.
 
-A first run starts without state, so its journal is enough to undo its writes. A run that follows
-``continue_as_new`` may overwrite values that aren't in its journal, so those values are saved
+A first run starts without state, so its writes can be undone from the journal alone. After
+``continue_as_new``, a run may overwrite values that aren't in the journal. Those values are saved
 before they change.
 
-Virtual objects are never rolled back, because later invocations have already seen their state.
+Virtual objects are never rolled back, because later invocations have already seen the state.
 """
 
 from collections.abc import Iterable
@@ -38,10 +38,10 @@ _PROMISE_COMMANDS = (T.GET_PROMISE_COMMAND, T.PEEK_PROMISE_COMMAND, T.COMPLETE_P
 def save_initial_values(
     store: PartitionStore, target: InvocationId, group: bytes, keys: Iterable[bytes]
 ) -> None:
-    """Saves the state values that a workflow is about to change, so that a rerun can restore them.
+    """Saves the current values of state keys in case a rerun needs to roll back.
 
-    Each key is saved only before its first change. The saved value is thus the one that it had at
-    the last ``continue_as_new``.
+    Call this before the workflow changes the keys. Each key is saved only once, so the saved value
+    dates from the last ``continue_as_new``.
     """
     for key in keys:
         if store.initial_state.get(target, state_suffix(key)) is None:
@@ -60,7 +60,10 @@ def commit(handover: ContinueHandover) -> None:
 
 
 def roll_back(rerun: RerunHandover) -> None:
-    """Rolls a workflow's state and promises back to the point that its rerun starts from."""
+    """Rolls a workflow's state and promises back to the rerun's starting point.
+
+    Does nothing if the invocation isn't a workflow.
+    """
     if rerun.spec.target.kind != HandlerKind.WORKFLOW_RUN:
         return
     context, cut = rerun.context, rerun.command.cut
@@ -70,7 +73,11 @@ def roll_back(rerun: RerunHandover) -> None:
 
 
 def drop_unless_retained(end: Termination) -> None:
-    """Deletes an ending workflow's state and promises, unless the workflow is retained."""
+    """Deletes a workflow's state and promises when the workflow ends.
+
+    Does nothing if the workflow is retained, or was still awaiting admission to a pool. If a
+    non-reusable workflow is removed before starting, its promises are kept for the next start.
+    """
     context, target = end.context, end.spec.target
     if end.is_retained or target.kind != HandlerKind.WORKFLOW_RUN:
         return
@@ -86,12 +93,15 @@ def drop_unless_retained(end: Termination) -> None:
 
 
 def delete(removal: Removal) -> None:
-    """Deletes a removed workflow's state and promises, unless a newer workflow has its key."""
+    """Deletes a workflow's state and promises during a purge or erasure.
+
+    They are kept if a newer workflow has taken over the key.
+    """
     drop_workflow(removal.context, removal.id, removal.spec)
 
 
 def drop_workflow(context: ApplyContext, target: InvocationId, spec: Spec) -> None:
-    """Deletes a workflow's state and promises, unless a newer workflow has taken over its key.
+    """Deletes a workflow's state and promises, unless a newer workflow has taken over the key.
 
     Values saved for rollback are deleted in either case. Does nothing if the invocation isn't a
     workflow.
@@ -106,7 +116,7 @@ def drop_workflow(context: ApplyContext, target: InvocationId, spec: Spec) -> No
 def roll_back_state(
     context: ApplyContext, target: InvocationId, group: bytes, journal: list[Entry], cut: int
 ) -> None:
-    """Undoes the state changes made by the journal entries from index ``cut`` onwards."""
+    """Undoes the state changes recorded in ``journal[cut:]``."""
     known = {row.key: row.value for _, row in context.store.initial_state.scan(target)}
     written: set[bytes] = set()
     for index, entry in enumerate(journal):
@@ -143,11 +153,11 @@ def roll_back_state(
 def roll_back_promises(
     context: ApplyContext, group: bytes, journal: list[Entry], cut: int, continued_lsn: int
 ) -> None:
-    """Resets the promises that a workflow used only in the journal entries that a rerun discards.
+    """Resets the promises used in the discarded part of a journal.
 
-    The entries from index ``cut`` onwards are discarded. A promise keeps its result if an earlier
-    entry used it too, unless that entry was a peek that found no result. Promises completed before
-    the last ``continue_as_new`` belong to earlier runs, and also keep their results.
+    A rerun discards ``journal[cut:]``. A promise keeps its result if an earlier entry also used the
+    promise. A peek that found no result doesn't count as a use. Promises completed before the last
+    ``continue_as_new`` belong to earlier runs, and are kept too.
     """
     is_kept: dict[str, bool] = {}
     for index, entry in enumerate(journal):

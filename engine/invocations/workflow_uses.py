@@ -1,16 +1,16 @@
 """Resolves workflow keys to invocations, and isolates workflows that reuse the same key.
 
-A reusable workflow can be started again with the same key once it has completed. Each of these
-workflows is called a *use* of the key.
+After a reusable workflow completes, another can start with the same key. Each of these workflows is
+called a *use* of the key.
 
-State and promises are stored by key, and belong to the latest use. Every invocation, including a
-call to a shared handler, is bound to one use when it is accepted. Once a later use starts, the
-invocation is *superseded* and loses access to the state and promises.
+State and promises are stored by key, and belong to the latest use. Every invocation is bound to one
+use on acceptance, including invocations of shared handlers. Once a later use starts, the invocation
+is *superseded* and loses access to the state and promises.
 
-A new use is *pending* for as long as a shared pool may still reject its call. It reserves the key,
-but the previous use remains the latest until the call is accepted.
+A new use is *pending* while awaiting admission to a shared pool. The key is reserved during this
+time, but the previous use remains the latest.
 
-Uses aren't tracked for a workflow that runs once per key, so it is never superseded.
+Non-reusable workflows aren't tracked, and are never superseded.
 """
 
 from hashlib import blake2b
@@ -40,9 +40,9 @@ NO_OBJECT = object_group("", "")
 
 
 def resolve_key(store: PartitionStore, key_id: InvocationId) -> InvocationId | None:
-    """Returns the id of the latest workflow with the given key, or None.
+    """Returns the id of a key's latest workflow, or None if there is no such workflow.
 
-    ``key_id`` is the result of ``key_id_of`` for that key.
+    Compute ``key_id`` with the ``key_id_of`` function.
     """
     if (latest := store.workflow_uses.get(latest_key(key_id))) is not None:
         return latest.id
@@ -57,18 +57,19 @@ def key_id_of(target: Target, flow: FlowControl | None) -> InvocationId:
 
 
 def use_id_of(store: PartitionStore, id: InvocationId, spec: Spec) -> InvocationId:
-    """Returns the id of the workflow that a shared handler's invocation belongs to.
+    """Returns the id of the workflow that an invocation belongs to.
 
-    For the workflow itself, this is its own id.
+    The invocation may be a call to a shared handler, or the workflow itself.
     """
     use = store.workflow_uses.get(id)
     return use.id if use is not None else key_id_of(spec.target, spec.flow)
 
 
 def is_superseded(store: PartitionStore, id: InvocationId, spec: Spec) -> bool:
-    """Returns whether an invocation belongs to a workflow that isn't the latest with its key.
+    """Returns whether an invocation's workflow is no longer the latest use of the key.
 
-    Such an invocation has no access to the key's state and promises.
+    A superseded invocation can't access the key's state and promises. A pending use also counts as
+    superseded.
     """
     if spec.target.kind < HandlerKind.WORKFLOW_RUN:
         return False
@@ -77,10 +78,11 @@ def is_superseded(store: PartitionStore, id: InvocationId, spec: Spec) -> bool:
 
 
 def group_in_latest_use(store: PartitionStore, key_id: InvocationId, group: bytes) -> bytes:
-    """Stops calls to different workflows with the same key from sharing an invocation.
+    """Returns a version of ``group`` that is specific to the key's latest workflow.
 
-    ``group`` is the digest by which unique, debounced or batched calls find the invocation to join.
-    Returns the digest to use instead, which is specific to the key's latest workflow.
+    Unique, debounced and batched calls share an invocation if they have the same ``group`` digest.
+    The new digest keeps calls to different workflows apart. ``group`` is returned unchanged if the
+    workflow was started without key reuse.
     """
     use = store.workflow_uses.get(latest_key(key_id))
     if use is None or not use.lsn:  # an adopted use keeps the groups that it already has
@@ -89,15 +91,16 @@ def group_in_latest_use(store: PartitionStore, key_id: InvocationId, group: byte
 
 
 def is_reserved(store: PartitionStore, spec: Spec) -> bool:
-    """Returns whether a workflow's key is reserved by a call that a pool may still reject."""
+    """Returns whether the workflow's key is reserved for a call awaiting admission to a pool."""
     return store.workflow_uses.get(pending_key(key_id_of(spec.target, spec.flow))) is not None
 
 
 def adopt(store: PartitionStore, key_id: InvocationId) -> None:
-    """Starts tracking a completed workflow that was started before key reuse was enabled.
+    """Starts tracking a completed workflow that predates key reuse.
 
-    Such a workflow has no ``Use`` rows. This creates them, and makes it the latest use of its key.
-    Does nothing if the key has no such workflow, or if the workflow hasn't completed.
+    A workflow started before reuse was enabled has no rows in the ``workflow_uses`` table. This
+    function adds the rows, making the workflow the key's latest use. Does nothing if there is no
+    such workflow, or if it hasn't completed.
     """
     latest = resolve_key(store, key_id)
     if latest == key_id and isinstance(store.invocations.get(key_id), Completed):
@@ -107,9 +110,10 @@ def adopt(store: PartitionStore, key_id: InvocationId) -> None:
 
 
 def begin_use(context: ApplyContext, use: Use, spec: Spec) -> None:
-    """Makes a newly accepted workflow the latest one with its key.
+    """Makes a newly accepted workflow the latest use of its key.
 
-    The previous workflow's state and promises are deleted, and any waits for those promises fail.
+    The previous workflow's state and promises are deleted. Handlers waiting for those promises
+    receive a failure.
     """
     store, key_id, group = context.store, key_id_of(spec.target, spec.flow), context.object_of(spec)
     adopt(store, key_id)
@@ -119,9 +123,11 @@ def begin_use(context: ApplyContext, use: Use, spec: Spec) -> None:
 
 
 def begin_if_pending(context: ApplyContext, id: InvocationId, spec: Spec) -> None:
-    """Makes a workflow the latest one with its key, if it has so far only reserved the key.
+    """Promotes a pending use to the latest use of its key.
 
-    Call this once it is certain that no shared pool will reject the call that started the workflow.
+    Call this once the workflow is no longer awaiting admission to a shared pool. The previous
+    workflow's state and promises are deleted. Does nothing unless the invocation has reserved the
+    key.
     """
     uses = context.store.workflow_uses
     if spec.target.kind != HandlerKind.WORKFLOW_RUN or (use := uses.get(id)) is None:
@@ -133,9 +139,9 @@ def begin_if_pending(context: ApplyContext, id: InvocationId, spec: Spec) -> Non
 
 
 def group_of(context: ApplyContext, id: InvocationId, spec: Spec) -> bytes:
-    """Returns the key prefix of the state and promises that a running invocation can access.
+    """Returns the storage prefix for a running invocation's state and promises.
 
-    A shared handler gets ``NO_OBJECT`` if a newer workflow has taken over its key.
+    For a superseded shared handler, returns ``NO_OBJECT``, a prefix under which nothing is stored.
     """
     if spec.target.kind == HandlerKind.WORKFLOW_SHARED and is_superseded(context.store, id, spec):
         return NO_OBJECT
@@ -143,9 +149,10 @@ def group_of(context: ApplyContext, id: InvocationId, spec: Spec) -> bytes:
 
 
 def has_use_ended(store: PartitionStore, id: InvocationId, spec: Spec) -> bool:
-    """Returns whether the reusable workflow that a shared handler was called on is over.
+    """Returns whether a shared handler has outlived its reusable workflow.
 
-    That is the case if the workflow has completed, or if a newer one has taken over its key.
+    This is the case if the workflow has completed, or if a newer one has taken over the key.
+    Returns False for other kinds of handler.
     """
     if spec.target.kind != HandlerKind.WORKFLOW_SHARED:
         return False
@@ -156,7 +163,10 @@ def has_use_ended(store: PartitionStore, id: InvocationId, spec: Spec) -> bool:
 
 
 def reject_pending_promises(context: ApplyContext, group: bytes) -> None:
-    """Deletes a workflow's pending promises, and fails their waiters with ``NOT_RUNNING``."""
+    """Deletes a workflow's unresolved promises.
+
+    Handlers waiting for these promises receive a ``NOT_RUNNING`` error.
+    """
     store = context.store
     for suffix, promise in store.promises.scan(group):
         if promise.result is None:
@@ -168,17 +178,18 @@ def reject_pending_promises(context: ApplyContext, group: bytes) -> None:
 
 
 def keep_binding(rerun: RerunHandover) -> None:
-    """Binds the rerun of a shared handler to the same workflow as the original invocation."""
+    """Keeps a shared handler bound to the same workflow when the handler is rerun."""
     uses = rerun.context.store.workflow_uses
     if rerun.new_id != rerun.id and (use := uses.get(rerun.id)) is not None:
         uses.put(rerun.new_id, use)
 
 
 def close(end: Termination) -> None:
-    """Cleans up when a reusable workflow, or a call to one of its shared handlers, ends.
+    """Cleans up when a reusable workflow or one of its shared handlers ends.
 
-    If the invocation isn't retained, its ``Use`` rows are deleted. When a retained workflow ends,
-    any handlers that are still waiting for its promises receive a failure.
+    If the invocation isn't retained, its rows in the ``workflow_uses`` table are deleted. If a
+    retained workflow ends, its unresolved promises are deleted, and waiting handlers receive a
+    failure.
     """
     context, kind = end.context, end.spec.target.kind
     if kind < HandlerKind.WORKFLOW_RUN or context.store.workflow_uses.get(end.id) is None:
@@ -194,7 +205,7 @@ def close(end: Termination) -> None:
 def forget(removal: Removal) -> None:
     """Deletes the row that binds an invocation to a reusable workflow.
 
-    If the invocation is the workflow that owns or has reserved the key, the key is freed too.
+    If the invocation is the latest or pending use of a key, the key is freed too.
     """
     uses, spec = removal.context.store.workflow_uses, removal.spec
     if spec.target.kind < HandlerKind.WORKFLOW_RUN or (use := uses.get(removal.id)) is None:
