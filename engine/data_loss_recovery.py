@@ -4,11 +4,11 @@ An operator can close a log whose tail is lost (``perdure log unsafe-close``). T
 continues from an earlier state, and has forgotten some of the messages that it sent and
 acknowledged. Recovery has three parts:
 
-- The partition renumbers its messages, starting at a number derived from the lost epoch.
-- Receivers skip a gap in the message numbers if data loss explains it.
-- All partitions repeat their requests for results if the call or response may have been lost.
+- The partition moves to a new range of message numbers, called an *era*.
+- Receivers skip any gap in the message numbers that the loss explains.
+- All partitions request a result again if the call or the response may have been lost.
 
-DESIGN.md describes the protocol.
+An era's first number is derived from the epoch of the loss. DESIGN.md describes the protocol.
 """
 
 from collections.abc import Iterable, Iterator
@@ -80,10 +80,11 @@ LOST = Failure(_LOST.http_status, str(_LOST))
 
 
 def renumber_messages(context: ApplyContext, command: DataLoss) -> None:
-    """Begins recovery after this partition has lost log records, and notifies the other partitions.
+    """Starts recovery after this partition has lost log records.
 
-    Outbox sequence numbers jump ahead to an unused range. Otherwise, new messages could reuse the
-    numbers of forgotten ones, and receivers would discard them as duplicates.
+    Outgoing message numbers jump ahead to an unused range. Otherwise, receivers could mistake new
+    messages for duplicates of lost ones. This also notifies the other partitions, and asks the
+    leader to scan for missing results.
     """
     store = context.store
     if command.epoch <= store.lost_epoch:
@@ -100,13 +101,13 @@ def renumber_messages(context: ApplyContext, command: DataLoss) -> None:
 
 
 def on_peer_data_loss(context: ApplyContext, command: PeerDataLoss) -> None:
-    """Handles the news that another partition has lost log records.
+    """Handles a report that another partition has lost log records.
 
-    This partition schedules new requests for the call results that it still awaits, and registers
-    its invocations with the sender's shared pools again. It also replies, even if it has nothing
-    else to send, so that both partitions learn the new message numbers.
+    This partition asks its leader to scan for missing results, and registers its invocations with
+    the sender's shared pools again. It also replies, so that both partitions learn the new message
+    numbers.
 
-    The reply is also a ``PeerDataLoss``, but has ``is_answer`` set and triggers none of the above.
+    The reply is a ``PeerDataLoss`` with ``is_answer`` set, and triggers none of the above.
     """
     context.store.may_repeat = True
     forget_samples(context)
@@ -118,10 +119,11 @@ def on_peer_data_loss(context: ApplyContext, command: PeerDataLoss) -> None:
 
 
 def may_skip(store: PartitionStore, partition: int, sequence: int) -> bool:
-    """Returns whether data loss explains a gap in another partition's messages up to ``sequence``.
+    """Returns whether data loss explains a gap in the messages from ``partition``.
 
-    That is the case if either partition has lost records. A loss at the sender can be recognized
-    from ``sequence``, because the sender then jumps to a new range of message numbers (an *era*).
+    The gap ends at message number ``sequence``. A loss at either the sender or the receiver can
+    cause such a gap. If the sender has lost records, ``sequence`` is in a newer range (or *era*)
+    than the last number received.
     """
     last = store.sequences.get(inbound_counter(partition)) or 0
     return store.lost_epoch > 0 or sequence // OUTBOX_ERA_COUNT > last // OUTBOX_ERA_COUNT
@@ -141,10 +143,11 @@ def skip_messages(context: ApplyContext, command: SkipMessages) -> None:
 
 
 def trim_eras(context: ApplyContext, partition: int, below: int) -> None:
-    """Deletes all outbox messages to ``partition`` with a sequence number less than ``below``.
+    """Deletes outbox messages left over from before a data loss.
 
-    Message numbers jump ahead after data loss. This removes the messages from before the jump, once
-    the receiver has applied newer ones.
+    Message numbers jump ahead after a loss. The older messages are obsolete once the receiver,
+    ``partition``, has applied newer ones. All of its messages numbered less than ``below`` are
+    deleted.
     """
     outbox, upper = context.store.outbox, outbox_key(partition, below)
     lower = outbox_key(partition, 0)
@@ -160,9 +163,9 @@ def trim_eras(context: ApplyContext, partition: int, below: int) -> None:
 
 
 def partitions_to_query(store: PartitionStore, partition_count: int) -> dict[int, int]:
-    """Returns the partitions from which results must be requested again.
+    """Returns the partitions that must be asked to resend results after data loss.
 
-    Each is mapped to the LSN at which this partition learned of the loss.
+    The return value is ``{partition: lsn}``, where ``lsn`` marks when the loss became known here.
     """
     rows = store.sequences.scan(RESULT_REQUESTS, partition_count)
     size = len(RESULT_REQUESTS)
@@ -170,9 +173,10 @@ def partitions_to_query(store: PartitionStore, partition_count: int) -> dict[int
 
 
 def request_results(context: ApplyContext, command: RequestResults) -> None:
-    """Asks again for the results that the given invocations are still waiting for.
+    """Requests missing results again on behalf of the callers in ``command.ids``.
 
-    Requests are sent only to the partitions affected by data loss (see ``partitions_to_query``).
+    Requests go only to the partitions that ``partitions_to_query`` returns. A partition is dropped
+    from that set once ``command.done_lsn`` reaches the LSN of its loss.
     """
     partitions = partitions_to_query(context.store, context.partition_count)
     for caller in command.ids:
@@ -194,10 +198,10 @@ def _requests_of(context: ApplyContext, caller: InvocationId) -> Iterable[Reques
 
 
 def handle_result_request(context: ApplyContext, command: RequestResult) -> None:
-    """Responds to a caller that is asking for a result again after data loss.
+    """Answers a repeated request for a result after data loss.
 
-    The result is sent now, or when the invocation ends. If the invocation itself was lost, it is
-    recreated from ``command.call``. Without that call, the caller receives a failure.
+    The result is sent now, or when the invocation ends. A lost invocation is recreated from
+    ``command.call``. If that field is None, the caller receives a failure instead.
     """
     row, sink = context.store.invocations.get(command.id), command.sink
     if sink.type == MessageType.CALL_INVOCATION_ID_COMPLETION:
@@ -236,10 +240,10 @@ def handle_result_request(context: ApplyContext, command: RequestResult) -> None
 
 
 def _has_input(context: ApplyContext, call: Invoke, callee: InvocationId) -> bool:
-    """Returns whether the callee has received this call's input.
+    """Returns whether ``callee`` has received the input of ``call``.
 
-    The input can be missing only from an invocation that several calls share. If such an invocation
-    was lost, one of the other calls may have recreated it.
+    Only a shared invocation can lack the input. This happens if the invocation was lost, and a
+    different call then recreated it.
     """
     if call.coalescing is None or call.sink is None:
         return True
@@ -304,13 +308,12 @@ def _result_request(
 
 
 def _id_request(caller: InvocationId, spec: Spec, entry: Entry) -> RequestResult | None:
-    """Builds a request for the id of the shared invocation that a call has joined.
+    """Builds a request that unblocks a caller waiting for a shared invocation's ID.
 
-    The request is a fallback, in case the message with the real id was lost. The receiver simply
-    replies with the call's own id. If the real id did survive, it arrives first and is used
-    instead.
+    The message with the real ID may have been lost, so the receiver replies with the call's own ID
+    as a fallback. If the original message survived, the real ID arrives first and takes precedence.
 
-    Returns None if the entry isn't a debounced, batched or unique call.
+    Returns None unless ``entry`` records a call with debouncing, batching or a unique key.
     """
     if entry.call is None or entry.call.coalescing is None:
         return None

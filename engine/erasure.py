@@ -76,7 +76,7 @@ def is_selected(spec: Spec, selector: bytes, label: str) -> bool:
     """Returns whether an invocation is a direct target of an erasure.
 
     An erasure selects invocations either by label or by object. If ``label`` is given, ``selector``
-    is a hash of the label value to match. Otherwise, it is a hash that identifies the object.
+    is a hash of the label value to match. Otherwise, ``selector`` comes from ``object_selector``.
     """
     if label:
         return _has_value(spec.labels, selector, label)
@@ -84,15 +84,15 @@ def is_selected(spec: Spec, selector: bytes, label: str) -> bool:
 
 
 def caller_of(spec: Spec) -> InvocationId | None:
-    """Returns the ID of the invocation that made this call, or None if no handler made it.
+    """Returns the calling invocation's ID, or None if the call didn't come from a handler.
 
-    Erasure has to consider the caller too, because its journal contains a copy of the input.
+    An erasure must consider the caller too, because the caller's journal has a copy of the input.
     """
     return spec.source.invocation if spec.source.kind in FROM_SERVICES else None
 
 
 def calls_of(store: PartitionStore, target: InvocationId) -> dict[bytes, CallerSink]:
-    """Returns the return address of each call that shares the unfinished invocation ``target``.
+    """Returns the reply addresses of the calls that share an unfinished invocation.
 
     The keys identify rows in the ``attachers`` table. Callers that merely attached to wait for the
     result are omitted.
@@ -105,7 +105,7 @@ def calls_of(store: PartitionStore, target: InvocationId) -> dict[bytes, CallerS
 
 
 def completed_promises(store: PartitionStore, target: InvocationId) -> list[str]:
-    """Returns the promises that an invocation has completed, according to its journal."""
+    """Returns the names of the promises that ``target`` has completed, based on its journal."""
     names, attempted = list[str](), dict[int, str]()
     for _, entry in store.journal.scan(target):
         if entry.type == MessageType.COMPLETE_PROMISE_COMMAND:
@@ -119,7 +119,10 @@ def completed_promises(store: PartitionStore, target: InvocationId) -> list[str]
 
 
 def has_workflow_started(store: PartitionStore, spec: Spec) -> bool:
-    """Returns whether the target workflow has started, and so may have read its promises."""
+    """Returns whether the main handler has started in the workflow that ``spec`` targets.
+
+    If so, the handler may already have read the workflow's promises.
+    """
     group = object_of(spec)
     return any(
         row.spec.target.kind == HandlerKind.WORKFLOW_RUN
@@ -156,13 +159,13 @@ def _is_child_in_version_6(store: PartitionStore, command: Erase, spec: Spec) ->
 
 
 def _erase_calls(context: ApplyContext, command: Erase, row: Invocation) -> bool:
-    """Removes the calls that an erasure covers from an invocation that other calls may share.
+    """Removes erased calls from a possibly shared invocation.
 
-    If every call is covered, this changes nothing and returns True, which means that the whole
-    invocation should be deleted.
+    Returns True, without changing anything, if the erasure covers every call. The whole invocation
+    should then be deleted.
 
-    A call is kept if it has a different value for the label being erased, such as another
-    customer's ID. This applies even if its caller is being erased.
+    When erasing by label, a call is kept if its label has a different value, such as another
+    customer's ID. This applies even if the caller is being erased.
     """
     store, parent = context.store, command.parent
     if isinstance(row, Scheduled) and (inputs := store.coalesced_inputs.scan(command.id)):
@@ -185,10 +188,12 @@ def _erase_calls(context: ApplyContext, command: Erase, row: Invocation) -> bool
 def _erase_inputs(
     context: ApplyContext, command: Erase, row: Scheduled, inputs: dict[bytes, CoalescedInput]
 ) -> bool:
-    """Removes the inputs covered by an erasure from a batch that hasn't started yet.
+    """Removes erased inputs from a batch that hasn't started.
 
-    If every input is covered, this changes nothing and returns True, so that the caller deletes the
-    whole batch.
+    Handlers waiting on those inputs receive a failure, except for the erased ``command.parent``.
+
+    Returns True, without changing anything, if the erasure covers every input. The whole batch
+    should then be deleted.
     """
     store, batch = context.store, command.id
     calls = calls_of(store, batch)
@@ -232,9 +237,9 @@ def _fail_call(context: ApplyContext, command: Erase, sink: CallerSink) -> None:
 
 
 def _clear_first_input(store: PartitionStore, batch: InvocationId) -> None:
-    """Blanks the input in the journal of a batch that hasn't started.
+    """Blanks the Input entry in a scheduled batch's journal.
 
-    Until the batch starts, its Input entry contains a copy of the first call's input.
+    Until the batch starts, this entry holds a copy of the first call's input.
     """
     entry = store.journal.get(batch, index_suffix(0))
     assert entry is not None
@@ -244,9 +249,9 @@ def _clear_first_input(store: PartitionStore, batch: InvocationId) -> None:
 
 
 def _redact_source(store: PartitionStore, target: InvocationId, row: Invocation) -> None:
-    """Removes an erased caller's object key from the ``source`` of a surviving invocation.
+    """Redacts an erased caller's key from a surviving invocation.
 
-    For example, ``Cart/alice/checkout`` becomes ``Cart/(erased)/checkout``.
+    For example, ``Cart/alice/checkout`` in ``row.spec.source`` becomes ``Cart/(erased)/checkout``.
     """
     source = row.spec.source
     if source.target and (redacted := _without_key(source.target)) != source.target:
@@ -296,8 +301,8 @@ def _forward(
 def _erase_promises(context: ApplyContext, target: InvocationId, spec: Spec) -> None:
     """Deletes the workflow promises that an erased invocation has completed.
 
-    They are kept if the workflow has started, because it may depend on them, or if a newer workflow
-    has taken over the key.
+    The promises are kept if the workflow has started and may depend on them. They are also kept if
+    a newer workflow has taken over the key.
     """
     names = completed_promises(context.store, target)
     if not names or is_superseded(context.store, target, spec):
@@ -311,8 +316,8 @@ def _erase_promises(context: ApplyContext, target: InvocationId, spec: Spec) -> 
 def _erase_workflow(context: ApplyContext, command: Erase, row: Invocation) -> None:
     """Erases a workflow, its state, and the calls to its shared handlers.
 
-    A call is kept if it has a different value for the label being erased, such as another
-    customer's id. Earlier and later workflows that reuse the same key are kept too.
+    When erasing by label, a call is kept if its label has a different value, such as another
+    customer's ID. Earlier and later workflows with the same key are kept too.
     """
     store, spec, selector, label = context.store, row.spec, command.selector, command.label
     use = use_id_of(store, command.id, spec)
@@ -331,7 +336,10 @@ def _erase_workflow(context: ApplyContext, command: Erase, row: Invocation) -> N
 def _invocations_with_key(
     store: PartitionStore, spec: Spec
 ) -> Iterator[tuple[InvocationId, Invocation]]:
-    """Yields the invocations of the same service and key in all scopes, newest first."""
+    """Yields the invocations that have the same service and key as ``spec``.
+
+    All scopes are included. The newest invocation comes first.
+    """
     prefix = object_group(spec.target.service, spec.target.key or "")
     for key in store.targets.keys_back(prefix, after_prefix(prefix)):
         other = split_target_key(key)[2]

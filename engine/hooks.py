@@ -1,8 +1,8 @@
 """Calls hooks when an invocation ends, is paused or keeps failing.
 
-A hook is called by the same log record that causes the event. Each event therefore starts exactly
-one invocation per hook, even after a crash. Invocations caused by a hook emit no events, because a
-failing hook would otherwise call itself forever.
+Applying a single log record produces both the event and the calls to its hooks. Each event
+therefore starts exactly one invocation per hook, even after a crash. Invocations caused by a hook
+emit no events, because a failing hook would otherwise call itself forever.
 """
 
 import hashlib
@@ -175,9 +175,9 @@ def _call_hooks(
 
 
 def _attempts_of(attempt: Effects | None) -> int:
-    """Returns the attempt count in an ``Effects`` command, or 0 if there is no command.
+    """Returns the attempt count reported in ``attempt``, or 0 if ``attempt`` is None.
 
-    The count defaults to 1, because the leader omits it for a first attempt.
+    The leader reports no count for a first attempt, so the default is 1.
     """
     if attempt is None:
         return 0

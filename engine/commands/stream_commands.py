@@ -1,7 +1,7 @@
 """The commands that modify streams, with their outcomes and actions.
 
-They are part of the ``Command`` union in ``commands.py``, and are applied by ``streams/streams.py``
-and ``streams/forks.py``.
+The commands belong to the ``Command`` union in ``commands.py``. The code that applies them is in
+``streams/streams.py`` and ``streams/forks.py``.
 """
 
 from enum import IntEnum
@@ -29,9 +29,9 @@ class CreateStream(msgspec.Struct, frozen=True, array_like=True, tag=44, gc=Fals
 
 
 class Producer(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Identifies an append by its writer and sequence number, so that retries are deduplicated.
+    """Identifies an append, so that retries can be deduplicated.
 
-    Sequence numbers restart at 0 in each epoch.
+    ``name`` identifies the writer. Sequence numbers restart at 0 when the writer raises ``epoch``.
     """
 
     name: str
@@ -40,7 +40,7 @@ class Producer(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Opening(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The name and content type used to create a stream on an invocation's first append."""
+    """The settings for creating a stream when an invocation first appends to it."""
 
     name: str
     content_type: str
@@ -76,9 +76,9 @@ class StreamAppend(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class Extension(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Adds more data to a chunk that was started by a ``StreamAppend``.
 
-    An extension costs half as much as a full ``StreamAppend``, because it is smaller and needs
-    fewer checks. It doesn't need an attempt number, because the leader proposes all of an attempt's
-    appends before starting the next attempt.
+    An extension is smaller than a full ``StreamAppend`` and needs fewer checks, which halves the
+    cost. No attempt number is needed, because the leader proposes all of an attempt's appends
+    before starting the next attempt.
     """
 
     stream: bytes
@@ -116,7 +116,7 @@ class TrimStream(msgspec.Struct, frozen=True, array_like=True, tag=47, gc=False)
 
 
 class ForkStream(msgspec.Struct, frozen=True, array_like=True, tag=48, gc=False):
-    """Asks the stream being forked to register the new fork and reply with ``ForkDecision``."""
+    """Asks a source stream to register a new fork. The reply is a ``ForkDecision``."""
 
     fork: str
     # The fork's stream number.
@@ -144,7 +144,7 @@ class ForkDecision(msgspec.Struct, frozen=True, array_like=True, tag=49, gc=Fals
 
 
 class ReleaseFork(msgspec.Struct, frozen=True, array_like=True, tag=50, gc=False):
-    """Tells the stream ``source`` that a fork was deleted and no longer needs its data."""
+    """Tells a source stream to stop retaining data for a deleted fork."""
 
     source: str
     fork: str
@@ -201,7 +201,7 @@ class StreamChanged(msgspec.Struct, frozen=True):
 
 
 class ForkDecided(msgspec.Struct, frozen=True):
-    """A source stream has accepted or rejected a fork."""
+    """Notifies the leader that a source stream has accepted or rejected a fork."""
 
     stream: bytes
     result: StreamResult

@@ -1,7 +1,7 @@
-"""Entry points for accepting a new call and for starting a delayed call once it is due.
+"""Accepts new calls, and starts delayed calls when they are due.
 
-Most calls get their own invocation. A call may instead share an invocation with other calls if it
-has a unique key, or if its handler uses debouncing or batching.
+Most calls get their own invocation. Calls may share one if they have the same unique key, or if
+their handler uses debouncing or batching.
 """
 
 from msgspec.structs import replace
@@ -35,7 +35,10 @@ from perdure.engine.tables.workflow_uses import ReusableKind
 
 
 def accept_call(context: ApplyContext, command: Invoke) -> Admission:
-    """Creates an invocation for the call, or adds the call to an existing one."""
+    """Creates an invocation for a call, or adds the call to an existing invocation.
+
+    A client's call may instead be rejected, for example because a queue is full.
+    """
     kind = command.target.kind
     if kind < HandlerKind.WORKFLOW_RUN:
         is_plain = command.coalescing is None and command.flow is None
@@ -71,7 +74,10 @@ def start_scheduled(context: ApplyContext, target: InvocationId, accepted_lsn: i
 
 
 def apply_slot_decision(context: ApplyContext, command: SlotDecision) -> None:
-    """Applies a shared pool's response to an invocation's request for a slot."""
+    """Applies a shared pool's decision to grant, queue or reject a slot request.
+
+    A rejection ends the invocation. A decision about an outdated request is ignored.
+    """
     store, target = context.store, command.id
     ticket, row = store.pool_tickets.get(target), store.invocations.get(target)
     if ticket is None or ticket.number != command.ticket:

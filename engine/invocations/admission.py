@@ -41,10 +41,11 @@ from perdure.proto.frames import MessageType
 
 
 def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Rejected:
-    """Creates an invocation for a call, or returns ``Existing`` if the id is already in use.
+    """Creates an invocation for a call.
 
-    A handler that makes a duplicate call is normally attached to the existing invocation. A call
-    from a client is rejected if it would have to wait in a full queue.
+    Returns ``Existing`` if the ID is already in use. A calling handler then normally receives the
+    existing invocation's result. Returns ``Rejected`` if a client's call would have to wait in a
+    full queue.
     """
     known = context.store.invocations.get(command.id)
     if known is not None:
@@ -91,10 +92,10 @@ def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Reje
 
 
 def _find_rejection(context: ApplyContext, command: Invoke) -> Rejected | None:
-    """Returns ``Rejected`` if a client's call would have to wait in a full queue, or else None.
+    """Checks whether a client's call would have to wait in a full queue.
 
-    A rejection also emits ``CallRejected``. Calls from handlers are never rejected, because the
-    caller can't undo the work that led to them.
+    If so, emits a ``CallRejected`` action and returns the rejection. Otherwise, returns None. Calls
+    from handlers are never rejected, because a handler can't undo its earlier work.
     """
     flow = command.flow
     if (
@@ -120,7 +121,7 @@ def start_or_queue(
     has_attachers: bool,
     before: Status | None = None,
 ) -> None:
-    """Starts an invocation, or queues it if it has to wait for its object's lock or for a slot.
+    """Starts an invocation, or queues it to wait for a lock or a slot.
 
     ``before`` is the previous status, or None for a new invocation.
     """
@@ -177,9 +178,10 @@ def start(
     has_attachers: bool,
     before: Status | None,
 ) -> None:
-    """Starts an invocation that has already acquired its key's lock and its scope's slots.
+    """Starts an invocation once the key's lock and the scope's slots have been acquired.
 
-    If the invocation belongs to any shared pools, it must first request a slot from each.
+    A member of shared pools stays pending until each pool has granted a slot too. In that case,
+    this only sends the first slot request.
     """
     if spec.flow is not None and spec.flow.pools:
         context.store.invocations.put(target, Inboxed(spec, has_attachers, 0, context.now_ms))
@@ -196,9 +198,9 @@ def run_first_session(
     has_attachers: bool,
     before: Status | None,
 ) -> None:
-    """Marks a new invocation as invoked, and asks the leader to start its first attempt.
+    """Marks a new invocation as invoked, and asks the leader to start the first attempt.
 
-    The invocation must already hold its lock and all of its slots. Its journal must contain the
+    The invocation must already hold its lock and all of its slots. The journal must contain the
     input, and any entries retained from an earlier run.
     """
     progress = first_progress(spec, has_attachers, context.now_ms)
@@ -212,9 +214,9 @@ def add_early_notification(
     entry: tuple[int, bytes],
     key: tuple[bytes, bool],
 ) -> None:
-    """Adds a signal or a result to the journal of an invocation that hasn't started.
+    """Records a signal or a result for an invocation that hasn't started.
 
-    See ``JournalWriter.notify`` for ``entry`` and ``key``.
+    ``entry`` and ``key`` are passed to ``JournalWriter.notify``, which writes to the journal.
     """
     spec = row.spec
     journal = JournalWriter(
@@ -284,11 +286,12 @@ def _handle_existing(context: ApplyContext, command: Invoke, known: Invocation) 
 def _rerun_to_attach_to(
     store: PartitionStore, command: Invoke, known: Invocation
 ) -> InvocationId | None:
-    """Returns the rerun that a duplicate call should attach to instead of ``known``, if any.
+    """Finds the rerun whose result a duplicate call should receive.
 
-    If ``known`` has failed and the duplicate call itself comes from a rerun, the call attaches to
-    the latest rerun of ``known``. Without this, a handler that uses a fixed idempotency key would
-    get the original failure every time it was rerun.
+    Returns the latest rerun of ``known`` if ``known`` failed and the call also comes from a rerun.
+    Returns None otherwise, or if ``known`` has no rerun.
+
+    Without this, every rerun of a caller with a fixed idempotency key would get the same failure.
     """
     latest, row = None, known
     while command.source.lineage and isinstance(row, Completed) and not row.is_success:

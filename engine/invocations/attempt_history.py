@@ -1,6 +1,6 @@
-"""Records the attempts of each step and handler, so that their retries can be inspected.
+"""Records the attempts of each step and handler, so that retries can be inspected.
 
-A history has a maximum length. Once it is full, it holds the first attempt and the latest ones.
+Each history has a maximum length. A full history keeps the first attempt and the latest ones.
 """
 
 from msgspec.structs import replace
@@ -23,9 +23,10 @@ def record_in_history(
     journal: JournalWriter,
     effect: RecordAttempt | RecordRetry,
 ) -> None:
-    """Records an attempt, or the start time of a retry, in a step's or handler's attempt history.
+    """Updates the attempt history of a step or handler.
 
-    Does nothing if the partition's apply version predates attempt histories.
+    ``effect`` holds either an attempt or a retry's start time. Nothing is recorded if the
+    partition's apply version predates attempt histories.
     """
     if context.store.apply_version < ATTEMPT_HISTORIES:
         return
@@ -63,7 +64,10 @@ def _record_attempt(
 
 
 def _record_retry(store: PartitionStore, target: InvocationId, effect: RecordRetry) -> None:
-    """Sets ``retried_at_ms`` on the handler's latest recorded attempt, unless it is already set."""
+    """Records when the handler's latest attempt was retried.
+
+    An existing retry time is never overwritten.
+    """
     history = store.attempt_histories.get(target, index_suffix(HANDLER))
     if history is not None and not history.latest.retried_at_ms:
         latest = replace(history.latest, retried_at_ms=effect.started_at_ms)

@@ -151,7 +151,7 @@ def _bind_host(
 
 
 def _may_pin(context: ApplyContext, journal: JournalWriter, pin: Pin) -> bool:
-    """Returns whether an attempt may pin the invocation, or move it to another deployment."""
+    """Returns whether an attempt may set or change the invocation's pinned deployment."""
     is_known = context.store.apply_version >= CONNECTED_HANDLERS
     return journal.pin is None or (is_known and bool(pin.deployment_id))
 
@@ -233,10 +233,12 @@ def _suspend(
 def _end_run(
     context: ApplyContext, target: InvocationId, row: Invoked, journal: JournalWriter, effect: End
 ) -> bool:
-    """Finishes a run whose handler has returned. The result is the journal's last Output entry.
+    """Finishes a run whose handler has returned.
 
-    This normally completes the invocation. It may instead continue as new, or suspend until its
-    cancelled children have finished. Returns False if the journal contains no result.
+    The invocation normally completes with the result in its last Output entry. The invocation may
+    instead start a new run (``continue_as_new``), or suspend until its cancelled children finish.
+
+    Returns False if the journal contains no result.
     """
     store, progress = context.store, journal.progress()
     for index in range(progress.journal_length - 1, -1, -1):
@@ -273,10 +275,10 @@ def _end_run(
 def _awaited_cleanup(
     context: ApplyContext, target: InvocationId, progress: Progress
 ) -> Future | None:
-    """Returns what a cancelled invocation must wait for before it ends, or None.
+    """Builds an await tree that waits for an invocation's cancelled children to finish.
 
-    An invocation that is being replaced waits for its cancelled children to finish. Another cancel
-    signal ends the wait early.
+    Another cancel signal ends the wait early. Only a cancellation with ``is_awaited`` set requires
+    this wait, as when a newer call replaces the invocation. Returns None if no wait is needed.
     """
     if progress.cancellation is None or not progress.cancellation.is_awaited:
         return None
@@ -289,11 +291,11 @@ def _awaited_cleanup(
 def _failure_outcome(
     context: ApplyContext, target: InvocationId, spec: Spec, progress: Progress, failure: Result
 ) -> InvocationOutcome:
-    """Decides whether a handler that ended with ``failure`` counts as cancelled or as failed.
+    """Classifies a handler's error as either a cancellation or a failure.
 
-    The error alone isn't enough to tell, because SDKs report the same error in two cases. Either
-    the handler itself was cancelled, or a child was cancelled and the handler didn't catch the
-    error. Only the first case counts as a cancellation.
+    An SDK reports the same error whether the handler was cancelled or merely failed to catch a
+    child's cancellation. Only the first case counts as a cancellation, so this also checks the
+    invocation's stored state.
     """
     if guess_outcome(failure) is not InvocationOutcome.CANCELLED:
         return InvocationOutcome.FAILED

@@ -54,7 +54,7 @@ class Arrival(msgspec.Struct, frozen=True):
 
 
 class _ResumeNow(Exception):
-    """Raised to resume the invocation when only the SDK can tell whether its wait is over.
+    """Raised to resume an invocation when only the SDK can tell whether the wait is over.
 
     This happens when the answer depends on a node whose outcome is ``State.INDETERMINATE``.
     """
@@ -73,31 +73,31 @@ def evaluate(future: Future, lookup: Lookup) -> Future | None:
 
 
 def evaluate_notification(pending_tree: Future, arrival: Arrival) -> Future | None:
-    """Like ``evaluate``, but updates a pending tree with a single new notification.
+    """Updates a pending await tree with one new notification.
 
-    This avoids looking up all the other notifications each time one arrives, which would take O(n²)
-    lookups for n results.
+    Returns the part that is still pending, or None if the invocation should resume. Calling
+    ``evaluate`` on every arrival would instead take O(n²) lookups for n results.
     """
     return _evaluate_root(pending_tree, partial(_remove_arrived, arrival))
 
 
 def sample(future: Future, leaves_max: int) -> tuple[Future, bool]:
-    """Shrinks an await tree, so that a suspended invocation watches only a sample of its results.
+    """Shrinks an await tree, so that a suspended invocation watches fewer results.
 
-    A node that waits for all of its leaves keeps at most ``leaves_max`` of each kind: the first,
-    the last, and evenly spaced ones in between. By the time those results have arrived, most of the
-    others have usually arrived too.
+    Only nodes that wait for all of their leaves are reduced. Each keeps at most ``leaves_max``
+    leaves of each kind: the first, the last, and evenly spaced ones in between. By the time those
+    results have arrived, most of the others have usually arrived too.
 
-    Returns the smaller tree and a flag. If the flag is true, the invocation must also resume on any
-    failure, because a failure outside the sample could end the wait. Nothing else can complete the
-    full tree before the smaller one.
+    Returns ``(smaller_tree, resume_on_failure)``. If the flag is true, the invocation must also
+    resume on any failure, because a failure outside the sample could end the wait. Nothing else can
+    complete the full tree before the smaller one.
     """
     sampled = _sample(future, leaves_max)
     return sampled, sampled != future and _fails_fast(future)
 
 
 def depth(future: Future) -> int:
-    """Returns the depth of the tree, which is 1 if it has no nested nodes."""
+    """Returns the number of levels in an await tree, not counting the leaves."""
     deepest = 0
     level = [future]
     while level:

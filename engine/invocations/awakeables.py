@@ -1,8 +1,8 @@
 """Keeps awakeables working across reruns.
 
-An awakeable's id contains the id of its invocation. A rerun doesn't repeat the step that handed out
-the id, so the awakeable may be completed after the original invocation has failed, or while a rerun
-is running under a different id.
+An awakeable's ID names the invocation that created the awakeable. A rerun doesn't repeat the step
+that handed out this ID, so the result is still addressed to the original invocation. When the
+result arrives, the original may have failed, and a rerun may be running as a separate invocation.
 """
 
 import msgspec
@@ -27,9 +27,10 @@ from perdure.proto.runs import Run
 
 
 def reruns_awaiting(store: PartitionStore, signal: Signal) -> list[InvocationId]:
-    """Returns the reruns that have inherited the awakeables of the signal's target invocation.
+    """Returns the reruns to which an awakeable's result must be forwarded.
 
-    The list is empty if the signal isn't the result of an awakeable.
+    These reruns have inherited awakeables from the signal's target. The list is empty if ``signal``
+    isn't the result of an awakeable.
     """
     if signal.index is None or signal.index < FIRST_AWAKEABLE:
         return []
@@ -37,7 +38,7 @@ def reruns_awaiting(store: PartitionStore, signal: Signal) -> list[InvocationId]
 
 
 def keep_late(context: ApplyContext, target: InvocationId, row: Completed, signal: Signal) -> None:
-    """Stores an awakeable result received after the invocation ended, so a rerun can use it.
+    """Saves an awakeable's result for a future rerun of a completed invocation.
 
     Only the first result for each awakeable is stored, and only if the journal still exists.
     """
@@ -61,10 +62,10 @@ def drop_all(handover: ContinueHandover) -> None:
 
 
 def keep_retained(rerun: RerunHandover) -> None:
-    """Lets a rerun receive the results of awakeables created in the retained part of its journal.
+    """Lets a rerun inherit the awakeables in its retained journal entries.
 
-    Results that arrived after the invocation ended are added to the new journal. If the rerun has a
-    new id, future results are forwarded to it.
+    Results that arrived after the original run ended are added to the new journal. If the rerun has
+    a new ID, future results are forwarded there.
     """
     store = rerun.context.store
     # Other SDKs restart their numbering, so an old result could complete a new awakeable.
@@ -96,7 +97,7 @@ def drop_with_journal(end: Termination) -> None:
 def delete(removal: Removal) -> None:
     """Cleans up the awakeables of an invocation that is being deleted.
 
-    Any results that arrived after it ended are deleted, and no more results are forwarded to it.
+    This deletes any results saved by ``keep_late``, and stops forwarding results to the invocation.
     """
     store = removal.context.store
     if not store.late_awakeables.is_empty(removal.id):

@@ -21,9 +21,8 @@ from perdure.proto.frames import MessageType
 def encode_completion(sink: CallerSink, result: Result, outcome: int = 0) -> Complete:
     """Builds the message that delivers a result to a caller.
 
-    If the caller is a schedule, it is only told how the invocation ended. ``outcome`` gives that as
-    an ``InvocationOutcome``, or is 0 if unknown. A missed deadline is reported to a schedule as a
-    failure.
+    ``outcome`` is an ``InvocationOutcome``, or 0 if unknown. If the caller is a schedule, the
+    message says only how the invocation ended, and a missed deadline counts as a failure.
     """
     if outcome and sink.type == SinkType.SCHEDULE:
         payload = bytes((InvocationOutcome.FAILED if result == DEADLINE_EXCEEDED else outcome,))
@@ -33,7 +32,11 @@ def encode_completion(sink: CallerSink, result: Result, outcome: int = 0) -> Com
 
 
 def send_result(end: Termination) -> None:
-    """Sends an ending invocation's result to its hooks and to all waiting handlers and clients."""
+    """Sends an invocation's result to hooks and to all waiting handlers and clients.
+
+    Hooks aren't called for a rejected or erased invocation. This also deletes the invocation's rows
+    from the ``attachers`` table.
+    """
     context, spec, result = end.context, end.spec, end.result
     # Rejected and erased invocations are hidden from hooks, history and traces.
     existed = result is not QUEUE_FULL and result is not ERASED
@@ -52,9 +55,10 @@ def send_result(end: Termination) -> None:
 
 
 def keep_if_waiting(rerun: RerunHandover) -> None:
-    """Clears the caller and the idempotency key when a completed invocation is rerun.
+    """Decides whether a rerun inherits the original caller and idempotency key.
 
-    An unfinished invocation keeps both, because its caller is still waiting.
+    Both are kept if the invocation is unfinished, because the caller is still waiting. Both are
+    cleared if the invocation has completed.
     """
     if isinstance(rerun.row, Completed):
         rerun.set_spec(sink=None, idempotency_key=None)

@@ -1,7 +1,8 @@
 """Cancels and kills invocations.
 
 All cancellations go through ``cancel``, which stores the request and signals the handler. A second
-signal would interrupt the handler's cleanup, so only an explicit request sends another one.
+signal would interrupt the handler's cleanup, so the signal is repeated only for an explicit
+cancellation (``CancelReason.REQUESTED``).
 """
 
 import msgspec
@@ -40,10 +41,13 @@ from perdure.proto.frames import MessageType
 def cancel(
     context: ApplyContext, target: InvocationId, reason: int, is_awaited: bool = False
 ) -> OperatorResult:
-    """Asks an invocation to clean up and end, or ends it directly if it has nothing to clean up.
+    """Asks an invocation to clean up and end.
+
+    An invocation that hasn't started ends immediately. So does a paused or queued one that missed
+    its deadline before doing any work.
 
     ``reason`` is a ``CancelReason``. If ``is_awaited`` is true, the invocation doesn't end until
-    the children that it cancels have finished their own cleanup.
+    its cancelled children have finished their own cleanup.
     """
     store, row = context.store, context.store.invocations.get(target)
     if row is None or isinstance(row, Completed):
@@ -114,8 +118,8 @@ def _has_expired_unused(
 ) -> bool:
     """Returns whether a paused or queued invocation missed its deadline before doing any work.
 
-    The result is False for an ``Invoked`` row. Only the leader knows whether an attempt is running,
-    so that case is left to the leader.
+    Always returns False for an ``Invoked`` row. The leader handles that case, because no other
+    replica knows whether an attempt is running.
     """
     is_idle = isinstance(row, Paused | Queued)
     return reason == CancelReason.DEADLINE and is_idle and not has_begun(store, target, row)
