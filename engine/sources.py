@@ -1,12 +1,12 @@
 """Exactly-once ingestion from external sources, such as Kafka topics.
 
-A single log record both starts the invocations and advances the source partition's read position.
-It takes effect only if the stored position is still the one that the reader started from (F-4), so
-late or duplicate proposals and proposals from a former leader are ignored.
+A single log record both starts the invocations and advances the read position. The record takes
+effect only if the stored position hasn't moved since the batch was read (F-4). Late or
+duplicate proposals are therefore ignored, as are those from a former leader.
 
-Backpressure is based on sampling. Some invocations, the *samples*, report their completion to the
-source partition's row, and the leader uses them to estimate how many invocations are still
-unfinished.
+Backpressure is based on sampling. Some invocations, the *samples*, report back when they end. Each
+source partition keeps a count of its unfinished samples. The leader uses this count to estimate the
+total number of unfinished invocations.
 """
 
 import msgspec
@@ -44,8 +44,9 @@ def apply_command(context: ApplyContext, command: SourceCommand) -> Ingested | O
 def ingest(context: ApplyContext, command: Ingest) -> Ingested:
     """Starts invocations for a batch of source records, and advances the read position.
 
-    The batch is rejected if the subscription has been changed, removed, paused or stopped, or if
-    the read position has moved since the batch was read.
+    The batch's parked records are stored too. Returns whether the batch was accepted. A batch is
+    rejected if the subscription has been changed, removed, paused or stopped, or if the read
+    position has moved since the batch was read.
     """
     key, store = source_partition_key(command.subscription, command.part), context.store
     subscription = store.ruleset.subscriptions.get(command.subscription)
@@ -82,10 +83,10 @@ def ingest(context: ApplyContext, command: Ingest) -> Ingested:
 
 
 def _count_samples(command: Ingest, era: int) -> int:
-    """Counts the calls in a batch that will report their completion for backpressure.
+    """Counts the backpressure samples among a batch's calls.
 
-    ``era`` changes whenever the source partition's count of such calls is reset. Calls that were
-    prepared in an earlier era aren't counted.
+    ``era`` is a number that increases whenever ``forget_samples`` resets the count of unfinished
+    samples. Samples from an earlier era are ignored.
     """
     return sum(call.sink is not None and call.sink.completion_id == era for call in command.calls)
 
@@ -93,15 +94,17 @@ def _count_samples(command: Ingest, era: int) -> int:
 def is_stopped(row: SourcePartition, subscription: Subscription) -> bool:
     """Returns whether reading from a source partition has been stopped.
 
-    A stop applies to one version of the subscription, so any change to the subscription lifts it.
+    A stop applies to only one version of the subscription. Changing the subscription lifts the
+    stop.
     """
     return row.stop_version == subscription.version
 
 
 def release_parked(context: ApplyContext, command: ReleaseParked) -> OperatorResult:
-    """Retries or discards source records that were parked because they couldn't become calls.
+    """Retries or discards parked source records.
 
-    The records are deleted in both cases. To retry one, the command supplies the call to send.
+    A record is retried if the command supplies a call for it. Either way, the record is deleted.
+    Returns ``NOT_FOUND`` if none of the records exists.
     """
     key, store = source_partition_key(command.subscription, command.part), context.store
     row = store.sources.get(key)
@@ -123,10 +126,10 @@ def release_parked(context: ApplyContext, command: ReleaseParked) -> OperatorRes
 
 
 def on_subscriptions_changed(context: ApplyContext, before: dict[str, Subscription]) -> None:
-    """Deletes the read positions and parked records of removed or recreated subscriptions.
+    """Cleans up after subscriptions that were removed or recreated.
 
-    ``before`` holds the subscriptions as they were before the cluster rules changed. The leader is
-    notified of the change in any case.
+    Their read positions and parked records are deleted. ``before`` holds the subscriptions from the
+    previous cluster rules. The leader is notified even if nothing is deleted.
     """
     now = context.store.ruleset.subscriptions
     for id, known in before.items():
@@ -150,10 +153,10 @@ def _forget(store: PartitionStore, subscription: str) -> None:
 
 
 def sample_sink(subscription: str, source_partition: str, created: int, era: int) -> CallerSink:
-    """Returns the address to which a sampled invocation reports its completion.
+    """Returns the address that a sampled invocation notifies on completion.
 
-    ``created`` is the version of the rules in which the subscription was created, and ``era`` is
-    the current ``SourcePartition.era``. Both are used to recognize outdated reports.
+    ``created`` is the version of the cluster rules that added the subscription. ``era`` is the
+    current value of ``SourcePartition.era``. Both are used to recognize outdated notifications.
     """
     return CallerSink(
         source_partition_address(subscription, source_partition),
@@ -164,10 +167,11 @@ def sample_sink(subscription: str, source_partition: str, created: int, era: int
 
 
 def end_sample(context: ApplyContext, sink: CallerSink) -> None:
-    """Decrements a source partition's count of unfinished invocations when a sampled one ends.
+    """Records that a sampled invocation has ended.
 
-    Does nothing if the count was reset, or the subscription recreated, after the invocation
-    started.
+    Decrements the source partition's count of unfinished samples, and notifies the leader. Does
+    nothing if the count has been reset since the invocation started, or if the subscription has
+    been removed or recreated.
     """
     key, store = split_source_partition_address(sink.caller), context.store
     row = store.sources.get(key)
@@ -181,9 +185,10 @@ def end_sample(context: ApplyContext, sink: CallerSink) -> None:
 
 
 def forget_samples(context: ApplyContext) -> None:
-    """Resets every source partition's count of unfinished invocations after data loss.
+    """Resets all counts of unfinished samples after data loss.
 
-    Completion reports may have been lost, in which case the counts would never return to zero.
+    A sample's completion may have been lost, so a count might otherwise never return to zero. Each
+    reset increments ``SourcePartition.era``, so that late completions are ignored.
     """
     table, lower = context.store.sources, b""
     while rows := table.scan(lower, _SCAN_COUNT):

@@ -1,8 +1,8 @@
-"""Delivers the pending messages between a snapshot's partitions, so that they can be split.
+"""Delivers a snapshot's pending messages before its partitions are split.
 
-An outbox can't be split, because its messages don't record their senders' partition keys. A message
-could end up in a different partition than its sender, whose later messages could then overtake it.
-For example, a slot could be released before it was requested.
+An outbox can't be split, because a message doesn't record the partition key of its sender. A
+message and its sender could end up in different partitions, and the sender's messages could then
+arrive out of order. For example, a slot could be released before it was requested.
 
 The outboxes are therefore drained first, by applying each message as an ordinary record. This
 always terminates, because no handlers are running.
@@ -37,9 +37,12 @@ def deliver_messages(
 ) -> int:
     """Delivers messages between partitions until every outbox is empty.
 
-    Returns the number of messages delivered, excluding duplicates. Any renewal of slot requests in
-    progress (see ``pools/ticket_renewal.py``) is also run to completion, because its timers contain
-    partition numbers. The result depends only on the tables and on ``now_ms``.
+    First, all partitions are raised to the same apply version. A partition that is renewing its
+    slot requests (see ``pools/ticket_renewal.py``) also finishes doing so, because the renewal
+    timers contain partition numbers.
+
+    Returns the number of messages delivered, excluding duplicates. The outcome depends only on the
+    tables and on ``now_ms``.
 
     Args:
         stores: The tables of all partitions, in partition order and from a consistent cut.
@@ -78,9 +81,9 @@ class _Partitions:
         self.delivered_count = 0
 
     def align_versions(self) -> None:
-        """Upgrades all partitions to the newest state machine version that any of them uses.
+        """Raises all partitions to the highest apply version among them.
 
-        Otherwise, a partition could receive a message that its apply version doesn't support.
+        Otherwise, a partition could receive a message that is too new for it to apply.
         """
         latest = max(self._stores, key=lambda store: store.apply_version)
         version, release = latest.apply_version, latest.apply_release
@@ -99,10 +102,10 @@ class _Partitions:
             lower = outbox.after(rows[-1][0])
 
     def apply(self, number: int, command: Command, origin: Origin | None = None) -> None:
-        """Applies a command to partition ``number`` as if it were the next record in the log.
+        """Applies a command to partition ``number`` as the next log record.
 
-        If the command sets a ``RENEW_TICKETS`` timer, the timer is fired immediately, because there
-        is no leader to fire it later.
+        If the command sets a ``RENEW_TICKETS`` timer, the timer is fired immediately, because no
+        leader is running.
         """
         store, machine = self._stores[number], self._machines[number]
         while True:

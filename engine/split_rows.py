@@ -1,11 +1,11 @@
 """Divides a partition's rows among the smaller partitions that replace it.
 
-Partitions are equal ranges of partition keys. If their number is multiplied by ``factor``, the
-*children* of partition ``p`` are ``p * factor`` to ``(p + 1) * factor - 1``. Each child has exactly
-one parent, so it can inherit the parent's LSNs and counters.
+Partitions are equal ranges of partition keys. A split multiplies the number of partitions by
+``factor``. The *children* of partition ``p`` are then ``p * factor`` to ``(p + 1) * factor - 1``.
+Each child has exactly one parent, and inherits that parent's LSNs and counters.
 
-``DIVISIONS`` defines how each table is divided. A new table needs an entry there, and a new key in
-``sequences`` needs one in ``_divide_sequences``.
+The ``DIVISIONS`` dict defines how each table is divided, so every new table must be added there.
+Every new key in the ``sequences`` table must be handled in ``_divide_sequences``.
 """
 
 from collections import Counter
@@ -117,7 +117,7 @@ def divide_rows(split: Split) -> Iterator[ChildRow]:
     The parent's tables are streamed, so memory use doesn't depend on their size.
 
     Raises:
-        SnapshotDamaged: The parent contains a row that doesn't belong in it.
+        SnapshotDamaged: The parent has an unexpected row, such as one from another partition.
     """
     for number in range(256):
         if number in DIVISIONS:
@@ -128,9 +128,10 @@ def divide_rows(split: Split) -> Iterator[ChildRow]:
 
 
 def _by(find_partition_key: Callable[[bytes], int]) -> Division:
-    """Returns a function that assigns a table's rows to child partitions by partition key.
+    """Returns a function that divides a table's rows by partition key.
 
-    ``find_partition_key`` is called with each row's key, without the leading table id.
+    ``find_partition_key`` maps a row key to a partition key. The row key is passed without the
+    leading table id.
     """
 
     def divide(split: Split, table: TableId) -> Iterator[ChildRow]:

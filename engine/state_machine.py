@@ -1,8 +1,8 @@
-"""The deterministic state machine that applies a partition's log to its tables.
+"""The deterministic state machine that builds a partition's tables from the log.
 
 Applying a record updates the tables and returns actions for the leader to perform. The result
-depends only on the tables and the record, so replicas that apply the same records have
-byte-for-byte identical tables (I-16).
+depends only on the tables and the record. Replicas that apply the same records therefore have
+byte-for-byte identical tables (invariant I-16).
 """
 
 from typing import assert_never
@@ -186,10 +186,13 @@ class StateMachine:
         return outcome, context.actions
 
     def _is_next(self, context: ApplyContext, origin: Origin) -> bool:
-        """Records and acknowledges a message from another partition, and returns whether it's new.
+        """Returns whether a message from another partition is new rather than a duplicate.
+
+        Either way, the leader is asked to acknowledge the message. A new message's sequence number
+        is also stored.
 
         Raises:
-            InvariantViolation: An earlier message from that partition is missing.
+            InvariantViolation: An earlier message from the same sender is missing.
         """
         counter = inbound_counter(origin.partition)
         last = self._store.sequences.get(counter) or 0
@@ -214,7 +217,11 @@ def _reject_order(store: PartitionStore, lsn: int, epoch: int) -> None:
 
 
 def _start_waiting(context: ApplyContext, tree: PoolTree) -> None:
-    """Starts any queued invocations that can now get a slot, and applies the resulting messages."""
+    """Starts the waiting invocations that can now get a slot.
+
+    Also applies any resulting messages within this partition, and schedules the pools' next
+    wake-ups.
+    """
     messages = context.local_messages
     applied = len(messages)
     pools.start_waiting(context, tree)

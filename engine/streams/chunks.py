@@ -1,8 +1,8 @@
 """Stream chunks, which let a retried step replace its earlier output.
 
-A step writes to a named chunk. If the step is retried, its first append removes whatever earlier
-attempts wrote to that chunk, and later items move up to close the gap. A *break* records the
-position from which the content changed, so that readers can detect stale offsets.
+A step writes to a named chunk. If the step is retried, the new attempt's first append removes the
+chunk's existing items. Later items move up to close the gap. A *break* records the first changed
+position, so that readers can detect stale offsets.
 """
 
 from collections.abc import Callable, Iterator
@@ -33,21 +33,22 @@ _PAGE_ROWS = 16_384
 def next_break(
     context: ApplyContext, breaks: tuple[StreamRewrite, ...], position: int
 ) -> StreamRewrite:
-    """Creates a break, which tells readers that the content from ``position`` on has changed.
+    """Creates a break to tell readers that the content has changed from ``position`` on.
 
-    The break's number is unique among all streams that ever had this name. It is based on the time,
-    so it remains unique across partitions and after data loss. The LSN distinguishes records within
-    the same millisecond.
+    ``breaks`` holds the stream's existing breaks. The new break's number is never reused, even by a
+    later stream with the same name. The number is based on the time, so it stays unique across
+    partitions and after data loss. The LSN distinguishes records within the same millisecond.
     """
     number = context.now_ms * 1000 + context.lsn % 1000
     return StreamRewrite(max(number, breaks[-1].number + 1) if breaks else number, position)
 
 
 def note_loss(context: ApplyContext, stream: Stream) -> Stream:
-    """Returns a copy of the stream with a break at its end, to mark that data may have been lost.
+    """Marks possible data loss by adding a break at the end of a stream.
 
     Call this before the first write after data loss. Readers may have seen the lost content, and
-    new content will reuse its positions.
+    new content will reuse the same positions. Returns the updated stream row for the caller to
+    store.
     """
     stream_break = next_break(context, stream.breaks, stream.tail)
     breaks = (*stream.breaks, stream_break)[-STREAM_BREAKS_MAX:]
@@ -59,7 +60,8 @@ def standing(stream: Stream, at: StreamRewrite) -> int:
     """Returns the position up to which a reader's view of the stream is still valid.
 
     ``at`` is the reader's offset. The result is less than ``at.position`` if earlier content has
-    since been removed, and is 0 if the offset belongs to an earlier stream with the same name.
+    since been removed. The result is 0 if the offset names an unknown break, such as one from a
+    previous stream with the same name.
     """
     position = at.position
     is_known = position == 0
@@ -71,7 +73,10 @@ def standing(stream: Stream, at: StreamRewrite) -> int:
 
 
 def is_outdated(context: ApplyContext, stream: Stream, append: StreamAppend) -> bool:
-    """Returns whether an append is stale because a later attempt has written to the same chunk."""
+    """Returns whether a later attempt has taken over the append's chunk.
+
+    An append is never outdated if it continues the chunk's current edition (see ``claim_chunk``).
+    """
     group, suffix = stream_group(stream.spec.number), chunk_suffix(append.chunk)
     known = context.store.stream_writers.get(group, suffix)
     if known is None or (known.edition and known.edition == append.edition):
@@ -88,10 +93,10 @@ def knows_writers(store: PartitionStore) -> bool:
 
 
 def claim_chunk(context: ApplyContext, stream: Stream, append: StreamAppend) -> Stream:
-    """Makes the attempt that sent ``append`` the owner of the chunk that it is writing to.
+    """Makes the appending attempt the owner of ``append.chunk``.
 
-    Output that earlier attempts wrote to the chunk is normally removed. An attempt can continue
-    that output instead by sending the same non-empty ``edition``, which identifies a version of the
+    The chunk's items from earlier attempts are normally removed. An attempt can keep them by
+    reusing the previous attempt's *edition*, a non-empty string that identifies a version of the
     chunk. Returns the updated stream row.
     """
     writers = context.store.stream_writers
@@ -116,17 +121,23 @@ def claim_chunk(context: ApplyContext, stream: Stream, append: StreamAppend) -> 
 
 
 def _take_back(context: ApplyContext, stream: Stream, chunk: str, begin: int) -> Stream:
-    """Removes the items of a chunk that starts at position ``begin``."""
+    """Removes a chunk's items, and returns the updated stream row.
+
+    ``begin`` is the chunk's start position.
+    """
     return remove_items(context, stream, begin, lambda _, item: item.chunk == chunk)
 
 
 def remove_items(
     context: ApplyContext, stream: Stream, begin: int, is_removed: Callable[[int, StreamItem], bool]
 ) -> Stream:
-    """Removes matching items at or after ``begin``, and moves later items up to close the gaps.
+    """Removes the items that ``is_removed`` selects, starting at position ``begin``.
 
-    ``is_removed`` is called for each item in order, with the item's start position. Items from
-    before the last ``continue_as_new`` are never removed. Returns the updated stream row.
+    ``is_removed`` receives each start position and item in order. Items written before the handler
+    last called ``continue_as_new`` are skipped.
+
+    If anything is removed, later items move up to close the gaps, and a break is added. Returns the
+    updated stream row for the caller to store.
     """
     store, group = context.store, stream_group(stream.spec.number)
     cut: int | None = None
@@ -163,9 +174,10 @@ def scan_items(
 def scan_pages(
     scan_from: Callable[[bytes, bytes, int], list[tuple[bytes, V]]], group: bytes, lower: bytes
 ) -> Iterator[tuple[bytes, V]]:
-    """Yields the ``(key suffix, row)`` pairs under the key prefix ``group``, starting at ``lower``.
+    """Scans the rows under the key prefix ``group``, a page at a time.
 
-    Rows are fetched a page at a time. The caller may modify rows that it has already seen.
+    Yields ``(key suffix, row)`` pairs, starting at the suffix ``lower``. The caller may modify rows
+    that have already been yielded.
     """
     while True:
         rows = scan_from(group, lower, _PAGE_ROWS)
@@ -176,9 +188,10 @@ def scan_pages(
 
 
 def _move_begin(context: ApplyContext, group: bytes, chunk: str, position: int, cut: int) -> None:
-    """Updates a chunk's recorded start position after ``remove_items`` has shifted its items.
+    """Records ``position`` as the new start of a chunk whose items have moved up.
 
-    ``cut`` is where the first item was removed. Chunks that start before it are left alone.
+    ``cut`` is the position of the first removed item. A chunk that starts before ``cut`` is left
+    alone.
     """
     writers = context.store.stream_writers
     known = writers.get(group, chunk_suffix(chunk)) if chunk else None

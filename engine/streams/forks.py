@@ -1,14 +1,15 @@
 """Forks: streams that share a prefix of another stream without copying it.
 
-The fork and its source may be in different partitions, so they exchange messages::
+The fork and its source stream may be in different partitions, so they exchange messages::
 
     fork                          source
     FORKING  ── ForkStream ────→  validates and counts the fork
     OPEN     ←─ ForkDecision ───  the inherited ranges, or a rejection
     removed  ── ReleaseFork ───→  a deleted source is removed with its last fork
 
-A fork also inherits the ranges that its source has inherited. Each stream holds a reference to its
-own source, so all of these ranges outlive the fork.
+The shared prefix is described as a list of ranges. If the source is itself a fork, some ranges
+belong to streams further up the chain. Every fork keeps its own source alive, so all of these
+ranges remain readable.
 """
 
 import msgspec
@@ -39,10 +40,10 @@ from perdure.engine.tables.streams import (
 
 
 def fork(context: ApplyContext, command: ForkStream) -> None:
-    """Handles a request to fork a stream, in the partition that holds the source stream.
+    """Handles a fork request in the source stream's partition.
 
-    A valid request increments the source's fork count. The response is a ``ForkDecision``, which
-    carries either the ranges that the fork inherits or the reason for the rejection.
+    A valid request increments the source's fork count. The fork's partition is sent a
+    ``ForkDecision`` message with either the inherited ranges or the reason for rejection.
     """
     key = stream_key(command.origin.source)
     source = context.store.streams.get(key)
@@ -93,9 +94,9 @@ def _check(source: Stream | None, command: ForkStream) -> StreamResult:
 
 
 def _parts(source: Stream, end: int) -> tuple[StreamPart, ...]:
-    """Returns the ranges that make up a stream's content up to the position ``end``.
+    """Returns the ranges that a fork inherits by branching off at position ``end``.
 
-    If the stream is itself a fork, the ranges that it has inherited come first.
+    If ``source`` is itself a fork, its own inherited ranges come first.
     """
     parts: list[StreamPart] = []
     for part in source.spec.inherited:
@@ -126,7 +127,11 @@ def release(context: ApplyContext, command: ReleaseFork) -> None:
 
 
 def decide(context: ApplyContext, command: ForkDecision) -> None:
-    """Opens a pending fork if the source stream has accepted it, and removes the fork otherwise."""
+    """Applies the response to a fork request.
+
+    An accepted fork is opened, and a rejected one is removed. If an accepted fork has been deleted
+    in the meantime, its reference to the source stream is released.
+    """
     key = stream_key(command.fork)
     known = context.store.streams.get(key)
     result = StreamResult(command.result)

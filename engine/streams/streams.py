@@ -1,7 +1,8 @@
 """Applies the commands that create, append to, close and delete streams.
 
 Positions are contiguous: each item starts where the previous one ends. Any change to existing
-content adds a break (``StreamRewrite``) at or before the first position that differs.
+content adds a break at or before the first changed position. Breaks are stored as ``StreamRewrite``
+structs.
 """
 
 from collections.abc import Callable
@@ -60,8 +61,9 @@ OpenStream = Callable[[ApplyContext, StreamAppend], Stream | StreamResult]
 def create(context: ApplyContext, command: CreateStream) -> StreamOutcome:
     """Creates a stream, unless it already exists.
 
-    A stream left by an earlier invocation with the same id is replaced. A fork stays in the
-    ``FORKING`` state until the source stream's partition has accepted it.
+    If an invocation id has been reused, the earlier invocation's stream is replaced. A new fork
+    sends a request to the source stream's partition, and stays in the ``FORKING`` state until the
+    response arrives.
     """
     store = context.store
     key = stream_key(command.name)
@@ -105,10 +107,10 @@ def create(context: ApplyContext, command: CreateStream) -> StreamOutcome:
 
 
 def _compare(known: Stream, command: CreateStream) -> StreamOutcome:
-    """Returns the outcome of a request to create a stream that already exists.
+    """Returns the outcome of trying to create a stream that already exists.
 
-    Creation is idempotent: a request with matching settings gets ``EXISTS``, or ``FORKING`` for a
-    pending fork. If the settings differ or the stream is marked as deleted, it gets ``TAKEN``.
+    Creation is idempotent. If the settings match, the outcome is ``EXISTS``, or ``FORKING`` for a
+    pending fork. If they differ, or the stream is marked as deleted, the outcome is ``TAKEN``.
     """
     if known.state == StreamState.DELETED:
         return StreamOutcome(StreamResult.TAKEN, known)
@@ -129,7 +131,8 @@ def _compare(known: Stream, command: CreateStream) -> StreamOutcome:
 def publish(context: ApplyContext, command: Publish, open_stream: OpenStream) -> Published:
     """Applies a batch of appends, each of which succeeds or fails independently.
 
-    ``open_stream`` is ``invocation_streams.open_stream``, passed in to avoid a circular import.
+    Returns one outcome per append, and tells the leader which streams changed. ``open_stream``
+    comes from the ``invocation_streams`` module, and is passed in to avoid a circular import.
     """
     changed: dict[bytes, None] = {}
     outcomes: list[StreamOutcome] = []
@@ -206,14 +209,17 @@ def _append(context: ApplyContext, append: StreamAppend, open_stream: OpenStream
 
 
 def _call_of(context: ApplyContext, append: StreamAppend) -> str:
-    """Returns the id of the ``perdure.Streams`` call that made an append, or an empty string."""
+    """Returns the call id of an append made through the ``perdure.Streams`` service.
+
+    Returns an empty string for other appends, and for all appends before apply version 7.
+    """
     if append.edition != CALL_EDITION or append.accepted_lsn or append.producer is None:
         return ""
     return append.producer.name if context.store.apply_version >= LIFECYCLE else ""
 
 
 def _is_discarded(context: ApplyContext, stream: Stream, call: str) -> bool:
-    """Returns whether a call to the ``perdure.Streams`` service was discarded by a rerun.
+    """Returns whether a rerun has discarded a call to the ``perdure.Streams`` service.
 
     Appends from such a call must be rejected. Steps don't need this check, because their appends
     are rejected as soon as a later attempt or run takes over.
@@ -227,7 +233,7 @@ def _is_discarded(context: ApplyContext, stream: Stream, call: str) -> bool:
 
 
 def _is_superseded(context: ApplyContext, stream: Stream, append: StreamAppend) -> bool:
-    """Returns whether an append comes from a run or attempt that a later one has replaced."""
+    """Returns whether an append comes from an outdated run or attempt."""
     if append.attempt < stream.attempt or append.accepted_lsn not in (0, stream.spec.accepted_lsn):
         return True
     return bool(append.chunk) and is_outdated(context, stream, append)
@@ -260,10 +266,11 @@ def _extend(context: ApplyContext, extension: Extension) -> StreamOutcome:
 def _check_producer(
     context: ApplyContext, stream: Stream, append: StreamAppend, producer: Producer
 ) -> StreamOutcome | None:
-    """Validates the epoch and sequence number of an append from an idempotent producer.
+    """Checks that an append is the next one expected from its producer.
 
-    Returns None if the append is the next one expected. For a duplicate, a gap or a stale epoch,
-    returns the outcome to report instead of appending.
+    A producer is a writer that tags each append with an epoch and a sequence number, so that
+    retries are idempotent. Returns None if the append may proceed. For a duplicate, a gap or a
+    stale epoch, returns the outcome to report instead.
     """
     suffix = producer_suffix(0 if append.edition else append.attempt, producer.name)
     known = context.store.stream_writers.get(stream_group(stream.spec.number), suffix)
@@ -331,7 +338,10 @@ def delete(context: ApplyContext, command: DeleteStream) -> StreamOutcome:
 
 
 def remove(context: ApplyContext, key: bytes, stream: Stream) -> None:
-    """Deletes a stream's rows. For a fork, this also releases its reference to the source."""
+    """Deletes a stream's rows.
+
+    If the stream is an accepted fork, its reference to the source stream is also released.
+    """
     store, spec = context.store, stream.spec
     group = stream_group(spec.number)
     store.streams.delete(key)

@@ -1,12 +1,12 @@
-"""The history of failed step and handler attempts, which is stored for debugging.
+"""The failed attempts of steps and handlers, stored for debugging.
 
 | table | key | row |
 | --- | --- | --- |
-| ``attempt_histories`` | id, u32 completion id of a step, or 0 for the handler | its history |
+| ``attempt_histories`` | id, u32 completion id of a step (0 for the handler) | ``AttemptHistory`` |
 
-The ``events`` table isn't used for this, for two reasons. Adding rows there would change an
-invocation's last event, which the invoker and the invocation's status depend on. Also, one step
-that keeps failing would evict the history of all other steps.
+Attempts aren't stored in the ``events`` table, for two reasons. First, new rows would change an
+invocation's last event, and both the invoker and the reported status depend on that event. Second,
+a step that keeps failing would evict the history of all other steps.
 """
 
 from enum import IntEnum
@@ -73,9 +73,10 @@ class AttemptHistory(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return self.attempts[-1]
 
     def stacktrace_at(self, position: int) -> str:
-        """Returns the stack trace of ``attempts[position]``.
+        """Returns the stack trace of ``self.attempts[position]``.
 
-        When consecutive attempts have the same stack trace, only the last one stores it.
+        If consecutive attempts have the same stack trace, the trace is stored only with the last of
+        those attempts.
         """
         stored = (each for each in self.attempts[position:] if not each.has_next_stacktrace)
         return next(stored).stacktrace

@@ -1,4 +1,4 @@
-"""Records of the calls to an invocation, which are retained for as long as the invocation is.
+"""The rows that record the calls to an invocation.
 
 | table | key | row |
 | --- | --- | --- |
@@ -8,7 +8,8 @@
 | | id, ``SIGNAL``, digest of an idempotency key | ``Mark``: the signal has been delivered |
 | | ID derived from an idempotency key, ``CLAIM`` | ``KeyClaim``, which has no invocation |
 
-Only an invocation with ``has_attachers``, or with more than one run, can have rows.
+An invocation can have rows here only if its ``has_attachers`` flag is set or it has had several
+runs. The rows are retained for as long as the invocation.
 """
 
 import msgspec
@@ -23,14 +24,17 @@ SIGNAL = b"s"
 
 
 class CallSummary(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):
-    """Describes an invocation that several calls can share. Stored since apply version 7.
+    """Summarizes the calls that share an invocation.
+
+    This row is written from apply version 7 onwards.
 
     Attributes:
-        accepted_lsn: The LSN of the first run, which distinguishes invocations with the same ID.
-        has_other_calls: Whether some calls have no ``HandlerCall`` row. Retrying the calling
-            handlers wouldn't repeat those calls.
+        accepted_lsn: The first run's LSN. Distinguishes invocations with the same ID.
+        has_other_calls: Whether any call lacks a ``HandlerCall`` row. Such a call can't be
+            repeated by retrying a calling handler.
         is_replacing: Whether the first call had a unique key with the ``replace`` policy.
-        superseded: The previous invocation with the same unique key, if it used ``replace``.
+        superseded: The previous invocation with the same unique key. None unless that invocation
+            used the ``replace`` policy.
     """
 
     accepted_lsn: int
@@ -42,12 +46,12 @@ class CallSummary(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False)
 class HandlerCall(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
     """Records a handler's call to a unique, debounced or batched invocation.
 
-    A call is recorded only if retrying the calling handler would repeat it.
+    The row is written only if retrying the calling handler would repeat the call.
 
     Attributes:
         id: The call's ID in the caller's journal.
-        caller_lsn: The ``accepted_lsn`` of the calling run, or 0 if it is unknown.
-        span: The byte range that the call's input occupies in the input of a batch.
+        caller_lsn: The LSN at which the calling run was accepted, or 0 if unknown.
+        span: For a batch, this call's byte range within the combined input.
     """
 
     id: InvocationId
@@ -63,9 +67,9 @@ class Mark(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
 class KeyClaim(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
     """Records which call was the first to use an idempotency key.
 
-    This is needed only for calls that also have a unique key, which determines their partition.
-    Without this row, two calls with the same idempotency key could both run, in different
-    partitions (see ``invocations/key_claims.py``).
+    This row is needed only for calls that also have a unique key. Such calls are routed by their
+    unique key, so two calls with the same idempotency key can reach different partitions. The row
+    prevents both from running (see ``invocations/key_claims.py``).
     """
 
     call: InvocationId

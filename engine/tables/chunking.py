@@ -1,11 +1,11 @@
 """Content-defined chunking, which splits a value into a Merkle tree for deduplication.
 
-Chunk boundaries depend on the bytes just before them rather than on offsets, so an insertion or
-deletion changes only the chunks around it. Leaves hold the bytes of the value. Every other chunk
-holds the SHA-256 digests of its children.
+Each chunk boundary is determined by the preceding bytes rather than by an offset. An insertion or
+deletion therefore changes only nearby chunks. Leaf chunks hold the value's bytes, and inner chunks
+hold the SHA-256 digests of their children.
 
-All replicas must split a value in the same way. The algorithm uses only integer arithmetic and
-SHA-256, and neither it nor its constants may change without a new apply version.
+All replicas must split a value in the same way, so the algorithm uses only integer arithmetic and
+SHA-256. Changing the algorithm or its constants requires a new apply version.
 """
 
 import re
@@ -32,9 +32,10 @@ _CHILDREN_MAX = 60
 
 
 def split_value(value: bytes) -> tuple[bytes, dict[bytes, bytes]]:
-    """Splits a non-empty value into chunks. Returns the root's id and all chunks, keyed by id.
+    """Splits a non-empty value into a tree of chunks.
 
-    An id is the chunk's height in the tree (one byte, 0 for a leaf) followed by its digest.
+    Returns ``(root id, {id: chunk})``. The first byte of an id is the chunk's height, which is 0
+    for a leaf. The rest is the chunk's digest.
     """
     chunks: dict[bytes, bytes] = {}
     level, height = _leaves(value), 0

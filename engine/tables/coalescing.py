@@ -2,13 +2,13 @@
 
 | table | key | row |
 | --- | --- | --- |
-| ``gathering`` | group | ``OpenGroup``, until its invocation starts |
+| ``gathering`` | group | ``OpenGroup``, until the shared invocation starts |
 | ``gathered`` | id of a batch, u32 number | ``CoalescedInput``, until the batch starts |
-| ``joined`` | id of a call | id and first LSN of the invocation that it joined |
-| | digest of a unique key | id of the latest invocation with the key, if it used ``replace`` |
+| ``joined`` | id of a call | id and first LSN of the shared invocation |
+| | digest of a unique key | id of the key's latest invocation (``replace`` policy only) |
 
-The shared invocation has the id of the first call, and is scheduled until it starts. Before apply
-version 7, rows of ``joined`` have no LSN.
+A *group* is a set of calls that will share an invocation. The invocation takes the first call's id,
+and waits in the scheduled status. Before apply version 7, rows in the ``joined`` table have no LSN.
 """
 
 import msgspec
@@ -19,18 +19,19 @@ from perdure.engine.tables.invocations import CallerSink
 
 
 class CoalescingOptions(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Determines how a call shares an invocation with the other calls in its group.
+    """The settings for combining a group of calls into one invocation.
 
     Attributes:
-        group: A digest of the handler and of the value that the calls have in common.
+        group: Identifies the group. A digest of the handler and the value that the calls share.
         quiet_ms: The invocation starts after this long without another call. 0 for batches.
-        wait_ms: The maximum time between the first call and the start of the invocation.
-        count: The number of calls that fill a batch, which receives all their inputs. If it is 0,
-            the invocation receives only the last input.
-        notified: The calling handler, which is sent the id of the shared invocation.
-        repeatable_ms: The minimum time to remember the call, because its command may arrive again.
-        takes_lists: Each input is an array, and the batch receives their concatenation.
-        on_conflict: An ``OnConflict`` if the group is a unique key (``unique.py``), otherwise 0.
+        wait_ms: The longest that the invocation's start may be delayed after the first call.
+        count: The number of calls in a full batch. A batch receives every call's input. 0 for
+            debouncing, which keeps only the last input.
+        notified: Where to send the shared invocation's id, if the caller is a handler.
+        repeatable_ms: The minimum time to remember the call, in case a duplicate arrives.
+        takes_lists: Whether the inputs are arrays to be concatenated into one batch.
+        on_conflict: The ``OnConflict`` policy if the group is a unique key (see ``unique.py``),
+            otherwise 0.
     """
 
     group: bytes
@@ -44,10 +45,11 @@ class CoalescingOptions(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class CoalescingRow(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="gathering"):
-    """The cluster rule that overrides a handler's debouncing or batching settings.
+    """A cluster rule that overrides a handler's debouncing or batching settings.
 
-    It is keyed by ``Service/handler``. The state machine never reads it, and stores it only so that
-    snapshots include it. Most fields have the same meaning as in ``CoalescingOptions``.
+    The rule is keyed by ``Service/handler``. The state machine never reads these rules, and stores
+    them only for inclusion in snapshots. Most fields have the same meaning as in
+    ``CoalescingOptions``.
     """
 
     # A template whose value determines a call's group.

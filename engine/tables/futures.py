@@ -9,7 +9,7 @@ import msgspec
 
 
 class Combinator(IntEnum):
-    """How a ``Future`` combines its children, such as waiting for the first or for all of them.
+    """The condition under which a ``Future`` is complete, such as "all children have completed".
 
     The values match those in version 7 of the service protocol.
     """
@@ -24,8 +24,8 @@ class Combinator(IntEnum):
 class Future(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A set of results that a suspended invocation is waiting for.
 
-    It can contain completions, numbered signals, named signals and nested futures. ``combinator``
-    determines how many of them have to complete.
+    The members can be completions, numbered signals, named signals and nested futures.
+    ``combinator`` determines how many members must complete.
     """
 
     combinator: int

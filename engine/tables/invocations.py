@@ -3,13 +3,13 @@
 | table | key | row |
 | --- | --- | --- |
 | ``invocations`` | id | ``Invocation`` |
-| ``statuses`` | status, creation time, id | session if invoked, else 0 |
+| ``statuses`` | status, creation time, id | invocation session if invoked, else 0 |
 | ``outcomes`` | outcome, creation time, id | 0, for completed invocations that didn't succeed |
-| ``results`` | id | ``Result``, as long as the completion is retained |
-| ``attachers`` | id, caller, completion id | ``CallerSink`` of a further caller that waits |
+| ``results`` | id | ``Result``, as long as the completed invocation is retained |
+| ``attachers`` | id, caller, completion id | ``CallerSink`` of an additional waiting caller |
 | ``targets`` | service and key, creation time, id | 0 |
 
-``statuses``, ``outcomes`` and ``targets`` are the indexes for queries.
+The ``statuses``, ``outcomes`` and ``targets`` tables are indexes for queries.
 """
 
 from enum import IntEnum
@@ -25,7 +25,7 @@ from perdure.proto.runs import Run
 
 
 class HandlerKind(IntEnum):
-    """A handler's type, which determines its access to state and how its calls are ordered."""
+    """A handler's type, which determines state access and call ordering."""
 
     SERVICE = 0
     EXCLUSIVE = 1
@@ -56,7 +56,7 @@ class Target(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class SourceKind(IntEnum):
     """What started an invocation.
 
-    ``SERVICE_OF_HOOK`` means that the caller is a handler that was itself triggered by a hook.
+    ``SERVICE_OF_HOOK`` means that a hook triggered the calling handler, directly or indirectly.
     """
 
     INGRESS = 0
@@ -90,12 +90,12 @@ _RERUNS_MAX = 8
 
 
 class Lineage(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Identifies a run among all reruns of an invocation.
+    """Identifies one run of an invocation: either the original or a rerun.
 
     Attributes:
-        origin: The original invocation, from which the first rerun was made.
-        accepted_lsn: The LSN at which the run was accepted, or 0 if it isn't a rerun.
-        ancestors: The reruns among the run's direct and indirect callers, nearest first.
+        origin: The id of the original invocation.
+        accepted_lsn: The LSN at which the rerun was accepted, or 0 for the original.
+        ancestors: The callers up the call chain that are themselves reruns, nearest first.
     """
 
     origin: InvocationId
@@ -103,9 +103,9 @@ class Lineage(msgspec.Struct, frozen=True, array_like=True, gc=False):
     ancestors: tuple["Lineage", ...] = ()
 
     def reruns(self) -> tuple["Lineage", ...]:
-        """Returns the lineages of the reruns among this run and its direct and indirect callers.
+        """Returns the reruns in this run's call chain, nearest first.
 
-        They are listed nearest first, up to a maximum of ``_RERUNS_MAX``.
+        This run comes first if it is itself a rerun. At most ``_RERUNS_MAX`` are returned.
         """
         own = (Lineage(self.origin, self.accepted_lsn),) if self.accepted_lsn else ()
         return (*own, *self.ancestors)[:_RERUNS_MAX]
@@ -138,8 +138,9 @@ class Source(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class SinkType(IntEnum):
     """Marks a ``CallerSink`` as belonging to a schedule or subscription, rather than a handler.
 
-    These callers are told how a call ended, but don't receive its result. For all other callers,
-    ``CallerSink.type`` is the type code of a completion, which is always less than these values.
+    Schedules and subscriptions are told how a call ended, but don't receive the result. For other
+    callers, ``CallerSink.type`` holds a completion's type code. Those codes are all lower than this
+    enum's values.
     """
 
     SCHEDULE = 0x10000
@@ -147,7 +148,10 @@ class SinkType(IntEnum):
 
 
 class CallerSink(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The return address for an invocation's result, usually a completion in a caller's journal."""
+    """The address to which an invocation's result is delivered.
+
+    The result usually becomes a completion in the caller's journal.
+    """
 
     caller: InvocationId
     # Distinguishes the caller from later runs and invocations with the same id.
@@ -167,10 +171,10 @@ class FlowControl(msgspec.Struct, frozen=True, array_like=True, gc=False):
     Attributes:
         scope: The scope, or "" if there is none.
         limit_key: One or two segments, such as ``a/b``, or "" if there is none.
-        lateness: The priority minus the default priority. Storing the difference makes 0 the usual
-            value, as in rows from apply version 3, which lack this field and ``pools``.
-        pools: Shared pools, such as ``@openai/acme``. ``shared_pools.entry_order`` determines the
-            order in which their slots are acquired.
+        lateness: The priority minus the default priority, so usually 0. Rows from apply version 3
+            lack this field, and therefore get the default priority.
+        pools: Shared pools, such as ``@openai/acme``. Their slots are acquired in the order given
+            by ``shared_pools.entry_order``. Rows from apply version 3 lack this field too.
     """
 
     scope: str
@@ -187,7 +191,10 @@ class FlowControl(msgspec.Struct, frozen=True, array_like=True, gc=False):
 def make_flow(
     scope: str, limit_key: str, priority: int, pools: tuple[str, ...] = ()
 ) -> FlowControl:
-    """Builds a ``FlowControl``, converting a priority from 0 to 7 to its stored form."""
+    """Builds a ``FlowControl`` from an absolute priority.
+
+    ``priority`` ranges from 0 (highest) to 7, and is stored relative to the default.
+    """
     return FlowControl(scope, limit_key, priority - PRIORITY_DEFAULT, pools)
 
 
@@ -199,10 +206,10 @@ class Pin(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Prefix(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Describes the entries that are already in a run's journal when the run starts.
+    """Describes the journal entries that a run starts with.
 
-    These may have been copied from an earlier run. Otherwise, they consist of the run's input and
-    any signals that arrived early.
+    The entries may have been copied from an earlier run. Otherwise, they consist of the input and
+    any signals that arrived before the start.
     """
 
     journal_length: int
@@ -218,10 +225,11 @@ class Prefix(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Spec(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """An invocation's target, caller and options, which are set when it is accepted.
+    """The target, caller and options with which an invocation was accepted.
 
-    They stay fixed, except that ``relabel`` can change ``labels`` and ``move`` can change ``host``.
-    Timestamps are in milliseconds since the epoch, or 0 if unset.
+    Only two fields can change later: ``labels`` when the invocation is relabelled, and ``host``
+    when the invocation is moved. Timestamps are in milliseconds since the Unix epoch, or 0 if
+    unset.
     """
 
     # Identifies the invocation uniquely, whereas an ID that is derived from a key can be reused.
@@ -261,9 +269,10 @@ class Worker(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class RunningSteps(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A report on an invocation's steps in progress, and the worker running them, if any.
+    """The steps that an invocation has in progress.
 
-    ``report`` is an encoded ``StepReport``.
+    ``report`` lists the steps as an encoded ``StepReport``. ``worker`` is the process running them,
+    if any.
     """
 
     worker: Worker | None
@@ -289,12 +298,12 @@ class CancelReason(IntEnum):
 
 
 class Cancellation(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Records why and when an invocation was first asked to cancel.
+    """Records the first request to cancel an invocation.
 
     Attributes:
         reason: A ``CancelReason``.
-        is_awaited: Whether the invocation's replacement is waiting for its cleanup to finish. If
-            so, the invocation doesn't complete until all the calls it cancelled have completed.
+        is_awaited: Whether a replacement is waiting for this invocation to finish cleaning up. If
+            so, this invocation completes only after its cancelled calls have completed.
     """
 
     reason: int
@@ -303,9 +312,10 @@ class Cancellation(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class CodeMove(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Records that an invocation moved to another deployment after journal entry ``after_index``.
+    """Records an invocation's move to another deployment.
 
-    ``is_requested`` is true if an operator resumed the invocation on the other deployment.
+    ``after_index`` is the index of the last journal entry before the move. ``is_requested`` is true
+    if an operator resumed the invocation on the new deployment.
     """
 
     from_deployment: str
@@ -315,7 +325,7 @@ class CodeMove(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Progress(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The state that changes as an invocation runs, such as its journal length and deployment."""
+    """The changing state of a started invocation, such as the journal length and deployment."""
 
     # The number of journal entries of all types.
     journal_length: int
@@ -348,7 +358,7 @@ class Scheduled(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):
 
 
 class Inboxed(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
-    """An invocation that is waiting for its key's lock or for a slot before it can start."""
+    """A pending invocation, which needs a lock or a slot in order to start."""
 
     spec: Spec
     has_attachers: bool
@@ -397,7 +407,7 @@ class InvocationOutcome(IntEnum):
 
 
 class Completed(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
-    """An invocation that has ended. Its result is stored in ``results``."""
+    """An invocation that has ended. Its result is stored in the ``results`` table."""
 
     spec: Spec
     # ``progress.journal_length`` is 0 if the journal has been deleted.
@@ -431,7 +441,7 @@ Invocation = Scheduled | Inboxed | Invoked | Suspended | Paused | Completed | Qu
 
 
 class Status(IntEnum):
-    """An invocation's status, which is the first byte of its key in ``statuses``."""
+    """An invocation's status, stored as the first key byte in the ``statuses`` table."""
 
     SCHEDULED = 0
     INBOXED = 1
@@ -492,32 +502,41 @@ def modified_at_ms(row: Invocation) -> int:
 
 
 def result_bytes(result: Result) -> int:
-    """Estimates the size in bytes of a return value, or of a failure's message and stack trace."""
+    """Estimates a result's size in bytes.
+
+    For a failure, only the message and stack trace are counted.
+    """
     if isinstance(result, Success):
         return len(result.value)
     return len(result.message) + len(result.stacktrace)
 
 
 def status_key(status: Status, created_at_ms: int, invocation: InvocationId) -> bytes:
-    """Returns an invocation's key in ``statuses``, which sorts by status, then by time."""
+    """Returns an invocation's key in the ``statuses`` table.
+
+    Keys sort by status, then by creation time.
+    """
     return _STATUS_BYTES[status] + created_at_ms.to_bytes(8) + invocation
 
 
 def outcome_key(outcome: int, created_at_ms: int, invocation: InvocationId) -> bytes:
-    """Returns an invocation's key in ``outcomes``, which sorts by outcome, then by time."""
+    """Returns an invocation's key in the ``outcomes`` table.
+
+    Keys sort by outcome, then by creation time.
+    """
     return outcome.to_bytes(1) + created_at_ms.to_bytes(8) + invocation
 
 
 def split_status_key(key: bytes) -> tuple[Status, int, InvocationId]:
-    """Splits a key in ``statuses`` into the status, creation time in ms and invocation id."""
+    """Splits a key of the ``statuses`` table into ``(status, created_at_ms, invocation id)``."""
     return _STATUSES[key[0]], int.from_bytes(key[1:9]), InvocationId(key[9:])
 
 
 def filed_service(service: str, flow: FlowControl | None) -> str:
-    """Returns the scope-qualified service name that is used in an object's table keys.
+    """Returns the service name under which an object's rows are stored.
 
-    Each scope has its own objects and workflows, so the scope, if any, is appended to the name. The
-    separator is ``SCOPE_MARK``, which can't occur in a service name.
+    Each scope has its own objects and workflows, so any scope is appended to the name. The
+    separator is the ``SCOPE_MARK`` character, which can't occur in ``service``.
     """
     if flow is None or not flow.scope:
         return service
@@ -525,47 +544,57 @@ def filed_service(service: str, flow: FlowControl | None) -> str:
 
 
 def split_filed_service(name: str) -> tuple[str, str | None]:
-    """Splits a scope-qualified name (see ``filed_service``) into the service and scope."""
+    """Splits a name built by ``filed_service`` into ``(service, scope)``.
+
+    The scope is None for an unscoped name.
+    """
     service, mark, scope = name.partition(SCOPE_MARK)
     return service, scope if mark else None
 
 
 def object_of(spec: Spec) -> bytes:
-    """Returns the row key prefix for an invocation's target object or workflow."""
+    """Returns the key prefix under which the invoked object or workflow is stored."""
     return object_group(filed_service(spec.target.service, spec.flow), spec.target.key or "")
 
 
 def lock_of(spec: Spec) -> bytes:
-    """Identifies the lock that an invocation holds while it runs.
+    """Identifies the lock that an invocation needs in order to run.
 
-    For an exclusive handler or a workflow's main handler, returns the key prefix of the object or
-    workflow. Otherwise, returns the digest of the invocation's unique key, or empty bytes if it has
-    none.
+    An exclusive handler locks its object, and a main handler locks its workflow. For both, returns
+    ``object_of(spec)``. For other handlers, returns the digest of the invocation's unique key, or
+    empty bytes if there is no unique key.
     """
     has_key = spec.target.kind in (HandlerKind.EXCLUSIVE, HandlerKind.WORKFLOW_RUN)
     return object_of(spec) if has_key else spec.unique
 
 
 def origin_of(invocation: InvocationId, spec: Spec) -> InvocationId:
-    """Returns the id of the original invocation in a chain of reruns, which may be this one."""
+    """Returns the id of the original invocation in a chain of reruns.
+
+    If ``invocation`` isn't a rerun, it is returned unchanged.
+    """
     return InvocationId(spec.run.origin) if spec.run is not None and spec.run.origin else invocation
 
 
 def target_key(target: Target, created_at_ms: int, invocation: InvocationId) -> bytes:
-    """Returns an invocation's key in ``targets``, which sorts by service, object key and time.
+    """Returns an invocation's key in the ``targets`` table.
 
-    A plain service is indexed like an object with an empty key.
+    The table is sorted by service, object key and creation time. A plain service is indexed as if
+    its object key were empty.
     """
     group = object_group(target.service, target.key or "")
     return group + created_at_ms.to_bytes(8) + invocation
 
 
 def split_target_key(key: bytes) -> tuple[bytes, int, InvocationId]:
-    """Splits a key in ``targets`` into the object's key prefix, creation time in ms and id."""
+    """Splits a key of the ``targets`` table into ``(prefix, created_at_ms, invocation id)``.
+
+    The prefix identifies the service and the object.
+    """
     time, id = -TIME_AND_ID_BYTES, -INVOCATION_ID_BYTES
     return key[:time], int.from_bytes(key[time:id]), InvocationId(key[id:])
 
 
 def attacher_suffix(caller: InvocationId, completion_id: int) -> bytes:
-    """Returns the key suffix of a waiting caller in ``attachers``."""
+    """Returns the key suffix that identifies a waiting caller in the ``attachers`` table."""
     return caller + completion_id.to_bytes(4 if completion_id < 1 << 32 else 8)
