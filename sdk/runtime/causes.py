@@ -1,7 +1,7 @@
 """Classifies exceptions as terminal or retryable.
 
-A terminal error ends the handler or step. Task groups wrap errors in exception groups, and
-libraries chain their own errors to them, so grouped and chained exceptions are examined too.
+A terminal error ends the handler or step. Task groups and libraries often wrap the original error,
+so grouped and chained exceptions are examined too.
 """
 
 from asyncio import CancelledError, Task
@@ -24,13 +24,13 @@ def find_result(
     *,
     is_replayed: bool,
 ) -> TerminalError | None:
-    """Converts an exception to a ``TerminalError``, or returns None if it is retryable.
+    """Converts an exception to a ``TerminalError``, or returns None if the exception is retryable.
 
     ``final`` lists the exception classes that the user has declared terminal. An exception group is
-    terminal if all of its errors are, in which case the first one is used.
+    terminal if all of its errors are, not counting cancellations. The first error is then used.
 
-    ``is_replayed`` is true for handlers. In a handler, an error caused by a recorded failure or a
-    timer is also terminal, because every replay would raise it again. This doesn't apply to steps,
+    ``is_replayed`` is true for handlers. In a handler, errors caused by a recorded failure or a
+    timer are also terminal, because they would recur in every replay. This doesn't apply to steps,
     which are executed again rather than replayed.
     """
     seen = set[int]()
@@ -58,9 +58,10 @@ def without_results(
     *,
     is_replayed: bool,
 ) -> BaseException:
-    """Returns an exception group without its terminal errors, as classified by ``find_result``.
+    """Returns a copy of an exception group without the terminal errors.
 
-    ``error`` is returned unchanged if it isn't a group, or if all of its errors are terminal.
+    ``error`` is returned unchanged if it isn't a group, or if all of its errors are terminal. See
+    ``find_result`` for the other arguments.
     """
 
     def is_retryable(each: BaseException) -> bool:
@@ -86,8 +87,8 @@ def find_fault(error: BaseException) -> BaseException:
 def find_root(error: BaseException) -> BaseException:
     """Returns an exception's root cause, by following its ``raise ... from`` chain.
 
-    An ``OutsideStep`` anywhere in the chain takes precedence, even if a library caught it and
-    raised its own error without ``from``.
+    An ``OutsideStep`` error anywhere in the chain takes precedence. It is found even if a library
+    raised another error without ``from``.
     """
     root, seen, is_cause = error, set[int](), True
     earlier: BaseException | None = error
@@ -112,10 +113,10 @@ def name_error(error: BaseException) -> str:
 
 
 def drop_tracebacks(error: BaseException) -> None:
-    """Removes the tracebacks of a handled error and of all its chained and grouped errors.
+    """Removes the tracebacks from a handled error, including chained and grouped errors.
 
-    A traceback's frames often refer back to the error. Until the garbage collector finds that
-    cycle, their local variables stay alive, including the attempt and its payloads.
+    A traceback's frames often refer back to the error. This cycle would keep local variables, such
+    as the attempt and its payloads, alive until the next garbage collection.
     """
     pending, seen = [error], set[int]()
     while pending:
@@ -129,7 +130,10 @@ def drop_tracebacks(error: BaseException) -> None:
 
 
 def drop_failure(task: Task[Any]) -> None:
-    """Clears the tracebacks of a finished task's exception, if any, to break reference cycles."""
+    """Breaks reference cycles by clearing the tracebacks of a failed task.
+
+    The task must have finished. Nothing happens if it succeeded.
+    """
     try:
         task.result()  # the only way to make the task drop its own reference to the traceback
     except BaseException as error:  # bulkhead: the caller doesn't need the error

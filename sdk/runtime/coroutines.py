@@ -38,8 +38,8 @@ def pass_as_coroutine(kind: type[asyncio.Future[Any]]) -> None:
 def mark_as_coroutine_function(step: Any, function: Any) -> None:
     """Makes a step look async to frameworks, which would otherwise call it in a thread.
 
-    The step gets a copy of the function's code object with ``CO_COROUTINE`` set, because that is
-    what ``inspect.iscoroutinefunction`` checks.
+    ``inspect.iscoroutinefunction`` checks a code object for the ``CO_COROUTINE`` flag. The step
+    therefore gets a copy of ``function.__code__`` with this flag set.
     """
     code = getattr(function, "__code__", None)
     if code is not None:

@@ -30,9 +30,10 @@ def is_discarded(frame: FrameType | None) -> bool:
 
 @lru_cache(maxsize=1024)
 def _find_consumers(code: CodeType) -> dict[int, str]:
-    """Maps the bytecode offsets of each call in ``code`` to the opcode that consumes its result.
+    """Finds the instruction that consumes the result of each call in ``code``.
 
-    For example, ``"POP_TOP"`` means that the result is discarded.
+    Returns ``{call_offset: opcode_name}``. For example, ``"POP_TOP"`` means that the result is
+    discarded.
     """
     instructions = [*dis.get_instructions(code)]
     indexes = {instruction.offset: index for index, instruction in enumerate(instructions)}

@@ -50,8 +50,8 @@ class CommandPlace(NamedTuple):
 def encode_fault(code: int, message: str, delay_ms: int | None = None) -> bytes:
     """Builds the protocol message that fails an attempt with the given code and text.
 
-    The server retries after ``delay_ms``, or according to its retry policy if that is None. For an
-    exception in user code, use ``encode_error``.
+    The server retries after ``delay_ms``. If no delay is given, the server's retry policy applies.
+    For an exception in user code, use ``encode_error``.
     """
     delay = b"" if delay_ms is None else wire.number(8, delay_ms)
     return wire.number(1, code) + wire.error_text(2, message) + delay
@@ -65,9 +65,9 @@ def encode_error(
 ) -> bytes:
     """Builds the protocol message that fails an attempt with the given exception.
 
-    The message includes the source location and the traceback. The server retries after ``delay_s``
-    or the delay of a ``RetryLater``, and otherwise follows its retry policy. For a
-    ``PauseForPeople``, it pauses the invocation instead.
+    The message includes the source location and the traceback. The retry delay comes from
+    ``delay_s``, a ``RetryLater`` error or the server's retry policy, in that order. A
+    ``PauseForPeople`` error pauses the invocation instead.
     """
     primary = find_fault(error)
     if delay_s is None and isinstance(primary, RetryLater):
@@ -88,10 +88,10 @@ def encode_error(
 def encode_description(
     error: BaseException, payloads: Payloads, characters_max: int | None = None
 ) -> str:
-    """Returns the error message to send to the server for an exception.
+    """Returns the description of an exception to send to the server.
 
-    If the payload codec applies to error text, the message is encoded with it. The exception's
-    class and source location always stay readable.
+    If the payload codec covers error text, the description is encoded. The exception's class and
+    source location always stay readable.
     """
     primary, message = find_fault(error), describe_error(error)[:characters_max]
     if not payloads.covers_text or isinstance(primary, UndecodablePayload):
@@ -112,12 +112,13 @@ def log_fault(
 ) -> None:
     """Logs that a handler or step failed, and whether it will be retried.
 
-    The first failure with a given cause is logged as an error with a traceback, so that error
-    trackers see it. A step may keep failing for days, so after that only the second, fourth, eighth
-    and so on are logged, as warnings. Pauses and final failures (``is_last``) are always logged.
+    The first failure with a given cause is logged as an error with a traceback, for the benefit of
+    error trackers. A step may keep failing for days, so repeats are throttled: only the second,
+    fourth, eighth and so on are logged, as warnings. Pauses and final failures (``is_last``) are
+    always logged.
 
-    Set ``is_passing`` if the error is known to be transient. Even its first occurrence is then only
-    a warning, as it is for ``RetryLater``.
+    Set ``is_passing`` if the error is known to be transient. Even the first failure is then only a
+    warning. ``RetryLater`` is always treated as transient.
     """
     primary = find_fault(error)
     is_pause = isinstance(primary, PauseForPeople)
@@ -155,7 +156,7 @@ def _count(*cause: object) -> int:
 
 
 def describe_error(error: BaseException) -> str:
-    """Returns an exception's message, with the file and line in user code that raised it.
+    """Formats an exception's message together with its location in user code.
 
     For a group, this describes the first retryable error. The root cause is appended if it adds
     information.

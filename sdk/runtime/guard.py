@@ -105,7 +105,10 @@ def remove() -> None:
 
 @contextmanager
 def paused() -> Iterator[None]:
-    """Temporarily disables the checks, for example to replay code that has already passed them."""
+    """Disables the side effect and determinism checks during a ``with`` block.
+
+    This is useful for replaying code that has already been checked.
+    """
     is_installed = strict_mode.is_enabled
     remove()
     try:
@@ -118,9 +121,9 @@ def paused() -> Iterator[None]:
 def protect(loop: DurableLoop, on_nondeterminism: Callable[[str], None] | None = None) -> None:
     """Enables the side effect check for one loop, without the other development checks.
 
-    The handler may still read clocks and generate random numbers. To find out when it does, pass
-    ``on_nondeterminism``, which is called with a description each time. This monitoring slows the
-    handler down. To stop it, set ``loop.watch`` to None.
+    The handler may still read clocks and generate random numbers. If given, ``on_nondeterminism``
+    is called with a description of each such use. This monitoring slows the handler down, and can
+    be turned off by setting ``loop.watch`` to None.
     """
     _add_hook()
     _add_thread_hook()
@@ -213,18 +216,20 @@ def _opens_for_user() -> bool:
 
 
 def _is_constant(path: str) -> bool:
-    """Returns whether a file is safe to read outside a step, because it doesn't change.
+    """Returns whether a file is safe to read outside a step.
 
-    This is assumed for installed libraries, package resources and time zone data.
+    Installed libraries, package resources and time zone data are safe, because they are assumed
+    never to change.
     """
     zones = getattr(sys.modules.get("zoneinfo"), "TZPATH", ())
     return not is_users(path) or path.startswith((*zones, *_resources, os.devnull))
 
 
 def _watch(frame: FrameType, event: str, function: Any) -> None:
-    """A ``sys.setprofile`` callback that rejects the calls that the audit hook can't see.
+    """Rejects unsafe calls that the audit hook can't see.
 
-    These are side effects that raise no audit event, and reads of clocks and random numbers.
+    This is a ``sys.setprofile`` callback. It raises ``OutsideStep`` for clock reads, random
+    numbers, and side effects that have no audit event.
     """
     if event != "c_call":
         if event == "return" and frame.f_code is _FIND_RESOURCES:

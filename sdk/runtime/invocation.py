@@ -1,8 +1,8 @@
-"""Runs one attempt of an invocation, by connecting its journal to the handler's event loop.
+"""Runs one attempt of an invocation, by connecting the journal to the handler's event loop.
 
-Bytes from the server arrive in ``feed``. ``drive`` then runs the handler until all of its tasks are
-waiting, delivers the next notification, and repeats. Finally it starts any new steps, and sends
-what the handler has recorded.
+``Invocation.feed`` receives bytes from the server. ``Invocation.drive`` then runs the handler until
+all tasks are waiting, delivers the next result or signal, and repeats. Finally, new steps are
+started and new journal entries are sent.
 """
 
 import asyncio
@@ -202,16 +202,16 @@ class Invocation:
     def has_attempt_history(self) -> bool:
         """True if the server stores a history of step and handler attempts.
 
-        There is no separate flag for this, because it was introduced together with stored retry
-        times.
+        The protocol has no flag for this feature. It shipped together with stored retry times, so
+        the value is the same as ``keeps_retry_times``.
         """
         return self.keeps_retry_times
 
     @property
     def awaits_only_running_steps(self) -> bool:
-        """True if the handler is waiting for nothing but running steps.
+        """True if the handler is waiting only for running steps.
 
-        No timer, call, signal or acknowledgement from the server could then wake it.
+        In this state, no timer, call, signal or server acknowledgement can wake the handler.
         """
         futures = (future for waiting in self._signals.values() for future in waiting)
         has_others = len(self._results) > self.steps.running_count
@@ -227,9 +227,9 @@ class Invocation:
     # While the handler's thread is running, it owns the invocation, so these events are postponed.
 
     def feed(self, data: bytes) -> None:
-        """Passes bytes from the server to the journal, and runs the handler as far as it can go.
+        """Processes bytes from the server, and runs the handler as far as possible.
 
-        The handler doesn't start until all recorded entries have arrived.
+        The handler doesn't start until all recorded journal entries have arrived.
         """
         if self.is_over:
             return
@@ -308,7 +308,7 @@ class Invocation:
         self._flush()
 
     def end_step(self, completion: int, result: bytes | Failure) -> None:
-        """Sends a step's result to the server, and starts any steps that were queued behind it."""
+        """Sends a step's result to the server, and starts any steps that can now run."""
         if self.loop.is_paused:
             self._postponed.append(partial(self.end_step, completion, result))
             return
@@ -338,7 +338,11 @@ class Invocation:
         delay_s: float | None,
         command: CommandPlace | None = None,
     ) -> None:
-        """Ends the attempt after a step has failed, so that the server retries it later."""
+        """Fails the attempt because a step has failed.
+
+        The server retries the invocation later. A ``PauseForPeople`` error pauses the invocation
+        instead, and resets the step's failure count.
+        """
         if self.loop.is_paused:
             self._postponed.append(partial(self.fail_step, completion, error, delay_s, command))
             return
@@ -379,10 +383,11 @@ class Invocation:
             self._postponed.popleft()()
 
     def note_waiting(self, waited_ms: int) -> bool:
-        """Tells the server what the handler is waiting for, after ``waited_ms`` without progress.
+        """Tells the server what an idle handler is waiting for.
 
-        A synchronous handler is eventually suspended, to free its thread. Returns True if the
-        caller should call this again later.
+        ``waited_ms`` is the time since the handler last made progress. A synchronous handler is
+        eventually suspended, to free its thread. Returns True if this method should be called again
+        later.
         """
         if self._is_writing_paused or self.steps.are_being_recorded:
             return False  # the server already knows that the handler is waiting for it
@@ -409,7 +414,7 @@ class Invocation:
             self._flush()
 
     def update_report(self) -> None:
-        """Schedules an update to the report that tells the server about the running steps.
+        """Schedules a fresh report of the running steps for the server.
 
         This does nothing if no report has been sent yet, or if the last one was empty.
         """
@@ -479,10 +484,10 @@ class Invocation:
             self._report_counts()
 
     def on_steps_stopped(self) -> None:
-        """Called once all cancelled steps have exited, to resume the handler and send its output.
+        """Resumes the handler once all cancelled steps have exited.
 
-        The output is held back until then, so that a compensation can't start while the cancelled
-        step is still running.
+        This also sends the buffered output. The output was held back so that a compensation
+        couldn't start while a cancelled step was still running.
         """
         if self.loop.is_paused:
             self._postponed.append(self.on_steps_stopped)
@@ -495,8 +500,8 @@ class Invocation:
     def end_observation(self) -> None:
         """Detaches the observer, and ends the handler's tasks.
 
-        When an observed attempt ends, its tasks are left intact so that their stacks can be
-        inspected.
+        An ``Observer`` needs to inspect the tasks after the attempt is over, so they are left
+        intact until this call.
         """
         self.observer = None
         self._unwind()
@@ -522,7 +527,7 @@ class Invocation:
     def abort(self, error: Exception) -> NoReturn:
         """Fails the attempt with ``error``, and raises ``AttemptOver`` to unwind the handler.
 
-        Unlike raising ``error`` directly, this ends the attempt even if the handler catches it.
+        The attempt ends even if the handler catches the exception.
         """
         if not self.is_over:
             self.fault = error
@@ -536,10 +541,10 @@ class Invocation:
         raise AttemptOver
 
     def hold_live_steps(self) -> LiveSteps:
-        """Returns the invocation's entry in the registry of running steps, creating it if needed.
+        """Makes this attempt the owner of the invocation's running steps.
 
-        This attempt becomes the entry's owner. If an earlier attempt still owns it, that attempt is
-        stopped.
+        Returns the invocation's ``LiveSteps`` registry entry, which is created if needed. Any
+        earlier attempt that still owns the steps is stopped.
         """
         if (live := self.steps.live) is None:
             id = self.start.id
@@ -551,9 +556,10 @@ class Invocation:
         return live
 
     def add_to_history(self, source: int | str | None, content: bytes) -> None:
-        """Adds a value to ``history_hash``, the running hash of all that the handler has received.
+        """Mixes a received value into the ``history_hash`` attribute.
 
-        ``source`` identifies where the value came from, such as a completion ID or a signal name.
+        The hash covers every value that the handler has received, in order. ``source`` identifies
+        the value's origin, such as a completion ID or a signal name.
         """
         self.history_hash = hash((self.history_hash, source, content))
 
@@ -564,12 +570,18 @@ class Invocation:
         return future
 
     def expect_into(self, future: "DurableFuture[Any]", read: Read) -> None:
-        """Arranges for ``future`` to receive its command's result, as decoded by ``read``."""
+        """Registers ``future`` to receive the result of its command.
+
+        ``read`` decodes the result.
+        """
         assert future.completion is not None
         self._results[future.completion] = partial(future.settle, read)
 
     def expect_signal_into(self, future: "DurableFuture[Any]", read: Read) -> None:
-        """Arranges for ``future`` to be resolved by the next signal matching ``future.signal``."""
+        """Registers ``future`` to receive the next signal that matches ``future.signal``.
+
+        ``read`` decodes the signal. If one is already waiting, the future is resolved immediately.
+        """
         name = future.signal
         assert name is not None
         early = self._early_signals.get(name)
@@ -606,10 +618,10 @@ class Invocation:
         return made
 
     def record_if_new(self, name: str, make: Callable[[], bytes]) -> bytes | None:
-        """Records a value like ``record_now``, unless the journal has a different command here.
+        """Records a value like ``record_now``, but tolerates journals that lack the entry.
 
-        In that case it returns None instead of raising ``JournalMismatch``, so that journals
-        written by older code, which didn't record the value, can still be replayed.
+        Older code may not have recorded the value. If a replay finds a different command at this
+        position, the method returns None instead of raising ``JournalMismatch``.
         """
         recorded = self.journal.peek()
         expected = commands.run(self.journal.last_completion + 1, name)
@@ -704,12 +716,12 @@ class Invocation:
         self.cancel()
 
     def _is_obsolete_cancel(self) -> bool:
-        """Returns whether the next cancel signal is left over from an earlier run and is obsolete.
+        """Counts a cancel signal, and returns whether it should be ignored.
 
-        A rerun can inherit cancel signals. Such a signal should be ignored once the replay has
-        passed the last command that could depend on it.
+        A rerun can inherit cancel signals from an earlier run. Each inherited signal applies only
+        up to a certain journal command, and is obsolete after that point.
 
-        Call this once per signal, because each call moves on to the next one.
+        Call this exactly once per signal, because signals are identified by their order.
         """
         limits = self.start.run.earlier_cancels if self.start.run is not None else ()
         number, self._cancels_seen = self._cancels_seen, self._cancels_seen + 1
@@ -721,7 +733,11 @@ class Invocation:
     # --- Running ----------------------------------------------------------------------------------
 
     def drive(self) -> None:
-        """Runs the handler until it waits for the server, and sends what it has recorded."""
+        """Runs the handler until it has to wait for the server.
+
+        New steps are then started, and new journal entries are sent. The attempt may complete, fail
+        or suspend as a result.
+        """
         if self._is_driving or self._is_writing_paused or self.journal.is_ended:
             return
         if self._task is None and self.runs_steps:
@@ -920,10 +936,10 @@ class Invocation:
     # --- Ending the attempt -----------------------------------------------------------------------
 
     def _appends_in_flight(self) -> list[int]:
-        """Returns the completion IDs of unfinished stream writes, if the handler continues as new.
+        """Returns the completion IDs of the stream writes that must finish before this run ends.
 
-        The run must wait for these writes before it ends. Otherwise the next run could publish its
-        own messages first, or even close the stream before these arrive.
+        The list is empty unless the handler continues as a new run. Without this wait, the next run
+        could overtake the writes, or even close the stream first.
         """
         if self.next_declaration is None or not self.appends or not self.runs_steps:
             return []
@@ -1075,7 +1091,10 @@ def current_if_any() -> Invocation | None:
 
 
 def running_invocation() -> Invocation:
-    """Returns the invocation whose loop is running, even if its attempt is over."""
+    """Returns the invocation that owns the running event loop.
+
+    Unlike ``current``, this still works after the attempt has ended.
+    """
     loop = asyncio._get_running_loop()
     assert isinstance(loop, DurableLoop)
     invocation: Invocation = loop.invocation

@@ -15,7 +15,7 @@ from perdure.sdk.protocol.journal import Journal
 class LabelState:
     """An invocation's labels during one attempt, including changes that haven't been sent yet.
 
-    ``text`` is the serialized set of labels that the server had stored when the attempt started.
+    ``text`` holds the serialized labels as of the start of the attempt.
     """
 
     def __init__(self, text: str) -> None:

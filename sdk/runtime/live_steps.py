@@ -48,9 +48,9 @@ class LiveStep(Protocol):
 
     @property
     def blocked_limits(self) -> list[Limit]:
-        """The concurrency limits whose slots the step holds while awaiting another invocation.
+        """The concurrency limits in which this step holds a slot while blocked.
 
-        The list is empty if the step isn't waiting for an invocation.
+        A step is blocked while it waits for another invocation. Otherwise, the list is empty.
         """
         ...
 
@@ -69,7 +69,10 @@ class LiveStep(Protocol):
 
 
 class Attempt(Protocol):
-    """The methods of ``Invocation`` that live steps need from the attempt that owns them."""
+    """The interface through which running steps use their current attempt.
+
+    The ``Invocation`` class implements this protocol.
+    """
 
     @property
     def can_be_recalled(self) -> bool: ...
@@ -88,9 +91,10 @@ Registry = dict[bytes, "LiveSteps"]
 
 
 class LiveSteps:
-    """Tracks an invocation's steps that are running, are stopping, or have unrecorded results.
+    """Tracks the unfinished steps of one invocation across attempts.
 
-    It adds itself to the registry, and removes itself once it has neither an attempt nor any steps.
+    These steps are running, are stopping, or have unrecorded results. A new instance adds itself to
+    ``registry``. The entry is removed once no attempt is attached and no steps remain.
     """
 
     __slots__ = (
@@ -145,7 +149,8 @@ class LiveSteps:
     def detach(self, attempt: Attempt, is_finished: bool) -> None:
         """Detaches the steps from an attempt that has ended.
 
-        Set ``is_finished`` if the handler has finished, so that no later attempt will adopt them.
+        Set ``is_finished`` if the handler has finished. The remaining steps are then tracked until
+        they exit, but no later attempt can adopt them.
         """
         if self.attempt is attempt:
             self.attempt = None
@@ -170,11 +175,10 @@ class LiveSteps:
             done()
 
     def stop_gracefully(self, done: Callable[[], None]) -> None:
-        """Cancels all steps and waits for them to exit, then stops the attempt and calls ``done``.
+        """Cancels all steps, and stops the attempt only after they have exited.
 
-        The order matters because the server retries a stopped attempt immediately. ``stop_all``
-        stops the attempt without waiting, so the next one may start while the old steps are still
-        running.
+        ``done`` is called last. The order matters because the server retries a stopped attempt
+        immediately. ``stop_all`` doesn't wait, so the next attempt may overlap with the old steps.
         """
         for step in [*self.steps.values(), *self.unattended]:
             step.cancel()
@@ -186,7 +190,8 @@ class LiveSteps:
     def on_stopped(self, step: LiveStep) -> None:
         """Stops tracking a cancelled step that has ended or been abandoned.
 
-        If it was the last one, this runs the waiting callbacks and notifies the attempt.
+        Once no cancelled steps remain, this runs the pending stop callbacks and notifies the
+        attempt.
         """
         if step not in self.stopping:
             return
@@ -208,12 +213,13 @@ class LiveSteps:
 
 
 class KeptResult:
-    """A placeholder that temporarily holds a step's result for a later attempt to record.
+    """Holds a step's result temporarily, so that a later attempt can record it.
 
-    It takes the step's place so that the step's arguments and the old attempt can be freed.
+    This placeholder replaces the step in the registry, which frees the step's arguments and the old
+    attempt.
 
-    A step that is waiting for a retry has no result yet. Its placeholder preserves the failure
-    count and the retry time instead, in case the server didn't receive them.
+    A step that is waiting for a retry has no result yet. The placeholder then preserves the failure
+    count and the retry time, in case the server didn't receive them.
     """
 
     is_running = is_queued = is_awaiting_retry = False

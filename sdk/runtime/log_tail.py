@@ -42,11 +42,12 @@ class LogTail:
         return b"\n".join(line.content for line in self._copy()).decode(errors="ignore")
 
     def for_step(self, completion: int, own: "LogTail | None") -> "LogTail":
-        """Returns the log lines to report with a failure of the step with this completion ID.
+        """Returns the log lines to report when a step fails.
 
-        These are the handler's lines and anything logged before the step was called, followed by
-        ``own``, the lines of the step's current attempt. Lines from its earlier attempts and from
-        concurrent steps are omitted.
+        ``completion`` identifies the step, and ``own`` holds the lines of the step's current
+        attempt. The result starts with the handler's lines and anything logged before the step was
+        called, and ends with ``own``. Lines from concurrent steps and from this step's earlier
+        attempts are omitted.
         """
         tail = LogTail(self._lines_max)
         for line in self._copy():

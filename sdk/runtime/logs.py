@@ -20,10 +20,10 @@ observer: Callable[[logging.LogRecord], None] | None = None
 
 
 class ReplayFilter(logging.Filter):
-    """Drops a handler's log records while it is replaying.
+    """Drops log records while a handler is replaying.
 
-    It also sets attributes on each record, so that format strings can use ``%(invocation)s`` and
-    ``%(invocation_labels)s``. Both are empty outside of handlers and steps.
+    The filter also sets attributes on each record, so that format strings can use
+    ``%(invocation)s`` and ``%(invocation_labels)s``. Both are empty outside of handlers and steps.
     """
 
     def filter(self, record: logging.LogRecord) -> bool:
@@ -42,8 +42,9 @@ _FILTER = ReplayFilter()
 def logger(name: str) -> logging.Logger:
     """Returns a standard logger that drops records while a handler is replaying.
 
-    ``perdure run`` and ``perdure dev`` already filter the log handlers that exist at startup, so
-    there you only need this if you add log handlers later.
+    ``perdure run`` and ``perdure dev`` already filter every ``logging.Handler`` that exists at
+    startup. With those commands, you only need this function if you add a ``logging.Handler``
+    later.
 
     Args:
         name: The name of the logger, as for ``logging.getLogger``.

@@ -120,7 +120,11 @@ class DurableFuture(NumberedFuture[T]):
         self.read: Callable[[Any], T] | None = None  # returns the value of a notification
 
     def settle(self, read: Callable[[Any], T], notification: object) -> None:
-        """Sets the future's result to ``read(notification)``, or its exception if that raises."""
+        """Resolves the future with the value of ``read(notification)``.
+
+        If ``read`` raises, the future gets the exception instead. A future that is already done is
+        left unchanged.
+        """
         if self.done():
             return
         try:
@@ -141,10 +145,10 @@ class DurableFuture(NumberedFuture[T]):
         return True
 
     def close(self) -> None:
-        """Cancels the future. This method exists so that the future can pass for a coroutine.
+        """Cancels the future, for compatibility with the coroutine interface.
 
-        These futures are registered as coroutines. If one is passed to a task group that has
-        already finished, the group calls ``close`` on it.
+        This class is registered as a coroutine type. A finished task group calls ``close`` on any
+        coroutine that it is given.
         """
         self.cancel()
 
@@ -192,9 +196,8 @@ executors: dict[str, HandlerExecutor] = {}
 class DurableLoop(asyncio.AbstractEventLoop):
     """A deterministic event loop for the tasks of one invocation.
 
-    It doesn't run by itself: tasks only make progress when its owner calls ``run_until_idle``. Use
-    ``with loop:`` to make it the running loop temporarily, even inside a callback or task of
-    another loop.
+    Tasks only make progress during calls to ``run_until_idle``. Use ``with loop:`` to make this the
+    running loop temporarily, even inside a callback or task of another loop.
     """
 
     watch: Any = None  # the profile function that ``guard`` installs for handler code
@@ -348,14 +351,15 @@ class DurableLoop(asyncio.AbstractEventLoop):
         self.invocation = self._timers = None
 
     def fire(self, timer: asyncio.TimerHandle) -> None:
-        """Schedules a timer's callback, and advances the loop's time to when it was due."""
+        """Schedules a timer's callback, and advances the loop's clock to the timer's due time."""
         self._time = max(self._time, timer.when())
         self._ready.append(timer)
 
     def close_generator(self, generator: Any) -> None:
         """Schedules the cleanup of an async generator that is being garbage collected.
 
-        If the invocation has ended, nothing else will run the loop, so this method runs it.
+        If the attempt has ended, the cleanup runs immediately, because nothing else will drive the
+        loop.
         """
         self.create_task(generator.aclose())
         if self.invocation is None:
@@ -367,9 +371,9 @@ class DurableLoop(asyncio.AbstractEventLoop):
     def time(self) -> float:
         """Returns the loop's deterministic time, in seconds.
 
-        At first, the time only advances when a timer fires. Once user code has called this method,
-        it may be computing deadlines, so from then on every call reads the real clock and records
-        the value in the journal.
+        At first, the time only advances when a timer fires. That changes once user code calls this
+        method, possibly to compute a deadline. From then on, every call reads the real clock and
+        records the value in the journal.
         """
         if self._epoch is not None or is_users(sys._getframe(1).f_code.co_filename):
             seconds = self._timers.read_clock() if self._timers is not None else None
@@ -462,7 +466,8 @@ class DurableLoop(asyncio.AbstractEventLoop):
     ) -> "asyncio.Future[T]":
         """Runs a function in a ``HandlerExecutor``, since handlers can't use real threads.
 
-        If ``executor`` is None, it is looked up in ``executors`` by the function's module.
+        If ``executor`` is None, the function's module name selects one from the global
+        ``executors`` dictionary.
 
         Raises:
             OutsideStep: No ``HandlerExecutor`` was given or found.
@@ -535,10 +540,10 @@ class DurableLoop(asyncio.AbstractEventLoop):
 
 
 def interrupt(waiter: Any) -> None:
-    """Interrupts a task by setting ``AttemptOver`` on ``waiter``, the future that it is awaiting.
+    """Interrupts a waiting task with ``AttemptOver``.
 
-    This does nothing if the task is waiting for another task or a task group, from which the error
-    will propagate anyway.
+    ``waiter`` is the future that the task is awaiting. Nothing happens if the task is waiting for
+    another task or a task group, because the error will propagate from there anyway.
     """
     if waiter is None or waiter.done() or isinstance(waiter, asyncio.Task):
         return
@@ -586,10 +591,10 @@ for _name in _IO_METHODS:
 
 
 def _ordered(items: Iterable[Any] = ()) -> Any:
-    """Replaces ``set`` in ``asyncio.tasks``, to keep a handler's coroutines in their given order.
+    """Builds a set-like collection that keeps a handler's coroutines in order.
 
-    Coroutines are hashed by memory address, so their order in a real set would differ between
-    replays.
+    This function replaces ``set`` in the ``asyncio.tasks`` module. Coroutines are hashed by memory
+    address, so their order in a real set would differ between replays.
     """
     if not isinstance(events._get_running_loop(), DurableLoop):
         return set(items)

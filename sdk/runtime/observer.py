@@ -1,4 +1,4 @@
-"""The callbacks through which ``inspect`` collects arguments and stack traces from a replay."""
+"""Callbacks that collect arguments and stack traces while a replay is being inspected."""
 
 import asyncio
 from typing import Any, Literal, Protocol
@@ -7,7 +7,7 @@ from perdure.sdk.errors import JournalMismatch
 
 
 class Observer(Protocol):
-    """Callbacks that follow what a handler does during one attempt, in order to inspect it.
+    """Callbacks for inspecting what a handler does during one attempt.
 
     Handler middleware is skipped in an attempt that has an observer.
     """

@@ -51,17 +51,20 @@ class Payloads:
         return content
 
     def encode_fingerprint(self, content: bytes) -> bytes:
-        """Encodes the hash of a step's arguments. If the codec fails, the attempt is retried."""
+        """Applies the payload codec to the hash of a step's arguments.
+
+        A codec error fails the invocation's current attempt with a retryable error.
+        """
         try:
             return self.encode(content)
         except Exception as error:  # bulkhead: the codec is the program's code
             refuse(error)
 
     def decode_arguments(self, content: bytes) -> bytes | None:
-        """Decodes a call's input or the hash of a step's arguments, for comparison in a replay.
+        """Decodes recorded arguments, so that a replay can check them for changes.
 
-        Returns None if decoding fails. The handler doesn't need these values, so a failure must not
-        pause the invocation.
+        ``content`` is a call's input or the hash of a step's arguments. Returns None if decoding
+        fails. The handler doesn't need these values, so a failure must not pause the invocation.
         """
         if self.codec is None:
             return content
@@ -76,7 +79,8 @@ class Payloads:
     def encode_error(self, error: TerminalError) -> Failure:
         """Converts an error to a ``Failure`` for the server to store.
 
-        If ``covers_text`` is true, only the error's code and class name remain readable.
+        If the codec covers error text, only the error's code and class name remain readable. The
+        standard messages for cancellations, kills and deadlines are never encoded.
         """
         failure = to_failure(error)
         if not self.covers_text:
@@ -105,10 +109,10 @@ class Payloads:
     def encode_text(
         self, text: str, label: str, bytes_max: int | None = ENCODED_EVENT_TEXT_BYTES_MAX
     ) -> str:
-        """Passes text through the codec, and returns it as ``[encoded <label>: <base64>]``.
+        """Encodes text as a token of the form ``[encoded <label>: <base64>]``.
 
-        The text is first truncated to ``bytes_max``. If ``covers_text`` is false, it is returned
-        unchanged.
+        The text is first truncated to ``bytes_max`` bytes. If ``self.covers_text`` is false, the
+        original text is returned instead.
         """
         if not self.covers_text:
             return text
@@ -132,10 +136,10 @@ class Payloads:
         return join_items([self.decode_json(each) or each for each in split_items(content) or ()])
 
     def encode_json(self, content: bytes, label: str) -> bytes:
-        """Passes a JSON value through the codec, for places where the server requires JSON.
+        """Applies the payload codec to a JSON value, keeping the result valid JSON.
 
-        To keep it valid JSON, the result is wrapped in a string of the form ``"[encoded <label>:
-        <base64>]"``. If the codec leaves the value unchanged, it isn't wrapped.
+        The encoded bytes are wrapped in the JSON string ``"[encoded <label>: <base64>]"``. If the
+        codec makes no change, ``content`` is returned as is.
         """
         encoded = self.encode(content)
         return content if encoded == content else b'"%b"' % make_token(label, encoded).encode()
@@ -185,7 +189,10 @@ def payloads_for(codec: PayloadCodec | None) -> Payloads:
 
 
 def refuse(error: Exception) -> NoReturn:
-    """Raises an error from the payload codec. Inside a handler, it fails the attempt instead.
+    """Raises a payload codec error in a way that a handler can't recover from.
+
+    Inside a handler, this fails the attempt and raises ``AttemptOver``. Elsewhere, ``error`` itself
+    is raised.
 
     A handler that could catch the error would go on to record commands for its error path. Once the
     codec was fixed, for example by adding a missing key, a replay would take a different path and

@@ -33,10 +33,11 @@ def is_in_sync_handler() -> bool:
 
 
 class PendingHandle:
-    """A mixin for handles such as ``sync.Pending``, with helpful errors if one is used as a value.
+    """A mixin that gives helpful errors when a handle is mistaken for its result.
 
-    It only adds advice to errors that Python would raise anyway. Truth tests, ``==`` and printing
-    still work, because code that asks for a handle knows that it isn't the result.
+    ``sync.Pending`` is one such handle. The mixin only adds advice to errors that Python would
+    raise anyway. Truth tests, ``==`` and printing still work, because the user asked for a handle
+    explicitly.
     """
 
     _subject = "a step or call"
@@ -69,9 +70,9 @@ class PendingResult(PendingHandle):
     def _refuse(self) -> None:
         """Raises ``TypeError`` if a synchronous handler is using this object as a value.
 
-        The check is skipped during a replay, so that journals from releases without it still work.
-        A handler that caught the error would therefore behave differently when replayed. To prevent
-        that, this also fails the attempt.
+        Replays skip the check, so that journals from older releases still work. A handler that
+        caught the error would therefore behave differently when replayed. To prevent such a
+        mismatch, this method also fails the attempt.
         """
         package = sys._getframe(2).f_globals.get("__name__", "").partition(".")[0]
         if not is_in_sync_handler() or package in _EXEMPT_PACKAGES:

@@ -9,9 +9,10 @@ from perdure.sdk.runtime.causes import find_fault
 
 
 def hold_pool(journal: Journal, error: BaseException) -> bool:
-    """Handles ``RetryLater(hold=...)`` by asking the server to stop starting work in that pool.
+    """Asks the server to put a pool on hold if ``error`` is a ``RetryLater(hold=...)``.
 
-    Returns True if a request was added to the journal's output. Other errors are ignored.
+    Returns True if a request was added to the journal's output. Logs a warning if the handler
+    doesn't belong to the pool, or if the server is too old to support holds.
     """
     primary, start = find_fault(error), journal.start
     if not isinstance(primary, RetryLater) or not primary.hold or start is None or journal.is_ended:

@@ -15,7 +15,7 @@ from perdure.sdk.source_location import describe_function
 
 
 class _Source(Protocol):
-    """The step or handler that produced a result, as needed for a mismatch message."""
+    """The step or handler to name in a journal mismatch message."""
 
     name: str
 
@@ -24,10 +24,13 @@ class _Source(Protocol):
 
 
 def read_result(codec: Codec, notification: Notification, payloads: Payloads | None = None) -> Any:
-    """Decodes a handler's or step's result, raising its error if it failed.
+    """Decodes the result of a handler or step, or raises the recorded error.
 
-    The bytes pass through the invocation's payload codec, and ``codec`` then converts them to a
-    Python value. Pass ``payloads`` if they were encoded with a different payload codec.
+    The bytes first pass through ``payloads``, which defaults to the invocation's payload codec.
+    ``codec`` then deserializes them.
+
+    If the notification carries an invocation ID instead, the ID is returned. An empty notification
+    gives None.
     """
     if notification.kind == VALUE:
         content = wire.read_value(notification.content)
