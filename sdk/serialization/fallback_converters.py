@@ -51,10 +51,10 @@ class Score:
 
 
 class Converter:
-    """Base class for converting the values of one type to and from plain JSON types.
+    """Base class for converters, which translate between one Python type and parsed JSON.
 
-    It is also used directly, as the converter for ``Any``. With ``is_binary``, ``bytes`` are stored
-    as base64 rather than as UTF-8 text.
+    This class also serves as the converter for ``Any``. If ``is_binary`` is true, ``bytes`` are
+    stored as base64 rather than as UTF-8 text.
     """
 
     def __init__(self, is_binary: bool) -> None:
@@ -71,7 +71,8 @@ class Converter:
     def load(self, document: Any, score: Score) -> Any:
         """Builds a value of this converter's type from parsed JSON.
 
-        It records in ``score`` how well the JSON matched, and raises ``ValueError`` if it didn't.
+        Updates ``score`` with the quality of the match. Raises ``ValueError`` if the JSON doesn't
+        match the type.
         """
         score.add(Exactness.STRICT)
         return document
@@ -385,8 +386,8 @@ class Alias(Converter):
 class OneOf(Converter):
     """The converter for a union. It chooses a member as pydantic's smart mode does.
 
-    If several members accept the JSON, the one that uses the most of its fields wins. A tie goes to
-    the closest match (see ``Exactness``), and then to the member that is declared first.
+    If several members accept the JSON, the member that reads the most fields wins. Ties are broken
+    by ``Exactness``, and then by declaration order.
     """
 
     def __init__(self, is_binary: bool, choices: list[Converter], is_optional: bool) -> None:
@@ -455,7 +456,10 @@ def _refer(
     definitions: Definitions,
     describe: Callable[[Definitions], Schema],
 ) -> Schema:
-    """Returns a ``$ref`` to a type's schema, adding it to ``definitions`` on first use."""
+    """Returns a ``$ref`` to a type's JSON schema.
+
+    On first use, the schema is built with ``describe`` and added to ``definitions``.
+    """
     if converter not in definitions:
         if any(name == taken for taken, _ in definitions.values()):
             name += str(len(definitions))

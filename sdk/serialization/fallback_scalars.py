@@ -46,7 +46,7 @@ class _UnusualFloat(float):
 
 
 def write_document(document: Any) -> bytes:
-    """Serializes plain JSON types, such as ``to_document`` returns, preserving NaN and infinity."""
+    """Serializes the result of ``to_document`` as JSON, preserving NaN and infinity."""
     try:
         return _ENCODE(document)
     except OverflowError:  # NaN or infinity
@@ -102,8 +102,8 @@ def to_object(pairs: list[tuple[Any, Any]]) -> dict[str, Any]:
 def read_scalar(kind: Any, document: Any, is_binary: bool) -> tuple[Any, Exactness]:
     """Converts a parsed JSON value to the scalar or path type ``kind``, as pydantic would.
 
-    Returns the result and how closely the value matched the type. Raises ``ValueError`` if it can't
-    be converted.
+    Returns ``(converted value, exactness of the match)``. Raises ``ValueError`` if the conversion
+    fails.
     """
     given = type(document)
     if given is kind:  # a string may be a better match for another type, such as UUID

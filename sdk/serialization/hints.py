@@ -41,9 +41,10 @@ def has_parameters(function: Callable[..., Any]) -> bool:
 
 
 def is_deferred(hint: Any) -> bool:
-    """Returns whether an annotation uses a name that wasn't defined yet when it was evaluated.
+    """Returns whether an annotation contains a placeholder for an undefined name.
 
-    From Python 3.14 on, ``annotations_of`` represents such names as ``ForwardRef`` objects.
+    On Python 3.14 and later, ``annotations_of`` substitutes a ``ForwardRef`` for any name that
+    isn't defined yet.
     """
     is_placeholder = isinstance(hint, ForwardRef) and getattr(hint, "__owner__", None) is not None
     return is_placeholder or any(map(is_deferred, get_args(hint)))
@@ -74,10 +75,10 @@ def members_of(hint: Any) -> list[Any]:
 
 
 def allowing_any(hint: Any) -> Any:
-    """Rewrites a type for serialization, turning ``object`` into ``Any``.
+    """Replaces ``object`` with ``Any``, and ``Iterable`` with ``list``, in a type annotation.
 
-    It also turns ``Iterable`` into ``list``, because pydantic would produce an iterator that can be
-    read only once. Both rules apply inside lists, dicts, tuples and unions too.
+    Both rules also apply inside lists, dicts, tuples and unions. Without the second rule, pydantic
+    would decode an ``Iterable`` as a single-use iterator.
     """
     if hint is object:
         return Any
@@ -121,7 +122,10 @@ def has_bytes(hint: Any) -> bool:
 
 
 def types_of_fields(hint: Any) -> dict[str, Any]:
-    """Returns the types of a class's fields, with the type variables of generic bases filled in."""
+    """Returns ``{field name: type}`` for a class.
+
+    Type variables are filled in where possible, including those of generic base classes.
+    """
     kind = get_origin(hint) or hint
     found = {**_named_types(kind)}
     for base in reversed(_bases_of(kind)):
@@ -145,7 +149,7 @@ def substitute(hint: Any, arguments: Mapping[Any, Any]) -> Any:
 
 
 def inherited_types(kind: type[Any]) -> dict[str, Any]:
-    """Returns the types of the fields that a class inherits from a generic base, by field name.
+    """Returns ``{field name: type}`` for the fields inherited from a generic base class.
 
     For example, if ``Page`` declares ``items: list[T]``, then a subclass of ``Page[date]`` gives
     ``{"items": list[date]}``.
@@ -195,11 +199,10 @@ def is_pydantic_type(hint: Any) -> bool:
 def check_fields(kind: Any) -> bool:
     """Checks that an attrs class has no required private fields, which msgspec would omit.
 
-    A private field with a default is allowed here. An instance that sets it to anything else is
-    rejected later, because it doesn't round-trip.
+    A private field with a default is allowed. If an instance overrides the default, the round-trip
+    check rejects that instance later.
 
-    This is meant as a predicate for ``has_part``. It always returns False, so that the search goes
-    on to check every nested type.
+    Always returns False, so that ``has_part`` can run this check on every nested type.
 
     Raises:
         LostField: The class has a required private field.

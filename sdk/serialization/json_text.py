@@ -26,11 +26,11 @@ _DECODER = json.JSONDecoder()
 
 
 def to_builtin(value: Any) -> Any:
-    """Converts a value that msgspec can't serialize to an equivalent one that it can.
+    """Converts an unsupported value to an equivalent that msgspec can serialize.
 
-    This handles ``register_type`` classes and subclasses of built-in types. Many libraries have
-    such subclasses: strings in template engines, numbers in numpy, times in pendulum, UUIDs in
-    asyncpg and mappings in SQLAlchemy.
+    This handles classes registered with ``register_type``, and subclasses of built-in types. Many
+    libraries have such subclasses: strings in template engines, numbers in numpy, times in
+    pendulum, UUIDs in asyncpg and mappings in SQLAlchemy.
 
     Raises:
         TypeError: The value can't be converted without loss.
@@ -77,8 +77,8 @@ def to_builtin(value: Any) -> Any:
 def with_all_numbers(value: Any, content: bytes) -> bytes:
     """Returns the JSON for a value, preserving NaN and infinity.
 
-    ``content`` is msgspec's JSON for the value, which has ``null`` in place of those numbers. It is
-    returned unchanged if the value has none of them.
+    ``content`` is msgspec's JSON for ``value``. msgspec writes non-finite numbers as ``null``, so a
+    value that contains any is serialized again. Otherwise, ``content`` is returned unchanged.
     """
     try:
         # MessagePack preserves these numbers, so searching its output is a fast way to find them.
@@ -91,7 +91,11 @@ def with_all_numbers(value: Any, content: bytes) -> bytes:
 
 
 def decode_all_numbers(hint: Any, data: bytes, failure: msgspec.DecodeError) -> Any:
-    """Decodes JSON that msgspec rejected with ``failure``, this time allowing NaN and infinity."""
+    """Decodes JSON with a fallback parser that accepts NaN and infinity.
+
+    Raises ``ValueError`` if the data is malformed or doesn't match ``hint``. For malformed data,
+    the message comes from ``failure``, msgspec's original error.
+    """
     try:
         return msgspec.convert(json.loads(data), hint, str_keys=True, dec_hook=decode_custom)
     except msgspec.ValidationError as error:
@@ -105,7 +109,7 @@ def dump_json(document: Any) -> bytes:
 
 
 def split_object(data: bytes) -> dict[str, bytes]:
-    """Splits a JSON object into a mapping from field names to their serialized values.
+    """Splits a JSON object into ``{field name: serialized value}``.
 
     Raises:
         ValueError: The data isn't a JSON object.
@@ -141,10 +145,10 @@ def join_items(items: list[bytes]) -> bytes:
 
 
 def split_items(content: bytes) -> list[bytes] | None:
-    """Splits a JSON array into its serialized items, or returns None if it isn't an array.
+    """Splits a JSON array into its serialized items.
 
-    If the array has a marker that records how ``bytes`` were written, each item gets a copy. See
-    ``markers``.
+    Returns None if ``content`` isn't an array. If the array has a format marker (see
+    ``markers.py``), the marker is copied to each item.
     """
     marker = marker_of(content)
     try:
@@ -160,10 +164,10 @@ def split_items(content: bytes) -> list[bytes] | None:
 
 
 def mark_items(codec: Codec, item: Codec) -> Codec:
-    """Returns a list codec that encodes and decodes each item separately, using ``item``.
+    """Wraps a list codec so that each element gets its own format marker (see ``markers.py``).
 
-    Each item then has its own marker for how ``bytes`` were written. A single marker for the list
-    wouldn't work, because the server combines the items of batched calls into a new list.
+    ``item`` is the codec for one element. A single marker for the whole list wouldn't work, because
+    the server combines the elements of batched calls into a new list.
     """
 
     def record(value: Any) -> tuple[bytes, Any]:

@@ -1,9 +1,10 @@
-"""Format markers: short byte sequences in a payload that record how it was serialized.
+"""Format markers, which are short byte sequences that record how a payload was serialized.
 
-msgspec writes ``bytes`` as base64, while pydantic writes them as text, and adding one field can
-change which library encodes a type. A payload that contains ``bytes`` therefore records how they
-were written. All markers in JSON are whitespace, which other readers ignore. They can't occur
-inside a string, because JSON escapes tabs there.
+msgspec writes ``bytes`` values as base64, while pydantic writes them as text. Adding one field can
+change which library encodes a type, so the payload has to say which format was used.
+
+Markers in JSON are whitespace, which other parsers ignore. Each contains a tab. JSON escapes tabs
+inside strings, so string contents can't be mistaken for a marker.
 
 Markers are part of the storage format, so their values must never change.
 """
@@ -42,8 +43,8 @@ _PARTS_MAX = 100  # how much of a value is searched for bytes
 def add_marker(content: bytes, marker: bytes) -> bytes:
     """Inserts a whitespace format marker, such as ``BASE64``, at the start of a JSON value.
 
-    In an object or array, it goes after the opening bracket, so that it survives when the value is
-    embedded in a larger one.
+    In an object or array, the marker goes after the opening bracket. This preserves the marker when
+    the value is embedded in a larger document.
     """
     at = content[:1] in _BRACKETS
     return content[:at] + marker + content[at:]
@@ -91,10 +92,10 @@ def with_marker(
 
 
 def with_text_or_base64(codec: Codec, binary: Codec) -> Codec:
-    """Returns a codec that writes ``bytes`` as text, or as base64 if they aren't valid UTF-8.
+    """Returns a codec that writes ``bytes`` as UTF-8 text, falling back to base64.
 
-    ``codec`` handles the text form, and ``binary`` the base64 form. Values are wrapped in a
-    one-item tuple for ``binary``, so it must be a codec for ``tuple[T]`` rather than ``T``.
+    ``codec`` handles the text form of a type ``T``, and ``binary`` handles the base64 form.
+    ``binary`` receives each value in a one-item tuple, and so must be a codec for ``tuple[T]``.
     """
     text = with_marker(codec, TEXT, lambda data: binary.decode(b"[%b]" % data)[0])
 
@@ -118,10 +119,11 @@ def with_text_or_base64(codec: Codec, binary: Codec) -> Codec:
 
 
 def may_have_bytes(value: Any) -> bool:
-    """Returns whether a value's JSON needs a marker for how ``bytes`` are written.
+    """Returns whether a value's JSON needs a ``bytes`` format marker.
 
-    It does if the value contains ``bytes``, is too large to search, or is None. Other values stay
-    unmarked, so that they remain readable if ``bytes`` is later removed from their type.
+    A marker is needed if the value contains ``bytes``, is too large to search, or is None. Other
+    values stay unmarked, so that they remain readable if ``bytes`` is later removed from their
+    type.
     """
     if value is None:
         return True

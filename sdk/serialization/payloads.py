@@ -1,7 +1,9 @@
-"""The interface for payload codecs, such as encryption, and the text form of encoded values.
+"""Defines the ``PayloadCodec`` interface, and a text format for a codec's output.
 
-Errors and stream messages must be text, so they store an encoded value as a token such as
-``[encoded ValueError at shop.py:12: BASE64]``. The label before the colon is only informational.
+A codec transforms payloads, for example by encrypting them.
+
+Errors and stream messages must be text, so their encoded bytes are stored as a token such as
+``[encoded ValueError at shop.py:12: BASE64]``. The label before the base64 is only informational.
 """
 
 import re
@@ -47,12 +49,12 @@ def decode_text(text: str, codec: PayloadCodec | None) -> str:
 
         reason = decode_text(event["data"]["failure"]["message"], codec)
 
-    Clients and handlers do this automatically. Use it for text from a hook's event, the admin API
-    or SQL. A stream message decodes to JSON text.
+    Clients and handlers decode text automatically. Use this function for text from a hook's event,
+    the admin API or SQL. A stream message decodes to JSON text.
 
     Args:
         text: The text to decode. Anything that the codec can't decode is left unchanged.
-        codec: The codec that encoded the text, or None to return it as it is.
+        codec: The codec that encoded the text. If None, the text is returned unchanged.
     """
     if codec is None:
         return text

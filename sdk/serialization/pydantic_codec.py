@@ -110,7 +110,7 @@ def _codec_of(adapter: Any) -> Codec:
 
 
 def _with_bytes(hint: Any, codec: Codec) -> Codec:
-    """Returns a codec that writes ``bytes`` as text, or as base64 if they aren't valid UTF-8."""
+    """Extends ``codec`` to fall back to base64 for ``bytes`` that aren't valid UTF-8."""
     config = pydantic.ConfigDict(ser_json_bytes="base64", val_json_bytes="base64")
     binary = _codec_of(read_all(new_adapter(tuple[hint], config), config))
     settings = getattr(hint, "model_config", config)  # a model's own config takes precedence
@@ -143,7 +143,7 @@ def _make_adapter(hint: Any) -> Any:
 
 @cache
 def _schema_generator() -> Any:
-    """Returns a schema generator that silently omits defaults that aren't JSON-serializable."""
+    """Returns a JSON schema generator that silently omits unserializable defaults."""
     from pydantic.json_schema import GenerateJsonSchema  # only programs with handlers need it
 
     ignored = {"skipped-choice", "non-serializable-default"}
@@ -166,7 +166,10 @@ def _find_schema(adapter: Any) -> dict[str, Any] | None:
 
 
 def _explained(contents: Iterator[bytes]) -> Iterator[bytes]:
-    """Yields from ``contents``, rewording pydantic's error for non-UTF-8 bytes to suggest a fix."""
+    """Yields from ``contents``, and makes pydantic's error for non-UTF-8 bytes more helpful.
+
+    The error is raised again as a ``ValueError`` that suggests a fix.
+    """
     try:
         yield from contents
     except pydantic_core.PydanticSerializationError as failure:
@@ -192,7 +195,7 @@ def _is_object(schema: dict[str, Any]) -> bool:
 
 
 def _has_default(schema: dict[str, Any]) -> bool:
-    """Returns whether a schema describes a model field that has a default, and so may be unset."""
+    """Returns whether a schema describes a model field with a default value."""
     return bool(schema["type"] == "model-field" and schema["schema"]["type"] == "default")
 
 
@@ -210,9 +213,10 @@ def _reveal(value: Any) -> Any:
 
 
 def _has_secret(schema: Any) -> bool:
-    """Returns whether a type has a field, such as a ``SecretStr``, that is written as asterisks.
+    """Returns whether a schema contains a secret type, such as ``SecretStr``.
 
-    Fields covered by a custom serializer don't count, because it may write their real values.
+    pydantic writes secrets as asterisks. A field with a custom serializer doesn't count, because
+    the serializer may write the real value.
     """
     if isinstance(schema, dict):
         written = schema.get("serialization")

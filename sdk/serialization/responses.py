@@ -27,7 +27,7 @@ _RECORDED = "_is_recorded_by_perdure"
 class _Head(msgspec.Struct, omit_defaults=True):
     """The stored form of an HTTP response's status, headers and other metadata.
 
-    Most fields are optional, because a response that a test builds by hand may not have them.
+    Most fields are optional, because responses constructed in tests may lack them.
     """
 
     library: _Library

@@ -48,9 +48,9 @@ class Difference(NamedTuple):
 
     @property
     def is_json_form(self) -> bool:
-        """True if the value was reduced to plain JSON, because no type is declared for it.
+        """True if the value was reduced to plain JSON for lack of a declared type.
 
-        For example, a date becomes a string, and so do the keys of a ``dict``.
+        For example, dates and integer ``dict`` keys become strings.
         """
         if isinstance(self.was, dict) and type(self.now) is dict:
             is_text = all(type(key) is str for key in self.now)  # otherwise a type is declared
@@ -70,11 +70,17 @@ def make_record(
     decode: Callable[[bytes], Any],
     has_both: Callable[[Difference], bool],
 ) -> Callable[[Any], tuple[bytes, Any]]:
-    """Builds a ``Codec.record`` function, which serializes a value and checks that it round-trips.
+    """Builds a ``Codec.record`` function, which serializes a value and verifies the round trip.
 
-    The fast path, ``write`` followed by ``read``, gives back an equal value in almost all cases. If
-    it doesn't, ``record`` tries each alternative serialization that ``contents`` yields, and uses
-    the first that passes ``check_same``. ``decode`` and ``has_both`` are passed on to that check.
+    The function returns ``(serialized bytes, decoded value)``.
+
+    Args:
+        write: Serializes a value on the fast path, which almost always suffices.
+        read: Deserializes a value on the fast path.
+        contents: Yields alternative serializations to try if the fast path fails or changes the
+            value. The first one to pass ``check_same`` is used.
+        decode: Deserializes an alternative.
+        has_both: Detects ambiguous unions (see ``check_same``).
     """
 
     def record(value: Any) -> tuple[bytes, Any]:
@@ -103,17 +109,17 @@ def check_same(
     decode: Callable[[bytes], Any],
     has_both: Callable[[Difference], bool],
 ) -> Any:
-    """Checks that ``content`` decodes to the equivalent of ``value``, and returns the result.
+    """Decodes ``content``, and checks that the result is equivalent to ``value``.
 
-    The decoded value may differ from the original in these ways:
+    Returns the decoded value, which may differ from the original in these ways:
 
-    - A value with no declared type may be reduced to plain JSON, so that a date becomes a string.
+    - A value with no declared type may be reduced to plain JSON (a date becomes a string).
       Strict mode, which is used in development and tests, rejects this.
-    - A value may be converted to its declared type, so that a string becomes a date.
-    - A sequence may become another kind of sequence, so that a tuple becomes a list.
+    - A value may be converted to its declared type (a string becomes a date).
+    - A sequence may become another kind of sequence (a tuple becomes a list).
 
-    None of these is allowed if the annotation includes both the old and the new type, as in ``date
-    | str``. ``has_both`` tests a difference for that.
+    No difference is allowed if the annotation includes both the old and the new type, as
+    ``date | str`` does. ``has_both`` must return True for such a difference.
 
     Raises:
         ValueError: The value doesn't round-trip. The message explains what would be lost.
@@ -209,7 +215,10 @@ def _parts(was: Any, now: Any) -> Iterable[tuple[Any, Any, str]] | None:
 
 @lru_cache(maxsize=4096)
 def field_names(kind: Any) -> tuple[str, ...] | None:
-    """Returns the field names of a dataclass, struct, model or attrs class, and otherwise None."""
+    """Returns the field names of a dataclass, msgspec struct, pydantic model or attrs class.
+
+    Returns None for any other type.
+    """
     if hasattr(kind, "__pydantic_extra__"):  # a model, which may have fields that aren't declared
         return (*kind.model_fields, "__pydantic_extra__")
     if hasattr(kind, "__attrs_attrs__"):

@@ -1,4 +1,4 @@
-"""Patches pydantic's core schemas, so that it can read back everything that it writes.
+"""Patches pydantic's core schemas so that serialized values can be read back.
 
 Without these patches, pydantic:
 
@@ -47,7 +47,7 @@ _VALUES = ("default", "metadata", "serialization")
 
 
 def new_adapter(hint: Any, config: Any = None) -> Any:
-    """Returns a pydantic ``TypeAdapter`` that also supports registered types."""
+    """Returns a pydantic ``TypeAdapter`` with support for classes passed to ``register_type``."""
     if not has_custom_type(hint):
         return TypeAdapter(hint, config=config)
     config = {**(config or {}), "arbitrary_types_allowed": True}
@@ -61,7 +61,10 @@ def new_adapter(hint: Any, config: Any = None) -> Any:
 
 
 def read_all(adapter: Any, config: Any = None) -> Any:
-    """Patches a pydantic ``TypeAdapter`` in place so that its values round-trip, and returns it."""
+    """Patches a pydantic ``TypeAdapter`` so that it can read back its own output.
+
+    The adapter is modified in place and returned.
+    """
     schema = adapter.core_schema
     if has_part(schema, _missing_types):
         schema = adapter.core_schema = change_parts(schema, lambda part: part)
@@ -129,10 +132,10 @@ def is_iterable(schema: dict[str, Any]) -> bool:
 
 
 def json_forms(schema: dict[str, Any]) -> list[tuple[Any, Any]]:
-    """Returns ``(JSON value, member)`` pairs for looking up the members of an enum or ``Literal``.
+    """Returns ``(JSON value, member)`` pairs for an enum or ``Literal``.
 
-    A member usually appears twice, because it may be serialized differently as a ``dict`` key, for
-    example as ``"1"`` instead of ``1``.
+    Each member usually has two pairs: one for its form as a value, such as ``1``, and one for its
+    form as a ``dict`` key, such as ``"1"``.
     """
     found = list[tuple[Any, Any]]()
     for member in _members(schema):
@@ -144,7 +147,7 @@ def json_forms(schema: dict[str, Any]) -> list[tuple[Any, Any]]:
 
 
 def read_iterators(value: Any) -> Any:
-    """Replaces the iterators nested in ``value`` with lists, so they can be read more than once.
+    """Replaces the single-use iterators nested in ``value`` with lists.
 
     Lists, dicts and dataclass-like objects are searched and modified in place. Returns ``value``,
     or a list if ``value`` is itself an iterator.
@@ -197,7 +200,7 @@ def _may_read_null(schema: dict[str, Any]) -> bool:
 
 
 def _with_forms(schema: dict[str, Any]) -> Any:
-    """Patches a schema node so that pydantic can read back the values that it writes.
+    """Patches one schema node so that serialized values can be read back.
 
     Nodes that don't need a patch (see ``_is_unread``) are returned unchanged.
     """
@@ -215,10 +218,10 @@ def _with_forms(schema: dict[str, Any]) -> Any:
 
 
 def _with_custom_type(schema: dict[str, Any]) -> Any:
-    """Makes the schema node for a ``register_type`` class use the class's registered conversions.
+    """Patches a schema node to use the conversions given to ``register_type``.
 
-    By default, pydantic only runs an ``isinstance`` check on classes that it doesn't know. Other
-    nodes are returned unchanged.
+    Without this patch, pydantic would only run an ``isinstance`` check. A node that doesn't
+    describe a registered class is returned unchanged.
     """
     custom = find_custom_type(schema["cls"]) if schema["type"] == "is-instance" else None
     if custom is None:
@@ -239,13 +242,13 @@ def _with_custom_type(schema: dict[str, Any]) -> Any:
 
 
 def _missing_types(schema: dict[str, Any]) -> dict[str, Any]:
-    """Returns the types of the fields that a schema's class inherits from a generic base.
+    """Returns the inherited field types that pydantic left out of a schema, by field name.
 
-    If a class derives from ``Page[date]``, for example, pydantic omits ``date`` from its schema.
+    For example, if a class derives from ``Page[date]``, pydantic loses the type ``date``.
 
     Raises:
-        LostField: The types can't be recovered, because they depend on the class's own type
-            arguments, and pydantic keeps only the names of those.
+        LostField: An inherited field depends on the subclass's own type arguments. pydantic keeps
+            only the names of those arguments, so the field's type can't be recovered.
     """
     kind: Any = schema.get("cls") if schema["type"] in _CLASSES else None
     found = {} if kind is None else inherited_types(kind)

@@ -140,7 +140,9 @@ class Signature(NamedTuple):
         return self.decode_each(found)
 
     def decode_each(self, found: Mapping[str, bytes]) -> dict[str, Any]:
-        """Decodes a mapping of parameter names to serialized values into keyword arguments.
+        """Decodes individually serialized arguments into keyword arguments for the handler.
+
+        ``found`` maps each parameter name to a serialized value.
 
         Raises:
             TerminalError: A required argument is missing, or an argument is invalid.
@@ -156,17 +158,17 @@ class Signature(NamedTuple):
         return values
 
     def complete(self, given: dict[str, Any]) -> dict[str, Any]:
-        """Returns the ``given`` arguments, with omitted mutable defaults filled in as fresh copies.
+        """Returns the ``given`` arguments, plus a fresh copy of each mutable default that applies.
 
         Without the copies, changes to a default such as ``[]`` would leak into other invocations.
         """
         return {**copy_value(self.defaults), **given} if self.defaults else given
 
     def input_rules(self) -> dict[str, Any] | None:
-        """Describes the handler's input for the discovery document, or returns None if it has none.
+        """Describes the handler's request body for service discovery.
 
-        The description tells the server whether a body is required, and gives its content type and
-        JSON schema.
+        The description gives the content type and JSON schema, and says whether a body is required.
+        Returns None if the handler takes no arguments.
         """
         if self.content_type is None:
             return None
@@ -177,7 +179,10 @@ class Signature(NamedTuple):
         return rules if schema is None else {**rules, "jsonSchema": schema}
 
     def schema(self) -> dict[str, Any] | None:
-        """Returns the JSON schema of the payload."""
+        """Returns the JSON schema of the payload.
+
+        Returns None if the handler takes no arguments, or if its only argument has no schema.
+        """
         if not self.arguments:
             return None
         if len(self.arguments) == 1:
@@ -248,11 +253,11 @@ def encode_result(codec: Codec, function: Callable[..., Any], result: Any) -> by
     """Serializes a handler's return value.
 
     In development and tests, a result is rejected if it doesn't match its annotation or would be
-    deserialized as another type. In production it is accepted, because callers in other languages
-    can still read it.
+    deserialized as another type. Production accepts such results, because callers in other
+    languages can still read them.
 
-    Other payloads mark the unset fields of pydantic models with tabs (see ``unset_fields``).
-    Results leave those out, because they are often shown to people.
+    Results are often shown to people, so they omit the tabs that mark unset pydantic fields (see
+    ``unset_fields.py``).
 
     Raises:
         TypeError: The result can't be serialized.
@@ -333,8 +338,8 @@ def _innermost(function: Callable[..., Any]) -> Callable[..., Any]:
 def advise(function: Callable[..., Any], advice: str) -> str:
     """Chooses the fix to suggest in an error message about ``function``.
 
-    This is ``advice`` if the function is the user's own. Users can't edit a library's function, so
-    they are told to wrap it instead.
+    Returns ``advice`` if the user wrote the function. A library function can't be edited, so the
+    suggestion in that case is to wrap the call.
     """
     code = getattr(inspect.unwrap(function), "__code__", None)
     if code is not None and is_users(code.co_filename):

@@ -3,8 +3,9 @@
 msgspec encodes dataclasses, TypedDicts, structs, unions, enums and dates. Plain ``bytes`` are
 stored unchanged.
 
-pydantic encodes the whole value if its type contains a pydantic model or field, a path, or a union
-of dataclasses. If pydantic isn't installed, ``fallback_codec`` handles the last two.
+pydantic takes over the whole value if the type contains a pydantic model or field, a path, or a
+union of dataclasses. If pydantic isn't installed, ``fallback_codec.py`` handles paths and unions of
+dataclasses.
 """
 
 import inspect
@@ -104,7 +105,8 @@ def _make(hint: Any) -> Codec:
 def field_codec(hint: Any) -> Codec:
     """Returns the codec for a value that will be embedded in a JSON object.
 
-    Unlike ``type_codec``, it must produce JSON even for plain ``bytes``, which it writes as base64.
+    The codec always produces JSON. Plain ``bytes`` therefore become a base64 string, whereas
+    ``type_codec`` leaves them unchanged.
     """
     if hint is bytes:
         return _json_codec(hint)._replace(decode=_read_bytes)
@@ -144,10 +146,11 @@ def _json_codec(hint: Any) -> Codec:
 
 
 def with_defaults(value: Any) -> Any:
-    """Stores default field values in the ``__dict__`` of every dataclass nested in ``value``.
+    """Turns the defaults of decoded dataclasses into instance attributes.
 
-    If a field is missing from the JSON, msgspec leaves its default as a class attribute, and would
-    then omit the field when serializing. ``value`` is modified in place and returned.
+    msgspec doesn't assign a field that is missing from the JSON, so the default is only a class
+    attribute. Serializing the instance again would omit that field. ``value`` is searched
+    recursively, modified in place and returned.
     """
     kind: Any = type(value)
     parts: Iterable[Any]
@@ -187,8 +190,8 @@ def _record_bytes(value: Any) -> tuple[bytes, bytes]:
 def _read_bytes(data: bytes) -> bytes:
     """Decodes ``bytes`` from a JSON string that contains base64.
 
-    Earlier releases may have recorded another JSON value, such as an object, which is returned as
-    raw JSON.
+    Earlier releases may have recorded another kind of JSON value, such as an object. Such data is
+    returned unchanged.
     """
     if not data.startswith((b'"', BASE64)) and data != b"null":
         return data
@@ -197,9 +200,10 @@ def _read_bytes(data: bytes) -> bytes:
 
 
 def _read_plain(data: bytes) -> bytes:
-    """Decodes a payload whose declared type is ``bytes``, which normally means returning it as is.
+    """Decodes a payload whose declared type is ``bytes``.
 
-    If the type was ``bytes | None`` when the payload was stored, it is decoded from base64 JSON.
+    The payload is normally returned unchanged. However, a payload stored under an earlier ``bytes |
+    None`` annotation is a base64 JSON string, and has to be decoded.
     """
     if not data.startswith(_OPTIONAL):
         return data
@@ -234,7 +238,10 @@ def _extended_codec(hint: Any) -> Codec:
 
 
 def _decode_extended(hint: Any, data: bytes) -> Any:
-    """Decodes a value that was stored in pydantic's format, for a type that now uses msgspec."""
+    """Decodes a payload that was stored in pydantic's format.
+
+    This is needed when a change to a type has switched its serializer from pydantic to msgspec.
+    """
     try:
         codec = _pydantic_codec(hint)
     except (ImportError, TypeError):

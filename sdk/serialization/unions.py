@@ -13,11 +13,11 @@ _NONE: Schema = {"type": "none"}
 
 
 def is_ambiguous(schema: Schema, lost: Difference) -> bool:
-    """Returns whether an ambiguous union explains the round-trip difference ``lost``.
+    """Returns whether an ambiguous union caused a value to change during a round trip.
 
-    That is the case if the value matched one member of the union, but was deserialized as another.
-    A value that matches no member, such as a string for ``datetime | None``, isn't ambiguous: it is
-    simply converted to the declared type.
+    ``lost`` describes the change. A union is ambiguous if the value matched one member but was
+    deserialized as another. A value that matches no member doesn't count. For example, a string
+    given for ``datetime | None`` is simply converted to the declared type.
     """
     known = {each["ref"]: each for each in schema.get("definitions", ())}
     members = list(_members(schema, known))

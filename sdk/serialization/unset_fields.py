@@ -42,9 +42,9 @@ def mark_unset(codec: Codec, write_given: Callable[[Any], bytes]) -> Codec:
 
 
 def add_marks(value: Any, content: bytes) -> bytes:
-    """Marks the unset fields of pydantic models in ``content``, which is the JSON for ``value``.
+    """Returns a copy of ``content`` with the unset pydantic fields marked.
 
-    Returns a copy of the JSON with a tab after the name of each unset field.
+    ``content`` is the JSON for ``value``. The mark is a tab after the field's name.
     """
     document = json.loads(content.decode())
     for model, written, names in [*_find_models(value, document)]:
@@ -61,10 +61,11 @@ def without_marks(content: bytes) -> bytes:
 
 
 def _unset(value: Any, content: bytes) -> Any:
-    """Restores which fields are unset in a ``value`` that has been decoded from ``content``.
+    """Restores the unset status of pydantic fields after decoding.
 
-    pydantic considers every field in the JSON to be set, so this removes the marked ones from each
-    model's ``model_fields_set``. ``value`` is modified in place and returned.
+    ``value`` was decoded from the JSON in ``content``. pydantic treats every decoded field as set,
+    so this removes the marked fields from each model's ``model_fields_set``. ``value`` is modified
+    in place and returned.
     """
     if UNSET_FIELD in content:
         document = json.loads(content.decode().replace(UNSET_FIELD.decode(), f'{_UNSET}":'))
@@ -75,7 +76,10 @@ def _unset(value: Any, content: bytes) -> Any:
 
 
 def _find_models(value: Any, document: Any) -> Iterator[tuple[Any, dict[str, Any], dict[str, str]]]:
-    """Yields each model in a value, with its JSON object and a map from keys to field names."""
+    """Pairs each pydantic model in ``value`` with the matching JSON object in ``document``.
+
+    Yields ``(model, JSON object, {JSON key: field name})``.
+    """
     pairs = [(value, document)]
     for part, written in pairs:
         if not isinstance(written, list | dict):
@@ -99,7 +103,10 @@ def _find_models(value: Any, document: Any) -> Iterator[tuple[Any, dict[str, Any
 
 @lru_cache(maxsize=4096)
 def _find_names(kind: Any, keys: tuple[str, ...]) -> dict[str, str]:
-    """Maps the keys of a JSON object to the names of the class's fields."""
+    """Returns ``{JSON key: field name}`` for the class ``kind``.
+
+    Aliases are resolved, and unknown keys are left out.
+    """
     fields = getattr(kind, "model_fields", {})
     aliases = {each.serialization_alias: name for name, each in fields.items()}
     names = aliases | {name: name for name in field_names(kind) or ()}

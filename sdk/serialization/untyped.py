@@ -81,12 +81,12 @@ _ENCODE_ALL = msgspec.json.Encoder(enc_hook=_to_plain_json).encode
 
 
 def signal_codec(hint: Any) -> Codec:
-    """Returns the codec that decodes a signal or awakeable as the type declared by its receiver.
+    """Returns the codec for receiving a signal or awakeable as the type ``hint``.
 
-    It is the counterpart of ``encode_untyped``, which the sender uses.
+    The codec decodes what the sender wrote with ``encode_untyped``.
 
     Raises:
-        TypeError: The type is a union of ``bytes`` and another type, which is ambiguous.
+        TypeError: ``hint`` is an ambiguous union of ``bytes`` and a type other than None.
     """
     if type(hint) is type and hint not in _PLAIN:
         return type_codec(hint)

@@ -1,9 +1,8 @@
 """Determines the effective signature of decorated handlers and other callables.
 
-A decorator may supply some arguments itself, as in ``function(database, *args, **kwargs)``, and
-callers then don't send them. They still appear in the wrapper's signature, though, because
-``functools.wraps`` takes it from the wrapped function. This module finds such arguments by reading
-the wrapper's source.
+A decorator may supply some arguments itself, as in ``function(database, *args, **kwargs)``. Callers
+don't send those arguments, but ``functools.wraps`` still makes them appear in the wrapper's
+signature. This module finds such arguments by reading the wrapper's source.
 """
 
 import ast
@@ -57,9 +56,9 @@ def find_passed(function: Callable[..., Any]) -> set[str]:
 
 
 def _find_passed_by(wrapper: Callable[..., Any], names: list[str]) -> set[str]:
-    """Returns the parameters that a decorator's wrapper fills in itself.
+    """Returns the names of the arguments that one decorator's wrapper supplies.
 
-    ``names`` lists the parameters of the function that it wraps.
+    ``names`` lists the parameters of the wrapped function.
     """
     parameters = inspect.signature(wrapper, follow_wrapped=False).parameters.values()
     own = {each.name for each in parameters}

@@ -35,8 +35,8 @@ class App:
 
         app = App(shop, Stock, codec=codec)
 
-    You only need one to select services or to set the options below. It is also an ASGI
-    application, so you can serve it with ``uvicorn shop:app``.
+    You only need an ``App`` to select services or to set the options below. An ``App`` is also an
+    ASGI application, so you can serve it with ``uvicorn shop:app``.
 
     Args:
         services: The services, objects and workflows to serve. Defaults to everything that the
@@ -49,7 +49,8 @@ class App:
             ``"authenticated"`` requires credentials with the ``inspect`` permission, or the
             server's local socket. ``"open"`` also admits anyone who can reach an open admin port,
             and ``"off"`` admits nobody. Defaults to the ``PERDURE_INSPECTION`` environment
-            variable, and otherwise to ``"authenticated"``, or ``"open"`` under ``perdure dev``.
+            variable. If the variable isn't set, the default is ``"open"`` under ``perdure dev``
+            and ``"authenticated"`` elsewhere.
     """
 
     def __init__(
@@ -128,7 +129,7 @@ class App:
     def discover(self, accept: str, *, is_streaming: bool) -> tuple[str, bytes]:
         """Builds the discovery document, which describes the application's services to the server.
 
-        Returns its content type and body. ``accept`` is the request's ``Accept`` header, which
+        Returns ``(content type, body)``. ``accept`` is the request's ``Accept`` header, which
         selects the format version.
         """
         codec = self.payloads.codec
@@ -148,7 +149,7 @@ class App:
     ) -> Invocation:
         """Creates the ``Invocation`` that runs one attempt of ``handler``.
 
-        The caller must feed it the bytes received from the server. It writes its replies to
+        The caller must pass the server's bytes to ``Invocation.feed``. Replies are written to
         ``output``.
         """
         main: Callable[[Invocation], Coroutine[Any, Any, bytes]] = partial(handler.run)
@@ -167,7 +168,11 @@ def find_app(module: Any) -> App:
 
 
 def _choose_inspection_policy(argument: InspectionPolicy | None) -> InspectionPolicy | None:
-    """Returns the inspection policy set by ``argument`` or ``PERDURE_INSPECTION``, if any."""
+    """Returns the configured inspection policy, or None if there is none.
+
+    ``argument`` takes precedence over the ``PERDURE_INSPECTION`` environment variable. An unknown
+    policy raises ``ValueError``.
+    """
     name = "inspection" if argument is not None else _INSPECTION_VARIABLE
     policy = argument if argument is not None else os.environ.get(name) or None
     if policy not in (None, *get_args(InspectionPolicy)):

@@ -1,7 +1,7 @@
-"""Serves an ``App`` in an ASGI server such as uvicorn, or mounted in FastAPI or Django.
+"""Serves an ``App`` through ASGI, for use with uvicorn, FastAPI, Django and the like.
 
-Over HTTP/2, an invocation can exchange messages with the perdure server while it runs. Over
-HTTP/1.1 it can't, so it suspends whenever it needs a reply, and resumes in a new request.
+Over HTTP/2, a running invocation can exchange messages with the perdure server. Over HTTP/1.1, the
+invocation suspends whenever it needs a reply, and resumes in a new request.
 """
 
 import asyncio

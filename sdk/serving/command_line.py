@@ -55,7 +55,7 @@ _FAILED, _INTERRUPTED = 1, 130
 
 
 class _Formatter(argparse.ArgumentDefaultsHelpFormatter):
-    """A ``--help`` formatter that matches the server's commands, and omits "(default: None)"."""
+    """Formats ``--help`` in the style of the server's commands, omitting "(default: None)"."""
 
     def _get_help_string(self, action: argparse.Action) -> str | None:
         return action.help if action.default is None else super()._get_help_string(action)
@@ -439,7 +439,10 @@ def _limit_freezes(link: SupervisorLink, exchange: Exchange) -> None:
 
 
 async def _serve_connections(options: argparse.Namespace, link: SupervisorLink) -> None:
-    """Runs a worker that serves connections accepted by its supervisor on the shared port."""
+    """Runs one of several workers that share a port.
+
+    The supervisor process accepts the connections, and passes them to this worker through ``link``.
+    """
     app = _load(options)
     stopped, endpoint = _watch_signals(), _make_endpoint(app, options, SERVICE_WORKER_STREAMS_MAX)
     opening = set[asyncio.Task[None]]()

@@ -59,7 +59,7 @@ _NOT_FOUND, _SERVER_ERROR = 404, 500
 
 
 class Program(msgspec.Struct, frozen=True, kw_only=True):
-    """The name, version and options with which a worker registers its code with the server."""
+    """The name, version and options under which a worker registers its code."""
 
     name: str
     version: str
@@ -75,9 +75,10 @@ class Connector:
     Args:
         url: An ``http:`` or ``https:`` URL, or ``unix:`` followed by a path.
         report: Called with a log level and a message whenever the state of the connection changes.
-        is_beside: Whether the server started this process, and so does most of the logging itself.
-        isolation: Set for an isolated worker, which joins an existing deployment and receives only
-            the attempts that are addressed to it.
+        is_beside: Whether the server started this worker. If so, the server does most of the
+            logging.
+        isolation: Makes this an isolated worker. Such a worker joins an existing deployment, and
+            runs only explicitly assigned attempts.
     """
 
     def __init__(
@@ -135,11 +136,11 @@ class Connector:
             self._set_nodes([_ANY])
 
     def _on_drain(self, is_draining: bool) -> None:
-        """Updates the connections when the worker is shutting down.
+        """Handles the start or end of the worker's graceful shutdown.
 
-        The existing connections accept no more requests. While ``is_draining`` is true, new ones
-        are opened so that the server can still reach the running steps, to kill them or attach a
-        new attempt. Otherwise, the worker stops reconnecting.
+        At the start (``is_draining`` is true), the existing connections stop accepting requests.
+        Replacements are opened while steps are running, so that the server can still kill those
+        steps or attach a new attempt. At the end, the worker stops reconnecting.
         """
         self._is_draining = True
         self._connections = {}
@@ -268,10 +269,10 @@ class Connector:
         self._report(logging.WARNING, line)
 
     async def _register(self) -> None:
-        """Registers the program's services with the server, and stores the ID of the deployment.
+        """Registers the program's services with the server, and stores the deployment ID.
 
-        This is safe to repeat for a version that the server already knows. It reports a warning for
-        each service that still belongs to another program.
+        Registering the same version again is safe. A warning is reported for each service that
+        still belongs to another program.
         """
         version, only = self._program.version, self._program.only
         if only:
@@ -312,7 +313,7 @@ class Connector:
 def _has_capacity(connection: "ServerConnection") -> bool:
     """Returns whether a connection has plenty of room for more requests.
 
-    It must be below half of each of its limits: concurrent streams, total requests and resets.
+    Concurrent streams, total requests and stream resets must each be below half their limit.
     """
     return (
         len(connection.exchanges) < limits.STREAMS_PER_CONNECTION_MAX // 2

@@ -1,6 +1,6 @@
-"""The SDK's built-in HTTP server, through which the perdure server discovers and invokes handlers.
+"""The SDK's built-in HTTP endpoint, which lets the perdure server discover and invoke handlers.
 
-It speaks HTTP/1.1 and HTTP/2 on the same port, so no separate web server is needed.
+The endpoint speaks HTTP/1.1 and HTTP/2 on the same port, so no separate web server is needed.
 """
 
 import asyncio
@@ -132,14 +132,15 @@ class Endpoint:
         return InspectionRoute(cast("App", self._app), self._clock, is_worker=self.is_worker)
 
     async def listen(self, host: str, port: int) -> int:
-        """Starts serving, and returns the actual port, which is useful if ``port`` is 0."""
+        """Starts serving, and returns the bound port. If ``port`` is 0, a free port is chosen."""
         return await self.server.listen(host, port)
 
     async def aclose(self, grace_s: float) -> None:
-        """Stops accepting requests, suspends waiting handlers, and lets running steps finish.
+        """Shuts down the endpoint gracefully.
 
-        Steps get ``grace_s`` seconds. The server immediately retries any that are still running
-        after that.
+        The endpoint stops accepting requests and suspends waiting handlers. Running steps get
+        ``grace_s`` seconds to finish. The perdure server then immediately retries any unfinished
+        ones.
         """
         self._is_stopping = True
         server: HttpServer | None = vars(self).get("server")
@@ -191,7 +192,7 @@ class Endpoint:
         return drained
 
     async def _wait_for_attempts_in_transit(self, drained: "list[ServerConnection]") -> None:
-        """Waits briefly for attempts that the server sent before it learned of the shutdown."""
+        """Waits briefly for attempts that were already in transit when the shutdown began."""
         with suppress(TimeoutError):
             async with asyncio.timeout(_CLOSE_S):
                 while any(each.may_get_streams for each in drained):  # noqa: ASYNC110
@@ -222,7 +223,7 @@ class Endpoint:
             self._is_idle.set()
 
     def watch(self, attempt: "_Attempt") -> None:
-        """Schedules periodic calls to ``attempt.check_progress``, until that returns False."""
+        """Schedules periodic calls to ``attempt.check_progress``, until a call returns False."""
         self._watched[attempt] = None
         if not self._is_check_due:
             self._is_check_due = True
@@ -287,10 +288,10 @@ class Endpoint:
             )
 
     def _answer_about_steps(self, exchange: Exchange, path: str) -> None:
-        """Handles the server's requests about the steps that are running in this worker.
+        """Handles a request from the server about this worker's running steps.
 
-        ``CLAIMS_PATH`` lists the IDs of their invocations, and ``STOP_PATH`` stops the steps of one
-        invocation.
+        A request to ``CLAIMS_PATH`` returns the IDs of the invocations with steps here. A request
+        to ``STOP_PATH`` stops one invocation's steps.
         """
         registry = self._app.live_steps
         if path == CLAIMS_PATH:
@@ -302,7 +303,7 @@ class Endpoint:
             exchange.respond(200, [], b"")
 
     def _move_steps(self, exchange: Exchange, path: str) -> None:
-        """Handles the requests that move queued steps between workers. See ``step_moves``."""
+        """Handles the requests that move queued steps between workers (see ``step_moves.py``)."""
         from perdure.sdk.serving.step_moves import Reservations, recall  # rarely needed
 
         if self._reservations is None:
@@ -331,7 +332,11 @@ class Endpoint:
         return False
 
     def _describe(self, exchange: Exchange) -> None:
-        """Responds with the discovery document."""
+        """Responds with the discovery document, which lists the services and their handlers.
+
+        Responds with an error if the document can't be built, or if ``sticky=True`` is used outside
+        a connected worker.
+        """
         if not self.is_worker and (sticky := find_sticky(self._app.services.values())):
             reason = f"{sticky} has sticky=True, which needs a worker: use `perdure run --connect`"
             _refuse(exchange, 422, reason)  # a server can't choose among the hosts at an address
@@ -358,7 +363,10 @@ class Endpoint:
                 exchange.stream_body(attempt.on_streamed_data, attempt.on_end)
 
     def _is_refused(self, exchange: Exchange, path: str) -> bool:
-        """Responds with 401 and returns True if a required signature is missing or invalid."""
+        """Checks a request's signature, and returns whether the request was rejected.
+
+        If a required signature is missing or invalid, this responds with 401.
+        """
         if self._app.verifier is None:
             return False
         mount = path.rfind(_INVOKE if _INVOKE in path else _DISCOVER)
@@ -401,7 +409,7 @@ class Endpoint:
 class _Attempt:
     """Connects an ``Invocation`` to the HTTP request that started it.
 
-    It feeds the request body to the invocation, and acts as its ``Output`` by writing to the
+    The request body is fed to the invocation, and the invocation's output is written to the
     response.
     """
 
@@ -443,9 +451,10 @@ class _Attempt:
         self.invocation.resume_writing()
 
     def check_progress(self) -> bool:
-        """Tells the server which steps are running and, if the handler is idle, what it awaits.
+        """Reports the attempt's progress to the server.
 
-        The endpoint calls this every 100 ms, for as long as it returns True.
+        The report lists the running steps. For an idle handler, it also says what the handler is
+        waiting for. Returns True if the endpoint should call this again in 100 ms.
         """
         if self._is_closed:
             return False
@@ -484,7 +493,7 @@ class _Attempt:
 
 @lru_cache(maxsize=64)
 def protocol_version(content_type: str) -> int | None:
-    """Returns the protocol version for a request's content type, or None if it is unsupported."""
+    """Returns the protocol version named by a content type, or None if unsupported."""
     for version in range(PROTOCOL_MIN, PROTOCOL_MAX + 1):
         if content_type == INVOCATION_TYPE.format(version):
             return version
