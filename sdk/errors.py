@@ -131,8 +131,9 @@ class OriginalError(NamedTuple):
 class StepFailed(TerminalError):
     """Raised in a handler when one of its steps has failed permanently.
 
-    This happens when the step runs out of attempts, or raises an exception listed in ``final``. You
-    can catch it like any other exception. If you don't, it fails the invocation.
+    This happens when the step runs out of attempts, or raises an exception listed in the step's
+    ``final`` option. You can catch ``StepFailed`` like any other exception. If you don't, the
+    invocation fails.
 
         try:
             await charge(card, cents)
@@ -141,9 +142,9 @@ class StepFailed(TerminalError):
                 return error.exception_message
             raise
 
-    The original exception isn't available, because a replay doesn't run the step. The properties
-    describe it instead. They are empty if the step crashed its worker, or failed under release
-    0.6.0 or earlier.
+    A replay doesn't run the step, so the original exception object isn't available. Use the
+    ``exception_*`` properties instead. They are empty if the step crashed its worker, or failed
+    under release 0.6.0 or earlier.
     """
 
     _original = OriginalError()
@@ -183,7 +184,7 @@ class StepFailed(TerminalError):
 
 
 class AlreadyRunning(TerminalError, code=409):
-    """Raised in the caller of a workflow that has already been started with the same key.
+    """Raised in a caller that tries to start a workflow with a key already in use.
 
     The earlier invocation may have completed by now. Use ``Client.lookup`` to get its result. The
     error's ``code`` is 409.
@@ -191,16 +192,16 @@ class AlreadyRunning(TerminalError, code=409):
 
 
 class Cancelled(TerminalError, code=409):
-    """Raised in the caller when the invocation that it is waiting for has been cancelled.
+    """Raised in the caller when an awaited invocation is cancelled.
 
-    Its ``code`` is 409. The cancelled handler itself receives ``asyncio.CancelledError`` instead.
+    The error's ``code`` is 409. The cancelled handler receives ``asyncio.CancelledError`` instead.
     """
 
 
 class DeadlineExceeded(Cancelled):
-    """Raised in the caller when an invocation is cancelled because its deadline has passed.
+    """Raised in the caller when an invocation is cancelled for missing its deadline.
 
-    It is a subclass of ``Cancelled``, and its ``code`` is 409.
+    This error is a subclass of ``Cancelled``, and its ``code`` is 409.
     """
 
 
@@ -255,29 +256,31 @@ class PauseForPeople(Exception):
 
 
 class NeedsCorrection(PauseForPeople):
-    """Pauses the invocation because of a problem that someone has to fix before a retry can work.
+    """Pauses the invocation when a problem needs a manual fix.
 
-    Clients that are waiting for the invocation's result receive ``InvocationPaused``.
+    Until the problem is fixed, retrying wouldn't help. Clients waiting for the result receive
+    ``InvocationPaused``.
     """
 
 
 class UndecodablePayload(NeedsCorrection):
-    """Raised when the payload codec can't decode a value, for example because a key is missing.
+    """Raised when the payload codec can't decode a value.
 
-    You can catch this in a client. In a worker it pauses the invocation, and the handler can't
-    catch it. Note that its message is stored unencrypted.
+    A missing encryption key is one possible cause. You can catch this error in a client. In a
+    worker, the handler can't catch the error, and the invocation is paused. The error message is
+    stored unencrypted.
     """
 
 
 class InvocationPaused(RuntimeError):
-    """Raised in a client when the invocation it is waiting for is paused until someone fixes it.
+    """Raised in a client when an awaited invocation is paused for a manual fix.
 
     The invocation hasn't failed. Once it has been resumed, you can fetch its result with
     ``client.invocation(handler, error.id).result()``.
 
     Args:
         message: The reason for the pause.
-        id: The ID of the paused invocation, or an empty string if it is unknown.
+        id: The ID of the paused invocation, or an empty string if the ID is unknown.
     """
 
     def __init__(self, message: str, id: str = "") -> None:
@@ -289,23 +292,25 @@ class InvocationPaused(RuntimeError):
 
 
 class AccessRefused(TerminalError):
-    """Raised in a client when the server rejects its credentials. The handler has not run.
+    """Raised when the server rejects a client's credentials.
 
-    ``code`` is 401 if the API key or token is missing or invalid, and 403 if it lacks the required
-    permission.
+    The handler has not run. The error's ``code`` is 401 for a missing or invalid API key or token,
+    and 403 for a missing permission.
     """
 
 
 class SendsRefused(TerminalError):
-    """Raised by ``send_many`` if the server refused some inputs. It has accepted all the others.
+    """Raised by ``send_many`` if the server refused some inputs.
+
+    All other inputs were accepted.
 
     Args:
         message: A summary of the refusals.
         code: The status code of the first refusal, such as 429 if a queue was full.
 
     Attributes:
-        errors: The ``TerminalError`` for each refused input, by its index.
-        ids: The invocation ID for each input, or None if it was refused.
+        errors: Maps the index of each refused input to a ``TerminalError``.
+        ids: The invocation ID for each input, with None for refused inputs.
     """
 
     def __init__(self, message: str = "", *, code: int | None = None) -> None:
@@ -326,15 +331,15 @@ class OutsideStep(RuntimeError):
 
 
 class OutsideHandler(RuntimeError, AttributeError):
-    """Raised when something that only works in a handler is used elsewhere, such as in a step.
+    """Raised when a handler-only feature is used elsewhere, such as in a step.
 
-    Accessing another object's state also raises it. It is a subclass of ``AttributeError`` so that
-    ``hasattr``, debuggers and tab completion treat such state as absent.
+    Accessing another object's state also raises this error. The class inherits from
+    ``AttributeError`` so that ``hasattr``, debuggers and tab completion treat such state as absent.
     """
 
 
 class JournalMismatch(BaseException):
-    """Raised when the code diverges from the invocation's journal. Handlers must not catch it."""
+    """Raised when a replay diverges from the journal. Handlers must not catch this error."""
 
 
 class AttemptOver(BaseException):
@@ -342,7 +347,10 @@ class AttemptOver(BaseException):
 
 
 def identify_class(kind: type[BaseException]) -> str:
-    """Returns ``module:qualname``, which identifies a class without having to import it."""
+    """Returns a class's name in the form ``module:qualname``.
+
+    Such names can be compared without importing the classes.
+    """
     return f"{kind.__module__}:{kind.__qualname__}".replace(" ", "_")
 
 
@@ -359,7 +367,7 @@ def _restore(
 ) -> TerminalError:
     """Unpickles a ``TerminalError`` without calling its ``__init__``.
 
-    Existing pickles refer to this function by name, so it must not be renamed.
+    Don't rename this function: existing pickles contain its name.
     """
     error = kind.__new__(kind, *args)
     error._set(state)

@@ -28,7 +28,9 @@ def to_seconds(name: str, duration: object) -> float:
 
 
 def check_delay(delay: Duration | datetime) -> float | datetime:
-    """Validates a send's delay, and returns it as seconds or as a ``datetime``.
+    """Validates the ``delay`` option of a one-way call.
+
+    Returns a duration as seconds, and a ``datetime`` unchanged.
 
     Raises:
         TypeError: The delay is neither a duration nor a ``datetime``.
@@ -75,7 +77,7 @@ def make_options(kind: type[T], options: dict[str, Any]) -> T:
 
 @cache
 def _classes(kind: type[msgspec.Struct]) -> dict[str, tuple[type[Any], ...]]:
-    """Maps each option's name to the types that it accepts."""
+    """Returns the accepted types for each field of an options struct."""
     found = dict[str, tuple[type[Any], ...]]()
     for name, hint in get_type_hints(kind).items():
         parts = get_args(hint) if get_origin(hint) in (Union, UnionType) else (hint,)

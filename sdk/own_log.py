@@ -11,9 +11,10 @@ from perdure.core.escaping import escape, format_traceback
 
 
 def _escape_record(record: logging.LogRecord) -> bool:
-    """Escapes a log record's arguments and traceback, making them safe for any log handler.
+    """Escapes control characters in a log record's arguments and traceback.
 
-    The format string and the exception are unchanged, because error trackers group records by them.
+    The format string and the exception are unchanged, because error trackers use them to group
+    records. As a logging filter, this always returns True to keep the record.
     """
     if isinstance(record.args, tuple):
         record.args = tuple(map(_escape_argument, record.args))
@@ -29,10 +30,10 @@ def _escape_argument(value: object) -> object:
 
 
 class _EscapedError:
-    """Wraps an exception passed as a log argument, so that its text is escaped when formatted.
+    """A log argument that escapes the text of a wrapped exception.
 
-    Formatting is deferred so that, if the exception's ``__str__`` fails, ``logging`` handles the
-    failure as usual.
+    Formatting is deferred because the exception's ``__str__`` may fail. The ``logging`` module then
+    handles the failure as usual.
     """
 
     def __init__(self, error: BaseException) -> None:
@@ -51,10 +52,10 @@ log.addFilter(_escape_record)
 
 @cache
 def warn_unsupported(subject: str, options: str) -> None:
-    """Warns that the server will ignore ``options``, because it is too old to support them.
+    """Warns that the server is too old to support ``options``.
 
-    ``subject`` names whatever uses the options, such as a handler. This function is cached, so that
-    each distinct warning is logged only once.
+    ``subject`` names whatever uses the options, such as a handler. Each distinct warning is logged
+    only once.
     """
     log.warning(
         "%s uses %s, which this server ignores. Use perdure 0.6.0 or later on every node",

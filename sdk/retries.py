@@ -68,8 +68,8 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
     def is_mistake(self, error: BaseException) -> bool:
         """Returns whether this policy treats an error as a bug in the code.
 
-        If ``on`` is set, any exception that it doesn't list counts as a bug, apart from
-        ``TimeoutError``, ``RetryLater`` and ``PauseForPeople``. If it isn't set, none does.
+        An error counts as a bug if the ``on`` option is set and doesn't include the error's type.
+        ``TimeoutError``, ``RetryLater`` and ``PauseForPeople`` never count as bugs.
         """
         return self.on != () and not isinstance(
             error, (*to_exceptions("on", self.on), *_ALWAYS_RETRIED)

@@ -11,7 +11,10 @@ if TYPE_CHECKING:
 
 
 class SyncSelection:
-    """The result of ``SyncClient.list``, which you iterate over with ``for``. See ``Selection``."""
+    """The invocations selected by ``SyncClient.list``.
+
+    This is the blocking version of ``Selection``. Iterate over it with a ``for`` loop.
+    """
 
     def __init__(
         self, selection: Selection, runner: "Runner", bind: "Callable[[Listed, Runner], SyncListed]"

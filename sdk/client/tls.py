@@ -12,7 +12,10 @@ _PASS_CERTIFICATE = "pass certificate_file and key_file to the client"
 
 
 class TlsFiles:
-    """A client's TLS files: an extra CA certificate to trust, and its own certificate and key.
+    """The TLS files that a client uses.
+
+    ``ca_file`` holds an extra CA certificate to trust. ``certificate_file`` and ``key_file``
+    identify the client to the server.
 
     Raises:
         ValueError: A file can't be loaded, or a key is given without a certificate.
@@ -55,7 +58,10 @@ class TlsFiles:
 
 
 def explain_failure(failure: StreamFailure, files: TlsFiles | None) -> StreamFailure:
-    """Adds troubleshooting advice to an HTTPS failure that a certificate may have caused."""
+    """Returns an HTTPS failure with advice on fixing certificate problems.
+
+    A failure that seems unrelated to certificates is returned unchanged.
+    """
     certificate = None if files is None else files.certificate_file
     if "CERTIFICATE_VERIFY_FAILED" in failure.message:
         advice = "If a private CA signed the server's certificate, pass ca_file to the client"

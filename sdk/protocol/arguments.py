@@ -1,9 +1,11 @@
-"""Detects replays in which a step or call would receive another one's recorded result.
+"""Detects replays in which a step or call would receive the wrong recorded result.
 
-Results are matched to commands by position. If a handler ran ``charge(a)`` and then ``charge(b)``,
-and a replay runs them in the opposite order, each gets the other's result. This is called a
-*mix-up*, and it is recognized by arguments that have moved from one command to another. Arguments
-that have merely changed are harmless: a deploy may have edited a constant.
+Results are matched to commands by position. Suppose a handler ran ``charge(a)`` and then
+``charge(b)``. If a replay reverses the order, each step gets the other's result. This is called a
+*mix-up*.
+
+The sign of a mix-up is that arguments have moved from one command to another. Arguments that have
+merely changed are harmless: a deploy may have edited a constant.
 """
 
 import json
@@ -27,12 +29,12 @@ Position = tuple[int, str, object]
 
 
 class ArgumentCodec(Protocol):
-    """The part of the program's payload codec that the journal needs."""
+    """The payload codec methods that the journal uses to record and compare arguments."""
 
     def encode_fingerprint(self, content: bytes) -> bytes: ...
 
     def decode_arguments(self, content: bytes) -> bytes | None:
-        """Decodes a fingerprint or a call's input. Returns None if that isn't possible."""
+        """Decodes a fingerprint or a call's input, or returns None if decoding fails."""
         ...
 
 
@@ -43,8 +45,9 @@ class ArgumentDifference(msgspec.Struct, frozen=True, gc=False):
         command: The command's number in the journal.
         description: A readable description, such as ``step "charge"``.
         location: The source location of the step or call.
-        is_expected: True if the difference needn't be reported: either a rerun has retained the
-            command from an invocation with another ID, or only timestamps in the input differ.
+        is_expected: True if the difference needn't be reported. This applies to inputs that differ
+            only in timestamps. It also applies to commands retained by a rerun, because the
+            invocation ID may have changed.
     """
 
     command: int
@@ -66,7 +69,10 @@ class MixUp(NamedTuple):
     location: str
 
     def describe(self) -> str:
-        """Returns the body of the mismatch message, without the headline and the advice."""
+        """Returns the lines that describe this mix-up in a ``JournalMismatch`` message.
+
+        The caller adds the headline and the advice.
+        """
         where = f"   {self.location}" if self.location != "?" else ""
         return (
             f"  recorded #{self.recorded_command}  {self.description}\n"
@@ -78,10 +84,9 @@ class MixUp(NamedTuple):
 class _Group:
     """Detects mix-ups among the calls to one step or handler.
 
-    It looks for a replayed command whose arguments have the same digest as those recorded for
-    another command. Only commands whose arguments have changed are considered. A match with an
-    unchanged command would prove nothing, because an edited constant may happen to equal that
-    command's argument.
+    Arguments are compared by digest. A mix-up is suspected when a replayed digest was recorded for
+    a different command. Commands with unchanged arguments are ignored, because an edited constant
+    could match one by coincidence.
     """
 
     def __init__(self, description: str, bits: int) -> None:
@@ -93,10 +98,11 @@ class _Group:
         self._last_recorded = 0  # the number of the last command in `_recorded`
 
     def add(self, recorded: bytes, now: bytes, position: Position) -> MixUp | None:
-        """Records a command's argument digests, and returns a ``MixUp`` if they reveal one.
+        """Records a command's old and new argument digests, and checks for a mix-up.
 
-        ``recorded`` is the digest from the journal, and ``now`` is the digest in this attempt. An
-        unknown digest is passed as empty bytes, as is ``recorded`` for a new command.
+        ``recorded`` is the digest from the journal, and is empty for a new command. ``now`` is the
+        digest in this attempt. Pass empty bytes for an unknown digest. Returns None if no mix-up is
+        found.
         """
         if recorded:
             self._recorded.setdefault(recorded, position[0])
@@ -115,11 +121,10 @@ class _Group:
         return MixUp(self._description, self._recorded[moved[0]], number, location)
 
     def _may_be_chance(self, number: int) -> bool:
-        """Returns whether the matching digests found so far could just be hash collisions.
+        """Returns whether hash collisions could explain the matches found so far.
 
-        ``number`` is the current command's position in the journal. The estimate is based on ``m``,
-        the average number of collisions among this many digests: the probability of seeing ``n``
-        collisions is at most ``m ** n / n!``.
+        ``number`` is the current command's position in the journal. If ``m`` collisions are
+        expected on average, the probability of seeing ``n`` is at most ``m ** n / n!``.
         """
         # Few commands come right after the last difference, so one match among them is enough.
         if 0 < len(self._recorded) * (number - self._last_recorded) < _CHANCE_MAX * 2**self._bits:
@@ -130,10 +135,10 @@ class _Group:
 
 
 class ArgumentComparison:
-    """Compares the arguments in a replay with the recorded ones, and collects the differences.
+    """Collects the differences between replayed and recorded arguments.
 
-    In a rerun, ``last_retained`` is the number of the last command kept from the earlier run, and
-    differences up to that command are expected. Otherwise it is 0.
+    In a rerun, ``last_retained`` is the number of the last retained command. Differences up to that
+    command are expected. For other runs, pass 0.
     """
 
     def __init__(self, codec: ArgumentCodec | None, last_retained: int) -> None:
@@ -147,11 +152,11 @@ class ArgumentComparison:
     def compare(
         self, recorded: Command, now: Command, fingerprint: bytes, position: Position
     ) -> MixUp | None:
-        """Compares the arguments of the replayed command ``now`` with those of ``recorded``.
+        """Compares a replayed command's arguments with the recorded ones.
 
-        Steps are compared by fingerprint, and calls by input and host. Any difference is added to
-        ``differences``. Returns a ``MixUp`` if the arguments have moved between commands, and
-        otherwise None.
+        ``now`` is the replayed command. Steps are compared by fingerprint, and calls by input and
+        host. Any difference is appended to ``self.differences``. Returns a ``MixUp`` if the
+        arguments have moved between commands, and otherwise None.
         """
         number, location, origin = position
         is_expected = number <= self._last_retained
@@ -183,11 +188,13 @@ class ArgumentComparison:
         return self._groups[key].add(*digests, position)
 
     def check_new(self, command: Command, fingerprint: bytes, position: Position) -> MixUp | None:
-        """Checks whether a new command has the arguments that were recorded for an earlier one.
+        """Checks whether recorded arguments have moved to a new command.
 
-        For example, the journal holds only ``charge(a)``, but the handler now runs ``charge(b)``
-        and then ``charge(a)``. The first of these gets the wrong result, so this returns a
-        ``MixUp`` for the second. The new command's argument digest is remembered for later checks.
+        Suppose the journal holds only ``charge(a)``, but the handler now runs ``charge(b)`` and
+        then ``charge(a)``. The first step gets the wrong result, and the second reveals the mix-up.
+
+        Returns a ``MixUp`` in such cases, and otherwise None. The new command's argument digest is
+        saved for later checks.
         """
         if not self._groups or not commands.has_arguments(command):
             return None
@@ -205,9 +212,9 @@ class ArgumentComparison:
         return self.differences[first:]
 
     def _read_fingerprint(self, run: Command) -> bytes | None:
-        """Returns the argument fingerprint recorded with a step, decoding it if necessary.
+        """Returns the decoded fingerprint of a recorded step.
 
-        Returns None if no fingerprint was recorded, and empty bytes if it can't be decoded.
+        Returns None if no fingerprint was recorded, and empty bytes if decoding fails.
         """
         plain, encoded = commands.read_fingerprint(run)
         if encoded is None:
@@ -219,7 +226,10 @@ class ArgumentComparison:
 
 
 def _digest(content: bytes | None, host: bytes) -> bytes:
-    """Hashes a call's input and host, ignoring JSON whitespace and key order."""
+    """Hashes a call's input and host, ignoring JSON whitespace and key order.
+
+    Returns empty bytes if ``content`` is None, which means that the input couldn't be decoded.
+    """
     if content is None:
         return b""
     try:

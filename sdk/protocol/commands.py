@@ -1,7 +1,7 @@
 """Encodes, compares and describes journal commands.
 
-A command is the protocol message for one durable operation of a handler, such as a call, a sleep or
-a state write. The protocol calls a step a *run command*, and a send a *one-way call*.
+A command is the protocol message for one durable operation, such as a call, a sleep or a state
+write. In the protocol, a step is known as a *run command*, and a send as a *one-way call*.
 """
 
 import json
@@ -148,10 +148,10 @@ def _show(command: Command) -> str:
 
 
 def fits(recorded: Command, now: Command, *, is_strict: bool) -> bool:
-    """Returns whether the replayed command ``now`` matches the one recorded at its position.
+    """Returns whether the replayed command ``now`` matches the recorded command.
 
-    They must have the same type, completion ID and subject, such as the step name or state key.
-    Values may differ, because a new version of a library may serialize them differently. Tests set
+    Both must have the same type, completion ID and subject, such as the step name or state key.
+    Values may differ, because a library upgrade can change how they are serialized. Tests set
     ``is_strict`` to compare values too.
     """
     if recorded.kind != now.kind:
@@ -182,7 +182,7 @@ def has_arguments(command: Command) -> bool:
 
 
 def read_completion(command: Command) -> int:
-    """Returns the completion ID of a command's result."""
+    """Returns the completion ID that identifies a command's result, or 0 if there is none."""
     completion: int = dict(wire.fields(command.payload)).get(_RESULT_COMPLETION, 0)
     return completion
 
@@ -229,32 +229,35 @@ def run(completion: int, name: str) -> Command:
 
 
 def timed_run(completion: int, name: str, now_ms: int) -> Command:
-    """Returns the command for a step, including the time at which the handler called the step.
+    """Builds a step command that records when the step was called.
 
-    Replays don't compare the time, so this command is interchangeable with one built by ``run``.
+    Replays ignore the timestamp, so the command is interchangeable with one from ``run()``.
     """
     return Command(_RUN, run(completion, name).payload + wire.number(_CALLED_AT, now_ms))
 
 
 def called_at_ms(command: Command) -> int:
-    """Returns the time at which the handler called a step, as recorded in the step's command.
+    """Returns the time at which the handler called a step.
 
-    Only commands built by ``timed_run`` include the time. For others, this returns 0.
+    Only commands built by ``timed_run()`` include the time. Returns 0 for other commands.
     """
     found: int = dict(wire.fields(command.payload)).get(_CALLED_AT, 0)
     return found
 
 
 def encode_fingerprint(fingerprint: bytes, encode: Callable[[bytes], bytes]) -> bytes:
-    """Passes a fingerprint through the payload codec, and returns it as a protobuf field."""
+    """Builds the protobuf field for an encoded fingerprint.
+
+    ``encode`` applies the payload codec, and receives the fingerprint as a JSON string.
+    """
     # A codec may expect JSON, like any other payload.
     return wire.data(_ENCODED_FINGERPRINT, encode(b'"%b"' % fingerprint.hex().encode()))
 
 
 def parse_fingerprint(decoded: bytes) -> bytes:
-    """Extracts a fingerprint from the output of the payload codec's ``decode``.
+    """Parses a fingerprint that the payload codec has decoded.
 
-    Returns empty bytes if the output isn't a fingerprint, for example because it is still
+    Returns empty bytes if ``decoded`` isn't a valid fingerprint. For example, the data may still be
     encrypted.
     """
     match = _FINGERPRINT_JSON.fullmatch(decoded)
@@ -262,10 +265,10 @@ def parse_fingerprint(decoded: bytes) -> bytes:
 
 
 def read_fingerprint(run: Command) -> tuple[bytes | None, bytes | None]:
-    """Reads the argument fingerprint from a step's command, as a ``(plain, encoded)`` pair.
+    """Returns the fingerprint in a step command as a ``(plain, encoded)`` pair.
 
-    A fingerprint is stored either as it is or encoded by the payload codec, so at least one of the
-    two values is None.
+    ``encoded`` is set if a payload codec was used, and ``plain`` is set otherwise. The other value
+    is None. Both are None if the command has no fingerprint.
     """
     fields = dict(wire.fields(run.payload))
     if (number := fields.get(_FINGERPRINT)) is None:
@@ -311,7 +314,10 @@ def call(request: Request, *, id_completion: int, completion: int) -> Command:
 
 
 def send(request: Request, *, id_completion: int, due_ms: int) -> Command:
-    """Returns a one-way call that starts at ``due_ms``, or immediately if that is 0."""
+    """Builds the command for a one-way call.
+
+    The call starts at ``due_ms``, or immediately if ``due_ms`` is 0.
+    """
     due = wire.number(_INVOKE_TIME, due_ms) if due_ms else b""
     payload = _encode_request(request, _SEND, due) + wire.number(
         _CALLEE_ID_COMPLETION, id_completion
@@ -426,15 +432,18 @@ def output(result: bytes | Failure) -> Command:
 
 
 def as_compensation(call: Command) -> Command:
-    """Marks a call or send as a compensation, which excludes it from bulk cancellations."""
+    """Returns a copy of a call or send, marked as a compensation.
+
+    Bulk cancellations skip compensations.
+    """
     return Command(call.kind, call.payload + wire.number(_IS_COMPENSATION, 1))
 
 
 def with_ending(output: Command, ending: bytes) -> Command:
-    """Adds an encoded ``Ending`` message to the command that holds the handler's output.
+    """Returns a copy of an output command with an encoded ``Ending`` message added.
 
-    The message tells the server how the run ended, for example with ``continue_as_new``. It is
-    prepended to the command's fields, because the server expects it to come first.
+    The message tells the server how the run ended, for example with ``continue_as_new``. The server
+    expects this message to be the command's first field.
     """
     return Command(output.kind, wire.data(_ENDING, ending) + output.payload)
 

@@ -1,12 +1,12 @@
-"""Computes the fingerprint of a step's arguments, which the journal records with the step.
+"""Computes fingerprints: short hashes of step arguments.
 
 The arguments are flattened into an *outline*, a list of strings and numbers, which is then hashed.
-Equal data has the same outline in every process and on every Python version. Only a bounded part
-of a large value is read, and only through the methods of built-in types, so no user code runs.
+Equal data has the same outline in every process and on every Python version. Only a bounded part of
+a large value is read. Values are read with the methods of built-in types, so no user code runs.
 
-Fingerprints are stored in journals, so the algorithm must stay stable. If it changed, in-flight
-invocations would warn about changed arguments, and mixed-up results (see ``arguments``) would go
-undetected. ``tests/sdk/test_fingerprints.py`` pins the expected values.
+Each step's fingerprint is stored in the journal, so the algorithm must stay stable. After a change,
+in-flight invocations would warn about changed arguments, and mixed-up results would go undetected
+(see ``arguments.py``). ``tests/sdk/test_fingerprints.py`` pins the expected values.
 """
 
 from collections import deque
@@ -62,11 +62,13 @@ def take_fingerprint(values: tuple[Any, ...], keywords: dict[str, Any]) -> bytes
 
 
 def find_bound_values(function: Any, scope: CodeType | None) -> tuple[Any, ...]:
-    """Returns the values bound to a step's callable, to be fingerprinted with its arguments.
+    """Returns the values bound to a callable, for inclusion in a step's fingerprint.
 
-    For a method, this is its instance, and for a ``partial``, its arguments. For a local function,
-    it is the default arguments and any variables captured from the enclosing function, whose code
-    object is ``scope``.
+    A method contributes its instance, if the instance can be fingerprinted. A ``partial``
+    contributes its function and arguments. A local function in user code contributes its defaults
+    and captured variables.
+
+    ``scope`` is the code object of the enclosing function. Variables from other scopes are ignored.
     """
     kind = type(function)
     if kind is partial:
@@ -90,19 +92,20 @@ def find_bound_values(function: Any, scope: CodeType | None) -> tuple[Any, ...]:
 
 
 def find_origin(function: Any, scope: CodeType | None) -> CodeType | None:
-    """Returns the code object that tells a closure apart from other steps with the same name.
+    """Returns a closure's code object, to distinguish steps that share a name.
 
     All lambdas have the same name, and editing a closure can change which variables it captures.
-    Two fingerprints are therefore compared only if they come from the same code object. Returns
-    None if there is no enclosing ``scope`` to capture variables from.
+    Two fingerprints are therefore compared only if they come from the same code object.
+
+    ``scope`` is the code object of the enclosing function. Returns None if ``scope`` is None.
     """
     return function.__code__ if scope is not None else None
 
 
 def _outline(queue: list[Any], *, is_key: bool = False) -> tuple[Any, ...]:
-    """Flattens values breadth-first into a tuple of bounded length, ready for hashing.
+    """Flattens values breadth-first into a bounded tuple for hashing.
 
-    This modifies ``queue``, by appending the contents of each container that it visits.
+    The contents of each visited container are appended to ``queue``.
     """
     outline: list[Any] = []
     for value in islice(queue, _KEY_VALUES_MAX if is_key else _VALUES_MAX):
@@ -130,9 +133,10 @@ def _sample(text: Any) -> tuple[Any, ...]:
 
 @lru_cache(maxsize=4096)
 def _find_reader(kind: Any) -> Reader | None:
-    """Returns a function that extracts the data to fingerprint from values of the given type.
+    """Returns the ``Reader`` function for a type.
 
-    Returns None if the contents of such values are left out of fingerprints.
+    A reader extracts the data to hash from a value. Returns None if fingerprints ignore the
+    contents of this type.
     """
     if issubclass(kind, Enum):
         # Inserting a member renumbers the others, but only a single flag always has a name.
@@ -152,7 +156,7 @@ def _find_reader(kind: Any) -> Reader | None:
 
 
 def _make_record_reader(kind: Any, names: tuple[str, ...]) -> Reader:
-    """Returns a reader for the fields of a dataclass, struct or model. It skips properties."""
+    """Returns a reader for the fields of a dataclass, struct or model, excluding properties."""
     slots = {
         name: slot
         for base in reversed(kind.__mro__)
@@ -196,12 +200,13 @@ def _read_dict(mapping: Any) -> tuple[Any, list[Any]]:
 
 
 def _sort(keys: list[Any]) -> list[int]:
-    """Sorts set members or dictionary keys, and returns the indexes of the first ``_ITEMS_MAX``.
+    """Returns the indexes of up to ``_ITEMS_MAX`` keys, ordered by key.
 
-    The order is the same in every process, regardless of hash randomization.
+    ``keys`` holds set members or dictionary keys. The order is the same in every process,
+    regardless of hash randomization.
 
-    Sorting is only cheap if the keys are all strings or all integers. Any other collection with
-    more than ``_ITEMS_MAX`` keys is skipped, and the result is an empty list.
+    Sorting is only cheap if the keys are all strings or all integers. For any other collection with
+    more than ``_ITEMS_MAX`` keys, returns an empty list.
     """
     if {*map(type, keys)} not in ({str}, {int}):
         if len(keys) > _ITEMS_MAX:

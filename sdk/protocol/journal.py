@@ -1,9 +1,9 @@
-"""The journal of one attempt, which matches what the code does against what was recorded.
+"""Replays and extends an invocation's journal during one attempt.
 
 This module does no I/O. The server first sends all recorded entries, and then new notifications as
-they occur. The code's commands are compared with the recorded ones in order, and any further
-commands are sent to the server. Notifications are queued here until the handler's tasks are ready
-for the next one.
+they occur. The handler's commands are compared with the recorded ones in order, and any further
+commands are sent to the server. Notifications are queued until the handler's tasks are ready to
+receive them.
 """
 
 from collections import deque
@@ -98,8 +98,9 @@ class Notification(msgspec.Struct, frozen=True, gc=False):
 class Journal:
     """The worker's view of an invocation's journal during one attempt.
 
-    Pass bytes from the server to ``feed``, and the handler's commands to ``add``, which checks them
-    against the recorded ones during a replay. ``take_output`` returns the bytes to send back.
+    Call ``feed()`` with bytes from the server, and ``add()`` with each of the handler's commands.
+    During a replay, the commands are checked against the recorded ones. ``take_output()`` returns
+    the bytes to send back.
     """
 
     is_pooled = False  # each retry of a step needs a permit
@@ -214,23 +215,23 @@ class Journal:
         return self.last_signal
 
     def call_after(self, number: int, callback: Callable[[], None]) -> None:
-        """Schedules ``callback`` to run once the command with this number has been replayed.
+        """Schedules ``callback`` to run once command ``number`` has been replayed.
 
-        It replaces any callback that is still pending.
+        Any previously scheduled callback is replaced.
         """
         self._awaited_command, self._on_command = number, callback
 
     def add(
         self, command: Command, location: str = "", fingerprint: bytes = b"", origin: object = None
     ) -> Command:
-        """Adds a command to the journal, and returns the journal's version of it.
+        """Records or replays one command.
 
-        A new command is queued for the server. In a replay, the command is checked against the
-        recorded one instead.
+        A new command is queued for the server and returned unchanged. During a replay, the command
+        is checked against the journal, and the recorded command is returned.
 
-        ``location`` is the command's source location, which defaults to the running user code.
+        ``location`` is the command's source location, by default the current line of user code.
         ``fingerprint`` is a hash of a step's arguments. ``origin`` distinguishes steps that share a
-        name, such as lambdas, so that their fingerprints aren't compared with each other.
+        name, such as lambdas. Fingerprints with different origins are never compared.
 
         Raises:
             JournalMismatch: A different command was recorded, or the results would be mixed up.
@@ -300,8 +301,11 @@ class Journal:
     def _stop_mix_up(self, mix_up: "MixUp | None") -> None:
         """Discards unsent output and raises ``JournalMismatch`` if ``mix_up`` is set.
 
-        A mix-up means that arguments have moved from one command to another. Later calls raise the
-        same error even if ``mix_up`` is None, so that the handler's other tasks can't add commands.
+        A mix-up means that arguments have moved from one command to another. If a step has already
+        finished with changed arguments, a marker step is recorded to stop all future replays.
+
+        After a mismatch, this method always raises the same error, even if ``mix_up`` is None. The
+        handler's other tasks therefore can't add commands.
         """
         if mix_up is not None and self.mismatch is None:
             self.take_output()  # unsent commands may be based on the wrong results
@@ -317,7 +321,7 @@ class Journal:
             raise self.mismatch
 
     def peek(self) -> Command | None:
-        """Returns the next recorded command to be replayed, if any, without consuming it."""
+        """Returns the next recorded command without consuming it, or None after the last one."""
         return self._recorded[0] if self._recorded else None
 
     def check_complete(self, now: str) -> None:
@@ -340,9 +344,9 @@ class Journal:
         return any(each.completion == completion for each in self.notifications)
 
     def take_completion(self, completion: int) -> Notification | None:
-        """Removes a command's result from anywhere in the notification queue, and returns it.
+        """Removes and returns a command's result, regardless of its position in the queue.
 
-        Returns None if the result isn't in the queue.
+        Returns None if the result isn't in the notification queue.
         """
         for notification in self.notifications:
             if notification.completion == completion:
@@ -358,7 +362,7 @@ class Journal:
         return False
 
     def put_back_cancel(self) -> None:
-        """Puts a deferred cancellation back at the front of the queue."""
+        """Puts a deferred cancellation back at the front of the notification queue."""
         self.notifications.appendleft(Notification(None, CANCEL_SIGNAL, VOID, b""))
         if self._known_notifications:
             self._known_notifications += 1
@@ -384,7 +388,7 @@ class Journal:
             self._has_foreign_result = True
 
     def send(self, kind: int, payload: bytes = b"") -> None:
-        """Queues a protocol message for the server, without adding it to the journal."""
+        """Queues a protocol message for the server, bypassing the replay checks in ``add()``."""
         self._output.append(encode_frame(int(kind), payload))
 
     def end(self, kind: int, payload: bytes = b"") -> None:

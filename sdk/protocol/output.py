@@ -9,7 +9,7 @@ class Output(Protocol):
     def write(self, data: bytes) -> None: ...
 
     def close(self) -> None:
-        """Ends the response. It is called once, after the attempt's last message."""
+        """Ends the response. Call this once, after the attempt's last message."""
         ...
 
 

@@ -8,10 +8,10 @@ _MIB = 1024 * 1024
 
 
 def check_size(content: bytes, what: str, location: str = "?") -> None:
-    """Raises ``NeedsCorrection`` if a value is too large to be recorded in the journal.
+    """Raises ``NeedsCorrection`` if a value is too large for the journal.
 
-    This pauses the invocation, since the server would reject the value on every retry. ``what``
-    describes the value and ``location`` is its source location, both for the error message.
+    The error pauses the invocation, since the server would reject the value on every retry. In the
+    error message, ``what`` describes the value and ``location`` points to the source code.
     """
     if len(content) + _FIELDS_BYTES >= FRAME_BYTES_MAX:
         where = f" ({location})" if location != "?" else ""

@@ -160,7 +160,7 @@ def read_value(message: bytes) -> bytes:
 
 
 def read_number(message: bytes) -> int:
-    """Returns the integer in field 1 of a message, or 0 if it is absent."""
+    """Returns the integer in field 1 of a message, or 0 if the field is absent."""
     if len(message) == 2 and message[0] == _FIRST_NUMBER and message[1] < 128:
         return message[1]  # fast path for small numbers
     found: int = dict(fields(message)).get(1, 0)

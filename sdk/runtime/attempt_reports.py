@@ -1,4 +1,4 @@
-"""Builds the reports that make up the server's history of step and handler attempts."""
+"""Builds reports on step and handler attempts for the server's attempt history."""
 
 import os
 import socket
@@ -20,10 +20,12 @@ _STACKTRACE_BYTES_MAX = 10_000  # so that the server needn't truncate it, even i
 
 
 def send_handler_report(invocation: "Invocation", error: BaseException | None = None) -> None:
-    """Sends the log lines of a failed handler attempt to the server's attempt history.
+    """Sends the log lines from a failed handler attempt to the server.
 
-    Call this before reporting the failure, and pass ``error`` if it is terminal. The lines are sent
-    separately because the server passes the failure itself on to callers and hooks.
+    Call this before reporting the failure. Pass ``error`` only for a terminal error. The lines are
+    sent separately because the server forwards the failure itself to callers and hooks.
+
+    Does nothing if no logs were captured, or if the server keeps no attempt history.
     """
     if invocation.logs is not None and invocation.has_attempt_history:
         with invocation.loop.hidden():
@@ -35,10 +37,10 @@ def send_handler_report(invocation: "Invocation", error: BaseException | None = 
 def complete_report(
     report: AttemptReport, invocation: "Invocation", error: BaseException | None, logs: str
 ) -> AttemptReport:
-    """Returns a copy of an attempt's report, with its error and log lines filled in.
+    """Returns a copy of ``report`` with the error and log lines filled in.
 
-    Both are passed through the payload codec. This process's host name and PID are added too,
-    unless the server already knows them.
+    Both are passed through the payload codec. If the codec fails, the report's message says so
+    instead. The current host name and PID are added too, unless the server already knows them.
     """
     if invocation.start.step_report is None:  # the server only knows the host and PID of workers
         host = os.environ.get("PERDURE_HOSTNAME") or socket.gethostname()

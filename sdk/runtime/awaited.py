@@ -1,7 +1,8 @@
-"""Warns about steps, calls and tasks that are never awaited, in development and in tests.
+"""Warns about steps, calls and tasks that are never awaited.
 
-Such code appears to work, but silently loses results and errors. Synchronous handlers are checked
-in production too: if a step or call whose result was discarded fails, so does the handler.
+Code with a missing ``await`` appears to work, but silently loses results and errors. Async handlers
+are checked in development and in tests. Synchronous handlers are checked in production too. If a
+synchronous handler discards the result of a failing step or call, the handler also fails.
 """
 
 import asyncio
@@ -27,17 +28,17 @@ _OURS = DurableLoop.create_task.__code__.co_filename  # wraps steps and calls fo
 
 
 class Unawaited(NamedTuple):
-    """A future or task, and the warning to issue if the handler never awaits it."""
+    """A future or task that hasn't been awaited yet, together with its warning text."""
 
     result: asyncio.Future[Any]
     text: str
 
 
 class _AwaitTracker(asyncio.Future[Any]):
-    """A future that records when the handler awaits it.
+    """A mixin that records whether a future has been awaited.
 
-    Tracking slows a step down by about 5%, so it is only mixed into the futures and tasks that are
-    checked for a missing ``await``.
+    Tracking slows a step down by about 5%. The mixin is therefore used only when checking for a
+    missing ``await``.
     """
 
     def __await__(self) -> Generator[Any, None, Any]:
@@ -56,7 +57,7 @@ class _AwaitTracker(asyncio.Future[Any]):
 
 
 class _Watched(_AwaitTracker, DurableFuture[Any]):
-    """A future that records when the handler awaits or polls it."""
+    """A future that records whether it has been awaited or polled."""
 
     def result(self) -> Any:
         note_waiting(self)
@@ -69,7 +70,10 @@ class _Watched(_AwaitTracker, DurableFuture[Any]):
 
 
 class _Guarded(PendingFuture, _Watched):
-    """A future that raises an error if a synchronous handler uses it as a value."""
+    """A future that guards against being used in place of its result.
+
+    In a synchronous handler, any such use raises an error.
+    """
 
     is_work = False  # a step or call, rather than a value such as a signal
     is_discarded = False  # the handler treated it as a blocking call and didn't store it
@@ -83,7 +87,7 @@ class _Guarded(PendingFuture, _Watched):
 
 
 class WatchedTask(_AwaitTracker, DurableTask[Any]):
-    """A task that records when the handler awaits or cancels it."""
+    """A task that records whether it has been awaited or cancelled."""
 
     def __init__(self, coroutine: Any, *, loop: DurableLoop, **options: Any) -> None:
         super().__init__(coroutine, loop=loop, **options)
@@ -108,7 +112,11 @@ def _watched(kind: type[DurableFuture[Any]], mixin: type = _Watched) -> type[Dur
 
 
 def watch_future(future: DurableFuture[Any], name: str, *, can_be_sent: bool = False) -> None:
-    """Tracks a step's or call's future, to warn if the handler never awaits it."""
+    """Registers a step or call for the missing-``await`` warning.
+
+    If ``can_be_sent`` is true, the warning also suggests using ``.send()``. In a synchronous
+    handler, ``guard_future()`` is applied to the future too.
+    """
     if future.durable_loop.is_paused:
         advice = f"Write `sync.wait({name}(...))`, or declare {name} with `perdure.sync`"
         text = f"{future.place} calls {name} without waiting for it. {advice}"
@@ -128,7 +136,11 @@ def watch_future(future: DurableFuture[Any], name: str, *, can_be_sent: bool = F
 
 
 def watch_value(future: DurableFuture[Any], name: str) -> None:
-    """Tracks the future for a value such as a signal, to warn if the handler never awaits it."""
+    """Registers a requested value, such as a signal, for the missing-``await`` warning.
+
+    Async handlers are checked only in strict mode. In a synchronous handler, ``guard_future()`` is
+    applied to the future too.
+    """
     if future.durable_loop.is_paused:
         guard_future(future, name)
         text = f"{find_user_code()} requests {name} without waiting for it. Use `sync.wait(...)`"
@@ -141,10 +153,10 @@ def watch_value(future: DurableFuture[Any], name: str) -> None:
 
 
 def guard_future(future: DurableFuture[Any], subject: str, **attributes: object) -> None:
-    """Makes a new future raise an error if a synchronous handler uses it as a value.
+    """Prevents a synchronous handler from using a future in place of the result.
 
-    ``subject`` names the step, call or value in the error message, and ``attributes`` are set on
-    the future. In an async handler, this does nothing.
+    Any such use will raise an error. ``subject`` names the step, call or value in the error
+    message, and ``attributes`` are set on the future. Does nothing in an async handler.
     """
     if future.durable_loop.is_paused:
         future.__class__ = _watched(type(future), _Guarded)
@@ -153,10 +165,10 @@ def guard_future(future: DurableFuture[Any], subject: str, **attributes: object)
 
 
 def watch_handle(future: object) -> None:
-    """Records that the handler has received a future inside a handle, such as ``sync.Pending``.
+    """Records that a future has been wrapped in a handle, such as ``sync.Pending``.
 
-    Code that asks for a handle knows that the result isn't ready yet. The future is therefore no
-    longer treated as a result that the handler discarded by mistake.
+    Asking for a handle is a deliberate choice to wait later, so the result no longer counts as
+    discarded. A synchronous handler still gets a warning for leaving a step or call unfinished.
     """
     if isinstance(future, DurableFuture):
         future.has_handle = True
@@ -177,7 +189,7 @@ async def check_unawaited(invocation: Any) -> None:
     The wait is limited to ``UNAWAITED_WAIT_MS``.
 
     Raises:
-        TerminalError: One of them has failed.
+        TerminalError: One of these steps or calls has failed.
     """
     loop = invocation.loop
     discarded = {
@@ -217,7 +229,7 @@ def _watch(future: DurableFuture[Any], text: str) -> None:
 
 
 def note_waiting(result: object) -> None:
-    """Marks a future or task as awaited, which suppresses the missing-``await`` warning for it."""
+    """Marks a future or task as awaited, to suppress the missing-``await`` warning."""
     if isinstance(result, DurableFuture | WatchedTask):
         result.durable_loop.unawaited.pop(hash(result), None)
 
