@@ -12,7 +12,7 @@ _PART = re.compile(r"(?:\{[^{}]*\}|[^/])+")  # slashes in braces belong to a JSO
 
 
 class Pool(msgspec.Struct, frozen=True):
-    """A concurrency or rate limit that applies across the cluster to the handlers that share it.
+    """A cluster-wide concurrency or rate limit that handlers can share.
 
         embed = Pool("embed", concurrency=8, rate="100/s")
         per_tenant = Pool("embed/{input:/tenant}", concurrency=2)

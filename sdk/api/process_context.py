@@ -35,7 +35,8 @@ def read_context() -> StepContext:
 def enter_context(step_context: StepContext) -> None:
     """Restores the worker's context variables and trace context in a step's process.
 
-    A variable is skipped if this process hasn't imported its module, or can't unpickle its value.
+    A variable is skipped if its module isn't imported or its value can't be unpickled. This also
+    records which objects a test has stubbed in the worker.
     """
     stubbed_in_parent.update(step_context.stubbed)
     for module, name, content in step_context.variables:

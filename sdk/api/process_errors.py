@@ -143,7 +143,10 @@ def _try_pickle(value: Any) -> bytes:
 
 
 def _set(error: BaseException, name: str, value: Any) -> None:
-    """Sets an attribute on an exception if possible, even if it is a frozen dataclass."""
+    """Sets an attribute on an exception, even if the exception is a frozen dataclass.
+
+    Read-only native attributes are silently skipped.
+    """
     if isinstance(getattr(type(error), name, None), property):
         vars(error)[name] = value
     else:
@@ -212,10 +215,10 @@ def _find_namesakes(base: type, qualname: str) -> list[type]:
 
 
 def _find_class(described: _Class) -> type:
-    """Looks up the worker's version of an exception class from the step's process.
+    """Finds the worker's equivalent of an exception class that a child process reported.
 
-    The ``final`` and ``Retry.on`` options match exceptions by class, so a stand-in is only created
-    if the real class can't be found.
+    Returns a stand-in if the real class can't be found. This is a last resort, because the
+    ``final`` and ``Retry.on`` options match exceptions by class.
     """
     with suppress(Exception):
         kind: Any = sys.modules.get(described.module) or import_module(described.module)
@@ -242,9 +245,9 @@ def _make_stand_in(described: _Class) -> type:
 
 @cache
 def _with_fixed_text(kind: type) -> type:
-    """Returns a subclass of an exception class whose ``__str__`` returns a stored message.
+    """Subclasses the exception class ``kind`` so that ``str()`` returns a stored message.
 
-    It is used if the copy of an exception can't reproduce the original's message.
+    The subclass is used when a copied exception can't reproduce the original message.
     """
     members = {"__module__": kind.__module__, "__qualname__": kind.__qualname__}
     return type(kind.__name__, (kind,), {**members, "__str__": lambda self: self._fixed_text})

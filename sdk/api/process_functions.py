@@ -1,7 +1,7 @@
-"""Lets the child process of a ``process=True`` step find the function that it has to run.
+"""Locates a ``process=True`` step's function in the child process.
 
-The function's module and qualified name are usually enough, but a decorator can make it unreachable
-by name. Declaring a step therefore also adds its function to a registry. The child fills its own
+The module and qualified name are usually enough, but a decorator can make a function unreachable by
+name. Declaring a step therefore also adds its function to a registry. The child fills its own
 registry by importing the same module, and looks the function up there.
 """
 
@@ -30,9 +30,10 @@ _declared = dict[tuple[str, str], list[Any]]()  # by module and label
 
 
 def declare(function: Callable[..., Any], step_name: str) -> None:
-    """Registers a step's function under the module that is being imported, if there is one.
+    """Registers a step's function so that a child process can find it.
 
-    The step's process can then find the function by importing the same module.
+    The function is listed under the module currently being imported, which the child will import
+    too. Nothing is registered outside an import.
 
     Raises:
         TypeError: A new process has no way to find the function.
@@ -64,7 +65,13 @@ def split_call(function: Any) -> partial[Any]:
 
 
 def locate(function: Callable[..., Any], step_name: str) -> Location:
-    """Returns a ``Location`` that another process can pass to ``find`` to get the function."""
+    """Returns a ``Location`` that identifies ``function`` to another process.
+
+    The other process resolves the location with ``find``.
+
+    Raises:
+        PauseForPeople: A new process has no way to find the function.
+    """
     function = split_call(function).func
     with suppress(AttributeError, LookupError):
         location = Location(function.__module__, function.__qualname__)
@@ -122,7 +129,7 @@ def _make_label(function: Any) -> str:
 
 
 def _find_importing_module() -> str | None:
-    """Returns the name of the module currently being imported, if any."""
+    """Returns the name of the module currently being imported, or None outside an import."""
     frame: FrameType | None = sys._getframe()
     is_in_function = False
     while frame is not None:

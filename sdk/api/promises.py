@@ -62,11 +62,11 @@ class Promise(PendingResult, Generic[T]):
         return True
 
     def resolve(self, value: T) -> "DurableFuture[None]":
-        """Sets the value of the promise, and wakes up every handler that is waiting for it.
+        """Sets the promise's value, and wakes all waiting handlers.
 
-        A promise can only be completed once. If it already was, awaiting the returned future raises
-        ``TerminalError``. If you don't await the future, the error is raised when the handler
-        returns.
+        A promise can only be completed once. If it is already complete, awaiting the returned
+        future raises ``TerminalError``. If you don't await the future, the error is raised when the
+        handler returns.
 
         Args:
             value: The value of the promise.
@@ -84,7 +84,7 @@ class Promise(PendingResult, Generic[T]):
         return self._complete(current().payloads.encode(content))
 
     def reject(self, error: str | TerminalError) -> "DurableFuture[None]":
-        """Completes the promise with an error, which is raised wherever it is awaited.
+        """Completes the promise with an error. Awaiting the promise then raises that error.
 
         Args:
             error: A ``TerminalError``, or the message for one.

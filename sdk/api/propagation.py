@@ -50,7 +50,9 @@ def propagate(variable: ContextVar[T]) -> ContextVar[T]:
 
 
 def add_context(headers: Mapping[str, str], *, is_limited: bool = False) -> dict[str, str]:
-    """Returns a call's headers, plus one for each propagated context variable that is set.
+    """Returns a copy of ``headers`` with the propagated context variables added.
+
+    Variables that are unset or None are omitted.
 
     Args:
         headers: The headers that the caller has passed. They take precedence over the variables.
@@ -73,13 +75,13 @@ def add_context(headers: Mapping[str, str], *, is_limited: bool = False) -> dict
 
 
 def add_handler_context(invocation: "Invocation", headers: Mapping[str, str]) -> dict[str, str]:
-    """Returns the headers for a call made by a handler, including propagated context variables.
+    """Returns the headers for a handler's outgoing call, including propagated context variables.
 
     If a value exceeds the size limit, the invocation is paused. No catchable exception is raised,
-    because a handler that caught it would behave differently on replay.
+    because catching one would make the handler behave differently on replay.
 
-    The limit doesn't apply to calls that are being replayed, or to values that arrived with the
-    invocation, because the server has already accepted both.
+    The limit doesn't apply to replayed calls or to values that arrived with the invocation, because
+    the server has already accepted both.
     """
     extended, journal = add_context(headers), invocation.journal
     for variable, header in propagated.items():

@@ -23,7 +23,9 @@ _CLOSE_S = 10.0
 
 
 class Resource(Generic[T]):
-    """A resource declared with an async generator. Steps call and await it to get its value.
+    """A value shared between steps, which an async generator opens and closes.
+
+    In a step, get the value with ``await my_resource()``.
 
     Async clients are tied to the event loop that opened them, so each loop gets its own value. A
     worker normally has only one loop.
@@ -54,10 +56,11 @@ class Resource(Generic[T]):
         return value.result() if value.done() else await asyncio.shield(value)
 
     async def _keep(self, loop: asyncio.AbstractEventLoop, value: "asyncio.Future[T]") -> None:
-        """Opens the resource, resolves ``value`` with it, and keeps it open until cancelled.
+        """Holds the resource open until this task is cancelled.
 
-        This runs as a dedicated task, because a context manager that uses task groups must be
-        entered and exited in the same task.
+        The future ``value`` receives the opened resource, or the error if opening fails. A
+        dedicated task is needed, because a context manager with task groups must be entered and
+        exited in the same task.
         """
         try:
             async with self._open() as opened:
@@ -78,7 +81,10 @@ class Resource(Generic[T]):
 
 
 class SyncResource(Generic[T]):
-    """A resource declared with a synchronous generator. Steps call it to get its value."""
+    """A value shared between steps, which a synchronous generator opens and closes.
+
+    In a step, get the value with ``my_resource()``.
+    """
 
     def __init__(self, function: Callable[[], Iterator[T]]) -> None:
         self.stand_in: Callable[[], T] | None = None  # set by a test's stub
@@ -152,9 +158,10 @@ def close_resources_of_test() -> None:
 
 
 def find_prepared_stopper() -> Callable[[], None] | None:
-    """Returns the blocking function that stops the fork servers of ``process=True`` steps.
+    """Returns a blocking function that stops all fork servers.
 
-    Returns None if ``step_forks`` was never imported, in which case there is nothing to stop.
+    Fork servers create the processes for ``process=True`` steps. Returns None if the ``step_forks``
+    module was never imported, in which case there is nothing to stop.
     """
     return getattr(sys.modules.get("perdure.sdk.api.step_forks"), "stop_prepared", None)
 
@@ -190,9 +197,10 @@ async def _wait_for_end(loop: asyncio.AbstractEventLoop) -> None:
 
 
 def _check_caller(found: Resource[Any] | SyncResource[Any]) -> None:
-    """Raises if the resource is used directly in a handler rather than in a step.
+    """Raises an error if the resource can't be used from the calling code.
 
-    It also raises if a ``process=True`` step uses a resource that a test has stubbed.
+    A handler can't use a resource directly. A ``process=True`` step can't use a resource that a
+    test has stubbed.
     """
     check_not_stubbed(found)
     loop = asyncio._get_running_loop()

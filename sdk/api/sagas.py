@@ -28,8 +28,8 @@ class Saga:
 
     Compensations run when the block is cancelled or raises a terminal error, such as
     ``TerminalError`` or ``StepFailed``, and the error is then re-raised. A retryable error doesn't
-    trigger them, because the handler will resume where it left off, unless it is cancelled in the
-    meantime.
+    trigger them, because the handler will resume where it left off. They do run if the handler is
+    cancelled while waiting for that retry.
 
     A cancellation that arrives during the compensations is delivered after them. Only a second
     explicit cancellation, a kill or an ``asyncio.timeout`` around the block interrupts them.
@@ -74,10 +74,13 @@ class Saga:
 
     @contextmanager
     def _compensating(self, error: BaseException | None) -> Iterator[Iterator[partial[Any]]]:
-        """Yields an iterator over the compensations to run, most recently registered first.
+        """Provides the compensations to run, most recently registered first.
 
         The iterator is empty unless the saga has failed permanently or been cancelled. While the
         caller runs the compensations, the invocation is shielded from cancellation.
+
+        If ``error`` is retryable but a cancellation was pending, this raises ``CancelledError``
+        after the compensations.
         """
         # The garbage collector may close an abandoned handler while another invocation is running.
         is_closed = isinstance(error, GeneratorExit)

@@ -91,10 +91,11 @@ class _Given(msgspec.Struct):
 def check_schedule(
     schedule: Schedule | Duration | str, signature: Signature, function: Callable[..., Any]
 ) -> None:
-    """Checks that a handler accepts the input that its schedule provides.
+    """Checks that a schedule's input is valid for the handler.
 
     Raises:
-        TypeError: The input doesn't match, so every run would fail.
+        TypeError: The input doesn't match the handler's parameters, so every run would fail. Also
+            raised if the schedule can't be serialized.
     """
     if problem := _find_problem(schedule, signature):
         raise TypeError(f"{function.__qualname__} ({describe_function(function)}): {problem}")

@@ -70,9 +70,9 @@ def warn_of_call_options(handler: "Handler[..., Any]", headers: Mapping[str, str
 
 
 def warn_of_declared_options(handler: "Handler[..., Any]", *, has_codec: bool) -> None:
-    """Warns that the server will ignore any of a handler's options that need perdure 0.6.0.
+    """Warns about handler options that a server older than 0.6.0 will ignore.
 
-    Call this only if the server is too old to support them.
+    The caller must already have checked that the server is too old.
     """
     options = handler.options
     retry = options.retry or handler.service.service_options.retry

@@ -156,7 +156,7 @@ class States:
         invocation.on_idle.append(self._find_changes)
 
     async def load(self, fields: Iterable[StateField[Any]]) -> None:
-        """Fetches any of ``fields`` that the server didn't send when the attempt started.
+        """Prefetches any of ``fields`` that the server hasn't already sent.
 
         This has to happen in advance, because reading an attribute can't wait for the server.
         """
@@ -285,8 +285,9 @@ class StatesOfStep:
     """A step's read-only view of its object's state.
 
     A step can't write state, because a replay skips the step and so wouldn't repeat the write.
-    ``given`` holds the copies of the values that the step has read. ``before`` holds a second copy
-    of each, which is used to detect mutations.
+
+    Each value is copied twice when first read. The step gets the copy in ``self.given``. The copy
+    in ``self.before`` is used to detect mutations.
     """
 
     is_writable = False
@@ -312,9 +313,9 @@ class StatesOfStep:
 
     @property
     def invocation(self) -> NoReturn:
-        """Always raises, because a step can't use a ``mapping`` field.
+        """Raises ``OutsideHandler``, because a step can't use a ``mapping`` field.
 
-        Mappings access this property to fetch their entries, and only handlers may fetch them.
+        A mapping accesses this property to fetch entries, which only a handler may do.
         """
         self._refuse("uses a mapping")
 
@@ -374,12 +375,12 @@ def decode_state(codec: Codec, name: str, content: bytes) -> Any:
 
 
 def read_state(notification: Notification) -> bytes | None:
-    """Extracts the value from the server's reply to a state read, or returns None if it's unset."""
+    """Returns the state value in the server's reply, or None if no value is stored."""
     return read_value(notification.content) if notification.kind == VALUE else None
 
 
 def states_of(instance: "Object", name: str) -> States | StatesOfStep:
-    """Returns the object through which ``instance`` reads and writes its state fields.
+    """Returns the accessor for the state fields of ``instance``.
 
     Raises ``OutsideHandler`` if ``instance`` is only a reference for making calls, such as
     ``Cart("alice")``. ``name`` is the field being accessed, for the error message.

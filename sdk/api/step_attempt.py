@@ -1,7 +1,8 @@
-"""One attempt of a step: runs its function, enforces its timeouts, and stops it on request.
+"""Runs one attempt of a step, with support for timeouts and cancellation.
 
-Python can't interrupt a thread, and a coroutine may ignore its cancellation. Stopping therefore
-means asking the function to end and waiting until it has, for at most the step's ``stop_grace``.
+Python can't interrupt a thread, and a coroutine may ignore a cancellation. The attempt can
+therefore only ask the step's function to stop, and then wait. The step's ``stop_grace`` option
+limits this wait.
 """
 
 import asyncio
@@ -56,9 +57,10 @@ class Execution(Protocol):
 
 
 class StepAttempt(CurrentStep):
-    """One attempt of a step, with the methods that run, time and stop its function.
+    """Controls a step's function during one attempt.
 
-    This is also the object that ``current_step()`` returns to the function.
+    This object starts the function, enforces the timeouts and handles requests to stop. It is also
+    what ``current_step()`` returns.
     """
 
     # Class-level defaults, which most attempts never change.
@@ -125,7 +127,7 @@ class StepAttempt(CurrentStep):
 
     @property
     def stop_error(self) -> BaseException | None:
-        """The timeout or cancellation error, if the function has been asked to stop."""
+        """The timeout or cancellation error, or None if the function wasn't asked to stop."""
         return self._error
 
     def describe(self) -> dict[str, Any]:
@@ -168,7 +170,7 @@ class StepAttempt(CurrentStep):
         return await self._wait()
 
     async def supervise(self, work: Coroutine[Any, Any, Any]) -> Any:
-        """Runs the coroutine that manages the child process of a ``process=True`` step.
+        """Runs a coroutine that manages a step's child process.
 
         The coroutine must call ``start_clock`` when the step's function begins, so that the
         process's startup time doesn't count towards the timeouts.
@@ -206,7 +208,10 @@ class StepAttempt(CurrentStep):
         return True
 
     def withdraw(self) -> None:
-        """Cancels a function that is still waiting for a thread. The caller must hold ``lock``."""
+        """Cancels a function that is still waiting for a thread.
+
+        The caller must hold the global ``lock``, so that the function can't start in the meantime.
+        """
         self._cancel()
 
     def begin_commit(self) -> None:

@@ -51,7 +51,10 @@ _PROGRESS_INTERVAL_S = 0.1
 
 
 class Job(NamedTuple):
-    """A function call for the child to run, and the environment that it needs."""
+    """The worker's request to run a function in a child process.
+
+    It includes the environment to recreate, such as the import path and the log settings.
+    """
 
     sys_path: list[str]
     argv: list[str]
@@ -151,7 +154,7 @@ def main() -> None:
 
 
 def run_job(connection: socket.socket, module: ModuleType | None = None) -> None:
-    """Reads a job from the worker, runs it, and sends back its result or exception.
+    """Runs one job from the worker, and sends back the result or exception.
 
     Pass ``module`` if the job's module is already imported.
     """
@@ -236,7 +239,10 @@ async def _await(work: Coroutine[Any, Any, Any], job: Job, step: _Step) -> Any:
 
 
 def _import(job: Job) -> ModuleType:
-    """Imports the function's module by name, or from its file if the name can't be found."""
+    """Imports the module that defines the job's function.
+
+    The main script is loaded from ``job.file``, as is any module that can't be found by name.
+    """
     if job.module != "__main__":
         try:
             return import_module(job.module)
@@ -280,9 +286,10 @@ def _restore(
 
 
 def _make_picklable(error: BaseException) -> object:
-    """Returns ``error``, or the closest substitute that survives pickling with its message intact.
+    """Returns a picklable version of ``error`` that preserves the message.
 
-    This is only needed for 0.6.0 workers, which don't understand the output of ``pack_error``.
+    The result is ``error`` itself if possible, or else a copy or a ``RuntimeError``. Only 0.6.0
+    workers need this, because they don't understand the output of ``pack_error``.
     """
     kind = type(error)
     for each in (error, _Copy(kind, error.args, vars(error)), _Copy(kind, (str(error),), {})):

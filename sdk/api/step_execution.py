@@ -87,7 +87,7 @@ class StepResult(DurableFuture[R]):
     read_recorded: "Callable[[StepResult[R], Notification], R] | None" = None
 
     def receive(self, notification: Notification) -> None:
-        """Resolves the future when the server confirms that it has recorded the step's result."""
+        """Resolves the future once the server has recorded the step's result."""
         if self.returned is _NOTHING:
             assert self.read_recorded is not None, "the step has set it"
             self.settle(partial(self.read_recorded, self), notification)
@@ -107,9 +107,9 @@ class StepResult(DurableFuture[R]):
 class StepExecution:
     """One call of a step, including all of its retries in this process.
 
-    It can outlive the invocation's attempt, for example if the connection breaks. If the next
-    attempt reaches the same call with the same history, it adopts this execution instead of running
-    the step twice.
+    An execution can outlive the invocation's attempt, for example if the connection breaks. The
+    next attempt may reach the same call with the same history. That attempt then adopts this
+    execution instead of running the step twice.
     """
 
     # Class-level defaults, which most executions never change.
@@ -387,11 +387,12 @@ class StepExecution:
             live.remove(step)
 
     def _end_at_once(self) -> bool:
-        """Runs a step marked ``is_quick`` inline, avoiding the overhead of an asyncio task.
+        """Runs a simple synchronous step inline, to avoid the overhead of an asyncio task.
 
-        Returns True if the step has completed. If the function raises or its result can't be
-        serialized, this saves the outcome in ``_early`` and returns False. The caller then starts a
-        task, which handles the failure in the usual way.
+        ``Step.is_quick`` says which steps qualify. Returns True if the step has completed.
+
+        Returns False if the function raises or its result can't be serialized. The outcome is then
+        saved in ``self._early``, and the caller starts a task to handle the failure as usual.
         """
         self._begin_try(self.failed_attempts + 1)
         try:
@@ -516,10 +517,10 @@ class StepExecution:
                     drop_tracebacks(raised)
 
     async def _hand_over(self, error: BaseException, earlier_signals: int) -> bool:
-        """Ends the invocation's attempt if the step failed because the worker is shutting down.
+        """Hands the step over to another worker if a shutdown caused ``error``.
 
-        Returns True in that case. Another worker then runs the step again, and the error doesn't
-        count as a failed attempt.
+        In that case, this waits for the invocation's other steps, ends the invocation's attempt and
+        returns True. The step will run again, and the error doesn't count as a failure.
         """
         if not await shutdown.has_caused(error, earlier_signals):
             return False
@@ -556,7 +557,7 @@ class StepExecution:
         """Waits until the step may be retried in this process.
 
         Returns False if the invocation's attempt has ended. ``error`` is the step's latest error,
-        or None if it last failed in an earlier attempt of the invocation.
+        or None if the failure happened in an earlier attempt of the invocation.
         """
         from perdure.sdk.runtime.retry_delays import RetryDelays  # rarely needed
 
@@ -582,9 +583,10 @@ class StepExecution:
         return not invocation.is_over
 
     async def _wait_for_permit(self, error: BaseException | None) -> None:
-        """Waits until the rate limits of the invocation's pools allow the step to be retried.
+        """Waits until rate limits allow the step to be retried.
 
-        It stops waiting early if the invocation's attempt ends.
+        The limits come from the invocation's pools. The wait ends early if the invocation's attempt
+        ends.
         """
         from perdure.sdk.runtime.retry_permits import RetryPermits  # rarely needed
 
@@ -595,10 +597,10 @@ class StepExecution:
         await steps.permits.wait(self.name, self.failed_attempts, error is None, end_attempt)
 
     async def _wait_if_expired(self, error: BaseException) -> None:
-        """Waits for the server to cancel the invocation, if its deadline has passed.
+        """Holds back a retry if the invocation's deadline has passed.
 
-        This keeps the step from being retried after the deadline, even if the cancellation is late.
-        If no more messages can arrive from the server, the attempt fails with ``error``.
+        The step waits for the server's cancellation, which may arrive late. If no more messages can
+        arrive from the server, the invocation's attempt fails with ``error``.
         """
         while self._invocation.expects_cancel:
             if self._invocation.journal.is_input_closed:  # only a new attempt can be cancelled
@@ -624,10 +626,11 @@ class StepExecution:
         return encode_step_error(error, self._invocation.payloads)
 
     def _pause_if_in_doubt(self, error: BaseException, is_last: bool) -> BaseException:
-        """Returns the error to act on after a failed attempt, which is normally ``error``.
+        """Prevents a ``once`` step from failing permanently when it may have committed.
 
-        A ``once`` step must not fail permanently if its transaction may have committed. In that
-        case, this returns an error that pauses the invocation instead.
+        If ``error`` would cause such a failure, returns a ``NeedsCorrection`` error to pause the
+        invocation instead. Otherwise, returns ``error``. An explicit ``TerminalError`` is never
+        replaced.
         """
         record = self._record
         if record is None or not (record.is_used and record.may_be_committed):
@@ -812,9 +815,9 @@ class StepExecution:
     def _encode(self, value: Any) -> bytes | None:
         """Serializes the step's result.
 
-        If serialization fails, this pauses the invocation and returns None, because a retry would
-        repeat the step's side effects. Otherwise, if earlier attempts of the step have failed, it
-        reports to the server that this one succeeded.
+        If serialization fails, this returns None and pauses the invocation, because a retry would
+        repeat the step's side effects. A success after failed attempts is reported to the server's
+        attempt history.
         """
         try:
             if isinstance(value, Recorded):
@@ -897,10 +900,11 @@ async def pause(seconds: float, step: "Step[Any, Any]", tries: int, error: BaseE
 
 
 async def run_async(work: Coroutine[Any, Any, Any]) -> Any:
-    """Runs an async step's coroutine and returns its result. Tests replace this function.
+    """Runs an async step's coroutine and returns its result.
 
-    The coroutine runs on the current event loop, unless ``step_loops`` maps that loop to a separate
-    one for steps. If Django is in use, its database connections are managed as in a request.
+    The coroutine runs on the current event loop, unless the ``step_loops`` dictionary names a
+    separate loop for steps. If Django is in use, its database connections are managed as in a
+    request. Tests replace this function.
     """
     if is_django_used():
         work = run_like_request(work)

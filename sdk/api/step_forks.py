@@ -1,8 +1,9 @@
 """Manages the fork servers that create processes for ``process=True`` steps on Linux.
 
 A fork server, called a "prepared process" in the code, does its imports once and then forks for
-each attempt. A fork must be indistinguishable from a process that the worker has just started, so
-the fork server is replaced whenever something that it inherited changes, such as the environment.
+each attempt. A fork must be indistinguishable from a newly started child of the worker. The fork
+server is therefore replaced whenever the worker's inheritable state changes, such as the
+environment.
 """
 
 import asyncio
@@ -103,9 +104,10 @@ class Fork:
 
 
 class _Prepared:
-    """The worker's handle on a fork server, which runs ``step_parent``.
+    """The worker's handle on a fork server.
 
-    A background thread tells the new process what to import, and then waits for it to exit.
+    Creating a handle starts a process that runs the ``step_parent`` module. A background thread
+    tells the process what to import, and then waits for the process to exit.
     """
 
     def __init__(self, inherited: object, program: Job | None) -> None:
@@ -170,10 +172,10 @@ class _Prepared:
 
 @asynccontextmanager
 async def fork(connection: socket.socket, program: Job | None) -> AsyncIterator[Fork]:
-    """Gets a new process from a fork server, yields it, and kills it when the block exits.
+    """Yields a new process from a fork server.
 
-    The process waits for a ``Job`` on ``connection``. If ``program`` is given, the fork server
-    imports that job's module in advance.
+    The process waits for a ``Job`` on ``connection``, and is killed when the ``async with`` block
+    exits. If ``program`` is given, the fork server imports ``program.module`` in advance.
     """
     while True:
         with ExitStack() as stack:
@@ -247,7 +249,7 @@ def _read(path: str) -> bytes:
 def stop_prepared() -> None:
     """Tells all fork servers to exit once their forks have ended.
 
-    This blocks until the idle ones have exited, and kills any of those that take too long.
+    This waits only for idle servers. An idle server is killed if it takes too long to exit.
     """
     with _lock:
         stopping = [*_prepared.values()]

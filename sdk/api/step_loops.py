@@ -14,9 +14,10 @@ step_loops = dict[asyncio.AbstractEventLoop, asyncio.AbstractEventLoop]()
 
 
 async def run_on(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Any]) -> Any:
-    """Runs a coroutine on another thread's event loop, and returns its result.
+    """Runs a coroutine on another thread's event loop, and returns the result.
 
-    If the caller is cancelled, this cancels the coroutine and keeps waiting until it has finished.
+    If the caller is cancelled, this forwards the cancellation and still waits for the coroutine to
+    finish.
     """
     outcome = Future[tuple[Any, BaseException | None]]()
     tasks = list[asyncio.Task[None]]()

@@ -159,10 +159,11 @@ class _Server:
         }
 
     def fork_on_request(self) -> socket.socket | None:
-        """Serves fork requests until the request socket is shut down and all children have exited.
+        """Serves fork requests until shutdown.
 
-        Like ``os.fork``, this returns in more than one process. Each child gets its connection to
-        the worker, and the fork server itself gets None.
+        Like ``os.fork``, this returns in more than one process. In each child, it returns the
+        connection to the worker. In the fork server, it returns None once the request socket is
+        shut down and all children have exited.
         """
         poller, is_open = select.poll(), True
         poller.register(self._requests, select.POLLIN)
@@ -236,10 +237,11 @@ def _notify(notices: socket.socket, notice: Notice, value: object) -> None:
 
 
 def _detach_from_import() -> None:
-    """Resets state that a forked process has inherited, but must not share with other forks.
+    """Resets inherited state that forks must not share.
 
-    This reseeds the random number generators. It also stops inherited finalizers from running at
-    exit, because they could clean up something that other forks still use.
+    This reseeds the random number generators of NumPy and PyTorch. It also stops inherited
+    finalizers from running at exit, because they could clean up something that other forks still
+    use.
     """
     for name in _SEEDED_MODULES:
         if name in sys.modules:
@@ -249,10 +251,10 @@ def _detach_from_import() -> None:
 
 
 def _flush_files(frozen: list["weakref.ref[Any]"]) -> list["weakref.ref[Any]"]:
-    """Flushes all open files, and returns weak references to the ones that it discovered.
+    """Flushes all open files.
 
-    Files are discovered with ``gc.get_objects``, which omits objects created before ``gc.freeze``.
-    To flush those too, pass the result of an earlier call as ``frozen``.
+    Returns weak references to the files found by ``gc.get_objects``. That search misses objects
+    created before ``gc.freeze``. To flush those too, pass an earlier result as ``frozen``.
     """
     found = [weakref.ref(each) for each in gc.get_objects() if type(each) in _BUFFERED_FILES]
     files: list[Any] = [sys.stdout, sys.stderr, *(each() for each in (*found, *frozen))]

@@ -73,7 +73,7 @@ class PsycopgDatabase(Database):
                 await self._end_outer("rollback")
 
     async def _end_outer(self, verb: str) -> None:
-        """Ends any transaction that the user's ``once`` function has begun.
+        """Ends any transaction that the user's code began while opening the connection.
 
         ``verb`` is either ``"commit"`` or ``"rollback"``.
         """
@@ -106,7 +106,10 @@ async def _enter(stack: AsyncExitStack, context: Any) -> None:
 
 @cache
 def _guarded(factory: Any) -> Any:
-    """Returns a cursor subclass whose ``execute`` and ``executemany`` call the guard first."""
+    """Returns a cursor subclass that checks each statement before executing it.
+
+    ``execute`` and ``executemany`` pass the statement to the connection's ``Guard``, if any.
+    """
 
     class GuardedCursor(factory):  # type: ignore[misc]
         def execute(self, query: Any, *args: Any, **kwargs: Any) -> Any:

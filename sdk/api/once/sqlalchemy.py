@@ -145,9 +145,9 @@ def enter(session: Any) -> Any:
 
 
 def define_table(metadata: Any, index: str, schema: str | None) -> Any:
-    """Adds the ``perdure_steps`` table to ``metadata`` and returns it.
+    """Defines the ``perdure_steps`` table in ``metadata``, and returns the table.
 
-    The definition matches the one used by ``create_step_table``.
+    The definition matches the one used by ``create_step_table``. An existing definition is reused.
     """
     from sqlalchemy.dialects.mysql import LONGBLOB  # importing a dialect is slow
 

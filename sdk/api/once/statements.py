@@ -63,9 +63,10 @@ def split(sql: str, dialect: str) -> Iterator[str]:
 
 
 def find_control(statement: str, dialect: str) -> str | None:
-    """Returns the statement's first keyword if it begins or ends a transaction, or else None.
+    """Detects a statement that begins or ends a transaction.
 
-    This includes statements that cause an implicit commit in MySQL.
+    Returns the first keyword of such a statement in uppercase, or None for any other statement.
+    Statements that cause an implicit commit in MySQL count too.
     """
     statement = statement.lower()
     if _CONTROL.match(statement) or (
@@ -80,9 +81,10 @@ def is_write(statement: str) -> bool:
 
 
 def find_target(statement: str) -> tuple[str | None, str] | None:
-    """Returns ``(schema, table)`` for the first table that a MySQL statement writes to, or None.
+    """Finds the first table that a MySQL statement writes to.
 
-    ``schema`` is None if the table's name isn't qualified.
+    Returns ``(schema, table)``, or None if no write is recognized. ``schema`` is None if the
+    table's name isn't qualified.
     """
     found = _TARGET.match(statement)
     return (found[1], found[2]) if found else None

@@ -1,11 +1,11 @@
-"""Runs a step in a transaction on the user's database, and stores its result in that transaction.
+"""Commits a step's database writes and its result in a single transaction.
 
-Each attempt starts by inserting the step's row into ``perdure_steps``. The primary key makes a
-concurrent attempt block until that transaction ends, even in another process.
+Each attempt starts by inserting a row for the step into the ``perdure_steps`` table. The primary
+key blocks any concurrent attempt, even in another process, until the transaction ends.
 
-After an error, the row is looked up to find out whether the step has committed. The exception
-doesn't reveal that, because drivers use different exception classes and an error can follow a
-successful commit.
+After an error, the row is looked up to find out whether the step has committed. The exception alone
+isn't enough, because drivers use different exception classes and an error can follow a successful
+commit.
 """
 
 import inspect
@@ -35,9 +35,10 @@ Call = Callable[[Database], Awaitable[Any]]
 
 
 class Record(msgspec.Struct):
-    """Holds what an attempt of a ``once`` step needs to store its result in ``perdure_steps``.
+    """The bookkeeping for one attempt of a ``once`` step.
 
-    It also tracks whether the step may already have committed.
+    It identifies the step's row in the ``perdure_steps`` table, and tracks whether the step may
+    already have committed.
     """
 
     id: str
@@ -60,10 +61,10 @@ class Recorded(NamedTuple):
 
 
 class TasksUnsent(RetryLater):
-    """Raised when a step has committed, but some of the tasks that it enqueued weren't sent.
+    """Raised when a step has committed but couldn't send all of its enqueued tasks.
 
-    The next attempt only sends those tasks. This error never fails the step, even on its last
-    attempt.
+    The next attempt only sends the remaining tasks. This error never fails the step, even on the
+    last attempt.
     """
 
 
@@ -72,13 +73,13 @@ current_record: ContextVar[Record | None] = ContextVar("current_record", default
 
 
 def in_transaction(function: Callable[..., Any], connect: Connect) -> Callable[..., Any]:
-    """Wraps a ``once`` step's function so that it runs in a database transaction.
+    """Wraps a ``once`` step's function in a database transaction.
 
-    The wrapper opens a session or connection with ``connect``, passes it as the first argument
-    (except with Django), and commits when the function returns.
+    The wrapper calls ``connect`` to open a session or connection, which becomes the function's
+    first argument (except with Django). The transaction commits when the function returns.
 
-    If the step was called by a handler, the wrapper also stores the encoded result in
-    ``perdure_steps``. It then returns a ``Recorded`` instead of the plain result.
+    If a handler called the step, the wrapper also stores the encoded result in the
+    ``perdure_steps`` table, and returns a ``Recorded`` instead of the plain result.
     """
     name, is_async = getattr(function, "__name__", ""), inspect.iscoroutinefunction(function)
     at = 1 if _is_method(function) else 0  # the connection follows `self`
@@ -168,12 +169,12 @@ class _Attempt:
         return content
 
     async def _recover(self) -> bytes | None:
-        """Finds out whether the step has committed despite an error, and returns its stored result.
+        """Looks up the step's stored result, in case the step committed despite an error.
 
-        Returns None if the step has no row in ``perdure_steps``, or if the lookup fails.
+        Returns None if the step has no row in the ``perdure_steps`` table, or if the lookup fails.
 
         Raises:
-            NeedsCorrection: The step's function committed by itself, so no result was stored.
+            NeedsCorrection: The step's function issued its own commit, so no result was stored.
         """
         try:
             rows = await self._opener.use(self._look_up)
@@ -211,8 +212,8 @@ class _Attempt:
         """Raises a more useful exception if ``error`` is one of two known problems.
 
         During the step's first few attempts, ``TransactionLost`` becomes ``RetryLater``. An error
-        about a missing ``perdure_steps`` table becomes a ``LookupError`` that explains how to
-        create it. In all other cases, this does nothing.
+        about a missing ``perdure_steps`` table becomes a ``LookupError`` with setup instructions.
+        In all other cases, this does nothing.
         """
         step = running_step.get()
         can_retry = step and step.attempt < TRIES_OF_MISTAKES and not step.is_last_attempt
