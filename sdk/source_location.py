@@ -1,4 +1,4 @@
-"""Locates the user code that called the SDK or raised an error, so that messages can cite it."""
+"""Finds locations in user code for error messages and warnings."""
 
 import asyncio
 import inspect
@@ -37,7 +37,10 @@ def describe_line(frame: FrameType) -> str:
 
 
 def find_raising_line(error: BaseException) -> str:
-    """Returns the location of the innermost user code in an error's traceback, or "" if none."""
+    """Returns the innermost location in user code that an error passed through.
+
+    Returns "" if the traceback contains no user code.
+    """
     found = ""
     trace = error.__traceback__
     while trace is not None:
@@ -49,7 +52,10 @@ def find_raising_line(error: BaseException) -> str:
 
 
 def find_last_line(error: BaseException) -> tuple[str, int]:
-    """Returns the file and line that raised an error, even if it is in a library."""
+    """Returns the file and line that raised an error, whether in user code or a library.
+
+    Returns ``("", 0)`` if the error has no traceback.
+    """
     trace, found = error.__traceback__, ("", 0)
     while trace is not None:
         found = trace.tb_frame.f_code.co_filename, trace.tb_lineno
@@ -58,7 +64,7 @@ def find_last_line(error: BaseException) -> tuple[str, int]:
 
 
 def skip_to_users(trace: TracebackType | None) -> TracebackType | None:
-    """Drops a traceback's frames up to the first one in user code.
+    """Returns the part of a traceback that starts at the first frame of user code.
 
     A traceback without user code is returned unchanged.
     """
@@ -69,9 +75,9 @@ def skip_to_users(trace: TracebackType | None) -> TracebackType | None:
 
 
 def describe_function(function: object) -> str:
-    """Returns a function's location, such as ``shop.py:38``, or its name if it is native code.
+    """Returns where a function is defined, such as ``shop.py:38``.
 
-    Partials and decorators are unwrapped first.
+    Partials and decorators are unwrapped first. For a native function, returns the name instead.
     """
     while isinstance(function, partial):
         function = function.func
@@ -97,8 +103,8 @@ def _describe(path: str, line: int, function: str) -> str:
 def find_waiting_line(tasks: Iterable[object]) -> str:
     """Returns the location in user code at which a task is waiting, as in ``shop.py:41 in buy``.
 
-    It uses the first of ``tasks`` that has a frame in user code. If none does, it returns "the
-    handler", which can stand in for a location in messages.
+    The first task with a frame in user code is used. If there is no such task, returns the text
+    "the handler", which can stand in for a location in messages.
     """
     for task in tasks:
         place: Any = task.get_coro() if isinstance(task, asyncio.Task) else None

@@ -1,6 +1,6 @@
-"""Re-exports ``StreamClosed`` under its old module name.
+"""Re-exports the ``StreamClosed`` exception under its old module name.
 
-Pickles and results that were written by version 0.5.0 still refer to it by that name.
+Pickles and results from version 0.5.0 still refer to this module.
 """
 
 from perdure.sdk.api.stream_requests import StreamClosed

@@ -1,10 +1,10 @@
 """Heartbeats, which let a server distinguish a blocked remote worker from a dead one.
 
-A worker whose event loop is blocked doesn't answer pings, so it looks dead. TCP acknowledgements
-don't prove that it is alive either, because they may come from a proxy.
+A worker can't answer pings while its event loop is blocked. TCP acknowledgements don't prove that
+the worker is alive either, because they may come from a proxy.
 
-A small child process (``heartbeat_child``) therefore sends heartbeats while the loop is blocked. It
-has to be a process, because a thread wouldn't run while a step holds the GIL.
+A small child process therefore sends heartbeats while the loop is blocked (see
+``heartbeat_child.py``). A thread wouldn't work, because a step may be holding the GIL.
 """
 
 import asyncio
@@ -23,10 +23,10 @@ _MAIN = f"from {heartbeat_child.__name__} import main; main()"
 
 
 class Heartbeat:
-    """Manages the child process that sends heartbeats while this worker's event loop is blocked.
+    """Manages the child process that sends this worker's heartbeats.
 
-    The event loop sends the child regular ticks. When they stop, the child starts posting
-    heartbeats to the server.
+    The event loop sends the child regular ticks. If the loop is blocked, the ticks stop, and the
+    child starts posting heartbeats to the server.
 
     Args:
         url: The server's address.
@@ -61,7 +61,7 @@ class Heartbeat:
             self._has_started.set()
 
     async def _run_child(self) -> None:
-        """Runs the child process, writing to it regularly to show that the loop isn't blocked."""
+        """Starts the child process, and sends it regular ticks until it exits."""
         if not sys.executable or getattr(sys, "frozen", False):
             raise OSError("this program has no separate Python interpreter")
         ours, theirs = socket.socketpair()

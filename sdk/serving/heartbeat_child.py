@@ -1,8 +1,10 @@
-"""The child process that tells the server that a worker with a blocked event loop is still alive.
+"""A child process that sends heartbeats on behalf of a blocked worker.
 
-Its standard input is a socket, to which the worker's event loop regularly writes the URL path for
-heartbeats. When the writes stop, the child starts posting to that path. It is idle almost all the
-time, so it defers most imports. ``heartbeat`` explains the design.
+The child's standard input is a socket. The worker's event loop regularly writes a URL path to this
+socket. When the writes stop, the child starts posting heartbeats to that path on the server.
+
+Most imports are deferred, because the child is almost always idle. See ``heartbeat.py`` for the
+design.
 """
 
 import os

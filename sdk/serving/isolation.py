@@ -1,8 +1,8 @@
-"""Isolated workers: extra processes that run invocations which are suspected of crashing workers.
+"""Starts separate processes for invocations that are suspected of crashing workers.
 
-The server asks a regular, supervised worker to start one. That worker runs it as a child process,
-and so can see its exit status directly. The child connects to the server like any other worker, but
-only receives the attempts that are addressed to it.
+Such a process is an *isolated worker*. At the server's request, a regular, supervised worker starts
+one as a child, and can therefore see the exit status directly. The child connects to the server
+like any other worker, but only receives explicitly addressed attempts.
 """
 
 import asyncio
@@ -40,9 +40,10 @@ class IsolatedWorkers:
         self._is_closing = False
 
     def on_request(self, exchange: Exchange) -> None:
-        """Starts an isolated worker at the server's request, and responds once it has exited.
+        """Starts an isolated worker at the server's request.
 
-        The worker keeps running even if the request's connection breaks.
+        The response is sent when that worker exits. The worker keeps running even if the request's
+        connection breaks.
         """
         if self._is_closing:
             exchange.respond(503, [], b"")
@@ -58,9 +59,10 @@ class IsolatedWorkers:
             self._watchers[worker] = asyncio.create_task(self._watch(worker, exchange))
 
     async def aclose(self, stopped: asyncio.Event) -> None:
-        """Asks the isolated workers to finish their steps, and waits until they have exited.
+        """Asks the isolated workers to finish their steps, and waits for the processes to exit.
 
-        They have no time limit until ``stopped`` is set, which starts their shutdown grace period.
+        There is no time limit until ``stopped`` is set. Setting that event starts the grace period
+        for shutdown.
         """
         self._is_closing = True
         if not self._watchers:
@@ -111,10 +113,10 @@ def _respond(exchange: Exchange, exit: IsolatedExit) -> None:
 async def serve_isolated(
     endpoint: Endpoint, link: SupervisorLink, connected: asyncio.Event
 ) -> None:
-    """Runs in an isolated worker, and returns once it has been idle for ``ISOLATED_IDLE_MS``.
+    """Waits until this isolated worker has been idle for ``ISOLATED_IDLE_MS``.
 
-    Meanwhile, it reports the running steps to the parent process, so that the parent can name them
-    if this process crashes.
+    Also reports the running steps to the parent process, so that the parent can name them after a
+    crash.
     """
     step_execution.watch_running(
         lambda steps: link.report(Report.RUNNING, msgspec.json.encode(steps).decode())

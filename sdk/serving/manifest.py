@@ -56,9 +56,9 @@ def find_sticky(services: Iterable[ServiceLike]) -> str | None:
 
 
 def choose_version(accept: str) -> int:
-    """Returns the newest version of the discovery document that an ``Accept`` header lists.
+    """Chooses the format version of the discovery document from an ``Accept`` header.
 
-    If it lists no supported version, the oldest one is used.
+    Returns the newest supported version in the header. If there is none, returns version 1.
     """
     accepted = [version for version in VERSIONS if CONTENT_TYPE.format(version) in accept]
     return max(accepted, default=VERSIONS[0])
@@ -86,8 +86,8 @@ def _service(service: ServiceLike, version: int) -> dict[str, Any]:
 def _eager_state_keys(service: Any) -> list[str] | None:
     """Returns the state keys that the server should send up front, or None for the default.
 
-    Only a virtual object with a ``MappingField`` needs such a list. It names the object's ordinary
-    fields, because the entries of a mapping are loaded on demand.
+    Only a virtual object with a ``MappingField`` needs such a list. The list contains just the
+    ordinary fields, because a mapping's entries are loaded on demand.
     """
     is_object = isinstance(service, type) and issubclass(service, Object)
     if not is_object or service.service_options.lazy_state is not None:

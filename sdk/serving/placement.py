@@ -1,8 +1,8 @@
 """Workers that serve only some of a program's services: ``perdure run shop.py --only Gpu``.
 
-Each selection of services is registered as a separate version, such as ``1a2b+Gpu``. That needs no
-special routing, because the server already sends each call to a version that has both the service
-and a worker.
+Each selection of services is registered as a separate version, such as ``1a2b+Gpu``. No special
+routing is needed. The server already sends each call to a version that has both the service and a
+worker.
 """
 
 from collections.abc import Iterable
@@ -41,7 +41,7 @@ def select_services(app: App, options: Iterable[str]) -> tuple[str, ...]:
 def version_with(version: str, services: Iterable[str]) -> str:
     """Appends the services selected with ``--only`` to a program's version, as in ``1a2b+Gpu``.
 
-    If the result is too long for the server, it is truncated and ends in a hash to keep it unique.
+    A result that exceeds the server's length limit is truncated, with a hash added for uniqueness.
     """
     full = f"{version}+{','.join(services)}"
     if len(full) <= _VERSION_MAX:

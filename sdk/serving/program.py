@@ -63,7 +63,9 @@ def load_app(program: str) -> App:
 
 
 def load_for_command(program: str) -> App:
-    """Like ``load_app``, but reports any exception in the program as ``UnusableProgram``.
+    """Loads a program for a CLI command, converting exceptions to ``UnusableProgram``.
+
+    In all other respects, this behaves like the ``load_app`` function.
 
     Raises:
         UnusableProgram: Loading failed. The message includes the program's traceback.
@@ -108,10 +110,10 @@ def _import_module(name: str) -> object:
 
 
 def _find_hidden(name: str) -> Path | None:
-    """Finds a module in the working directory that has the name of a standard library module.
+    """Returns the path of a user's module whose name clashes with the standard library.
 
-    For example, ``email`` gives the path of the user's ``email.py``. Returns None if there is no
-    such file, or if the name doesn't clash.
+    For example, ``email`` gives the path of ``email.py`` in the working directory. Returns None if
+    there is no such file, or if the name doesn't clash.
     """
     if name.partition(".")[0] not in sys.stdlib_module_names:
         return None

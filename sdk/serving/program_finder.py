@@ -1,6 +1,6 @@
 """An import hook that lets users name and lay out their programs however they like.
 
-- A file inside a package is imported as part of it, even if its folder has no ``__init__.py``.
+- A file inside a package is imported as a submodule, even if ``__init__.py`` is missing.
 - A file is loaded only once, even if it is imported under several names. Otherwise its services
   would be declared twice.
 - A file never shadows a standard library module, or a library that the file itself imports. For
@@ -25,7 +25,7 @@ _PACKAGE = "__init__.py"
 class ProgramFinder:
     """An import hook for the files of the user's program.
 
-    It stops them from shadowing libraries of the same name, and loads each of them only once.
+    Each file is loaded only once, and is prevented from shadowing a library of the same name.
     """
 
     is_inherited_by_steps = True  # the process of a process=True step gets a pickled copy
@@ -41,16 +41,16 @@ class ProgramFinder:
         sys.meta_path.insert(1, self)  # the first finder may be one that watches all imports
 
     def add_folder(self, folder: Path) -> None:
-        """Marks a folder as part of the program, and makes sure that it is on ``sys.path``."""
+        """Registers a program folder, and adds it to ``sys.path`` if necessary."""
         self._folders.add(str(folder))
         if str(folder) not in sys.path:
             sys.path.insert(0, str(folder))
 
     def name(self, file: Path) -> str:
-        """Makes ``file`` importable, and returns the module name to import it by.
+        """Makes ``file`` importable, and returns its module name.
 
-        This adds the file's folder and its package root to ``sys.path``. If the top-level name
-        clashes with another module, it gets a prefix: ``email.py`` becomes ``program_email``.
+        The file's folder and package root are added to ``sys.path``. A top-level name that clashes
+        with another module gets a prefix: ``email.py`` becomes ``program_email``.
         """
         location = file.parent if file.name == _PACKAGE else file.with_suffix("")
         imports = _find_imports(file)
@@ -69,7 +69,11 @@ class ProgramFinder:
     def find_spec(
         self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """Finds a module, resolving name clashes and reusing files that are already loaded."""
+        """Returns a module's import spec, or None if the module can't be found.
+
+        Name clashes with libraries are resolved. A user's file is reused if it has already been
+        loaded under another name.
+        """
         if name in self._renamed:
             found = _spec_of(name, self._renamed[name])
         else:
@@ -117,8 +121,9 @@ def _find_imports(file: Path) -> list[ast.Import | ast.ImportFrom]:
 def _find_root(file: Path, imports: list[ast.Import | ast.ImportFrom]) -> Path:
     """Returns the folder that must be on ``sys.path`` for ``file`` to be imported.
 
-    This is the parent of the file's outermost package, judging by ``__init__.py`` files and by how
-    far up its relative imports reach. For a standalone script, it is the script's own folder.
+    For a standalone script, this is the script's own folder. Otherwise, it is the parent of the
+    outermost package. That package is inferred from ``__init__.py`` files and from the depth of the
+    relative imports.
     """
     folder = file.parent
     while (folder / _PACKAGE).is_file():
@@ -129,9 +134,9 @@ def _find_root(file: Path, imports: list[ast.Import | ast.ImportFrom]) -> Path:
 
 
 def _imports_itself(name: str, imports: list[ast.Import | ast.ImportFrom]) -> bool:
-    """Returns whether ``imports`` include ``name``, the importing file's own module name.
+    """Returns whether a file's ``imports`` include its own module name, ``name``.
 
-    If ``stripe.py`` contains ``import stripe``, it must mean the library rather than itself.
+    Such an import must refer to a library, as when ``stripe.py`` contains ``import stripe``.
     """
     found = set[str]()
     for node in imports:

@@ -1,7 +1,8 @@
-"""Derives a program's name and version, which must be the same in all of its processes.
+"""Derives a program's name and version, which must be the same in every worker.
 
-The version is a hash of the program's source files. Replicas of one image therefore agree on it,
-while any code change produces a new version, even if the service definitions are the same.
+The version is a hash of the program's source files. Containers from the same image therefore have
+the same version. Any code change produces a new version, even if the service definitions are
+unchanged.
 """
 
 import re
@@ -18,7 +19,7 @@ _DIGITS = 12
 
 
 def name_of(program: str) -> str:
-    """Derives a program's name from the file or module that is passed to ``load_app``."""
+    """Derives a program's name from a file or module, such as ``shop.py`` or ``shop:app``."""
     path = program.partition(":")[0]
     stem = Path(path).stem if path.endswith(".py") else path.replace(".", "-")
     return re.sub(r"[^a-z0-9]+", "-", stem.lower()).strip("-") or "program"
@@ -46,8 +47,8 @@ def find_module(application: object) -> Mapping[str, Any]:
 def version_of(app: App) -> str:
     """Returns a hash of a loaded program's source files.
 
-    It covers every module outside of installed packages, and the packages that declare handlers,
-    even if those are installed.
+    The hash covers the imported modules. Installed packages are left out unless they declare
+    handlers.
     """
     digest = sha256()
     for name, file in sorted(_sources(_packages(app)).items()):

@@ -16,7 +16,7 @@ HANDLER_MEMORY_CHECK_MS = 1_000
 class RecyclingEndpoint(Endpoint):
     """An endpoint that enforces ``--max-invocations`` and ``--max-memory``.
 
-    When either limit is reached, it asks for this worker process to be replaced with a new one.
+    When either limit is reached, the endpoint requests a replacement for this worker process.
     """
 
     def __init__(self, app: Services, options: WorkerOptions, streams_max: int | None) -> None:

@@ -1,7 +1,7 @@
 """Lets ``perdure reload`` replace the workers of a local ``perdure run --connect`` command.
 
-The workers' parent process, the supervisor, listens on a Unix socket in a directory that only its
-user can access. The socket is named after the supervisor's working directory and process ID.
+The workers' parent process, the *supervisor*, listens on a Unix socket. Other users can't access
+the socket's directory. The socket is named after the supervisor's working directory and process ID.
 
 The client sends one line with a timeout in seconds, and the supervisor responds with one line of
 JSON. Closing the connection early cancels the reload.
@@ -33,7 +33,11 @@ _RESPONSE_S = 60.0  # in addition to the timeout of the reload
 
 @asynccontextmanager
 async def accept_reloads(group: WorkerGroup) -> AsyncIterator[None]:
-    """Listens on the control socket during the block, and reloads ``group`` on each request."""
+    """Listens for ``perdure reload`` requests during the ``async with`` block.
+
+    Each request replaces the workers in ``group``. If the socket can't be opened, a warning is
+    logged and the block runs anyway.
+    """
     try:
         _directory().mkdir(mode=0o700, exist_ok=True)
         _find_sockets("*")  # checks the directory's permissions, and removes stale sockets
@@ -54,8 +58,9 @@ def reload_supervisors(pid: int | None, timeout_s: float) -> list[dict[str, Any]
     """Asks local ``perdure run --connect`` supervisors to replace their workers with new ones.
 
     ``pid`` selects one supervisor. None selects all that were started in the current directory.
-    Returns a dict per supervisor, with the PIDs of its new workers under ``started`` and of the old
-    ones that are still finishing their steps under ``draining``.
+
+    Returns one dict per supervisor. The ``started`` key lists the new workers' PIDs. The
+    ``draining`` key lists the PIDs of old workers that are still finishing their steps.
 
     Raises:
         WorkerFailed: A reload failed, or no supervisor has this PID.

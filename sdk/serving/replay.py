@@ -1,6 +1,6 @@
 """Replays a recorded journal against this program's code, without running any steps.
 
-The replay stops at the end of the journal, so it says nothing about what the code does after that.
+The replay stops at the end of the journal, so any later code goes unchecked.
 """
 
 import asyncio
@@ -28,12 +28,12 @@ if TYPE_CHECKING:  # avoids an import cycle
 
 
 class Recording(NamedTuple):
-    """A recorded journal, as the frames that a server would send to replay it.
+    """A recorded journal, encoded as the protocol frames that a server sends for a replay.
 
     Attributes:
         version: The protocol version in which the journal was recorded.
-        failure: The error that the invocation is already failing with. It isn't blamed on the new
-            code.
+        failure: The invocation's current error, if any. A replay doesn't blame this error on the
+            new code.
         has_begun: False if the invocation was accepted, but hasn't started.
     """
 
@@ -79,12 +79,12 @@ class ReplayResult(msgspec.Struct, frozen=True):
 
 
 async def check_replay(app: "App", recording: Recording) -> ReplayProblem | None:
-    """Replays a journal, and returns the incompatibility that it reveals, or None."""
+    """Replays a journal, and returns the problem found, or None if ``app`` is compatible."""
     return (await replay(app, recording)).problem
 
 
 async def replay(app: "App", recording: Recording) -> ReplayResult:
-    """Replays a journal to check whether an application's code is compatible with it.
+    """Checks whether an application's code can replay a journal.
 
     No steps run. If the invocation hasn't started, its input is checked without running the
     handler. A mismatch that only affects recorded values is reported as harmless.
@@ -115,7 +115,7 @@ async def replay(app: "App", recording: Recording) -> ReplayResult:
 
 
 class _Output:
-    """A stand-in for the server connection that collects the bytes written during a replay."""
+    """Collects the bytes written during a replay, in place of a server connection."""
 
     def __init__(self) -> None:
         self.sent = bytearray()
@@ -131,10 +131,11 @@ class _Output:
 async def _replay(
     app: "App", handler: Handler[..., object], recording: Recording, *, is_strict: bool
 ) -> tuple[str, tuple[ArgumentDifference, ...]]:
-    """Replays a journal once.
+    """Replays a journal once, and returns ``(problem, differences)``.
 
-    Returns a description of the incompatibility (empty if there is none), and the steps and calls
-    whose arguments differ from the recorded ones.
+    The problem is a description of the incompatibility, or "" if there is none. The differences
+    identify the steps and calls whose arguments have changed. With ``is_strict``, recorded values
+    must match too.
     """
     output = _Output()
     invocation = app.invoke(handler, recording.version, output, SystemClock())

@@ -22,9 +22,9 @@ _VALUES = {"string": "...", "integer": 1, "number": 1.5, "boolean": True}
 def sample_call(services: Iterable[ServiceLike], url: str) -> str:
     """Returns an example ``curl`` command that calls one of the program's handlers.
 
-    It picks the last plain service or, if there is none, the last virtual object or workflow.
-    perdure's built-in services, such as those for Django tasks, are skipped because users don't
-    call them directly. Returns "" if that leaves nothing to call.
+    The command targets the last plain service, or else the last virtual object or workflow.
+    Built-in services, such as those for Django tasks, are skipped because users don't call them
+    directly. Returns "" if there are no other services.
     """
     users = [each for each in services if not any(map(_is_own, each.handlers.values()))]
     if not users:
@@ -51,7 +51,7 @@ def _body(handler: Handler[..., Any]) -> str:
 
 
 def _sample(schema: dict[str, Any], definitions: dict[str, Any], depth: int) -> Any:
-    """Returns an example value that matches a JSON schema."""
+    """Returns an example value for a JSON schema. Values nested beyond ``depth`` become None."""
     if depth == 0:
         return None
     if "$ref" in schema:

@@ -1,4 +1,4 @@
-"""Fetches the ``PYTHONHASHSEED`` for the workers of ``perdure run --connect`` from the server.
+"""Fetches the server's hash seed (``PYTHONHASHSEED``) for ``perdure run --connect``.
 
 All workers use the same seed, so that a set has the same iteration order no matter which worker
 replays the invocation.
@@ -111,11 +111,11 @@ class SeedFetcher:
 
 
 async def check_program_while_waiting(fetcher: SeedFetcher, program: str) -> None:
-    """Checks that the program can be imported, if the server's hash seed is slow to arrive.
+    """Checks that the program can be imported while the hash seed is unavailable.
 
-    No worker starts without the seed, so a broken program would otherwise go unnoticed for as long
-    as the server is down. The import runs in a child process. If it succeeds, this waits until it
-    is cancelled.
+    No worker starts without the seed, so a broken program would otherwise go unnoticed until the
+    server is up. The import runs in a child process, once ``fetcher`` has reported a failure. After
+    a successful import, this coroutine waits to be cancelled.
 
     Raises:
         WorkerFailed: The program can't be loaded.

@@ -1,7 +1,8 @@
 """Chooses how a worker connects to its server.
 
-Requests go to the configured URL, unless the server offers a local Unix socket instead. The
-long-lived connection uses a plain HTTP upgrade, and falls back to WebSocket if a proxy rejects it.
+Requests go to the configured URL, unless the server offers a local Unix socket instead. The worker
+opens its long-lived connection with a plain HTTP upgrade. If a proxy rejects that upgrade, the
+worker falls back to WebSocket.
 """
 
 import asyncio
@@ -71,13 +72,13 @@ class ServerRoute:
                     return answer
 
     async def upgrade(self, target: str) -> Answer:
-        """Opens the upgraded connection over which the server sends requests to this worker.
+        """Opens the connection over which the server sends requests to this worker.
 
-        The connection is the result's ``transport``. If the server itself rejects the worker, its
-        error response is returned instead.
+        Returns the server's response. Its ``transport`` field holds the connection, or None if the
+        server itself rejected the worker.
 
         There are two kinds of upgrade, plain HTTP and WebSocket. A proxy may block one by returning
-        an error, stripping its headers, closing the connection or never responding. In all of these
+        an error, stripping headers, closing the connection or never responding. In all of these
         cases, the other kind is tried.
 
         Raises:
@@ -142,9 +143,10 @@ class ServerRoute:
         return self._address()
 
     def _switch_to_socket(self, answer: Answer) -> bool:
-        """Switches to the server's Unix socket, if a 401 response names one that is accessible.
+        """Switches to the server's Unix socket if ``answer`` offers one.
 
-        Returns whether it switched.
+        The offer must come in a 401 response, and the socket must be accessible. Returns whether
+        the route changed.
         """
         if answer.status != _UNAUTHORIZED or self._socket is not None:
             return False

@@ -19,9 +19,9 @@ SLOTS_SETTLE_MS = 10
 class SlotOffers:
     """Tells waiting servers when this worker has a free slot.
 
-    A server waits by sending a long-poll request. These are answered one at a time, with a short
-    delay before each. The delay lets newly arrived attempts start their steps, so that the same
-    slot isn't offered twice.
+    Servers wait by sending long-poll requests. The requests are answered one at a time, with a
+    short delay before each. The delay lets newly arrived attempts start their steps, so that the
+    same slot isn't offered twice.
 
     ``handlers`` maps each ``Service/handler`` name to that handler's slots.
     """

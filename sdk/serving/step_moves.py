@@ -1,7 +1,7 @@
 """Lets the server move queued steps from a busy worker to one with a free slot.
 
-The server first reserves that slot. It then recalls the invocation, which means asking the busy
-worker to end its attempt.
+The server first reserves the free slot, and then *recalls* the invocation. A recall asks the busy
+worker to end the current attempt.
 """
 
 import asyncio
@@ -69,10 +69,10 @@ class Reservations:
 
 
 def recall(live: LiveSteps | None) -> bool:
-    """Ends an invocation's attempt, so that the server can move it to another worker.
+    """Ends an attempt so that the server can move the invocation to another worker.
 
-    This is only possible while all of its steps are still waiting for a slot or a thread. Returns
-    whether the attempt was ended.
+    This is only possible while every unfinished step is still waiting for a slot or a thread.
+    Returns whether the attempt was ended.
     """
     if live is None or live.attempt is None or not live.attempt.can_be_recalled:
         return False

@@ -43,16 +43,17 @@ def connected(
             async with perdure.connected():
                 yield
 
-    If the server requires an API key, set ``PERDURE_AUTH_TOKEN``. Under pytest, it only connects if
-    you have set a URL explicitly, so that tests don't take work from your development server.
+    If the server requires an API key, set ``PERDURE_AUTH_TOKEN``. Under pytest, no connection is
+    made unless you set a URL explicitly, so that tests don't take work from your development
+    server.
 
     Args:
         services: The services, objects and workflows to serve, or a single ``App``. Defaults to
             everything that the program has declared.
         url: The URL of the server's ingress. Defaults to ``PERDURE_INGRESS_URL``, or to
-            ``http://localhost:8080`` if that isn't set.
+            ``http://localhost:8080`` if that variable isn't set.
         name: The name of the program. Defaults to the name of the calling module.
-        version: The version of the program. By default, it is derived from the code.
+        version: The version of the program. Defaults to a hash of the source files.
         replace: If True, takes over services that another program has registered. Defaults to
             False.
 
@@ -90,8 +91,8 @@ def lifespan(application: Any) -> AbstractAsyncContextManager[None]:
 
         app = FastAPI(lifespan=perdure.lifespan)
 
-    It works with any number of web server processes. If you already have a lifespan, use
-    ``connected`` inside it instead.
+    You can run any number of web server processes. If you already have a lifespan, use
+    ``perdure.connected`` inside it instead.
 
     Args:
         application: The web application, which the framework passes in.

@@ -1,8 +1,8 @@
-"""The supervisor of ``perdure run``: the parent process of its workers. It loads no user code.
+"""The *supervisor*, which is the parent process of the ``perdure run`` workers.
 
-When the workers share a port, the supervisor accepts all connections and passes each to the worker
-that has the fewest. Leaving this to the kernel would spread the load unevenly, because a perdure
-server opens only a few connections.
+The supervisor loads no user code. When the workers share a port, the supervisor accepts each
+connection and passes it to the worker with the fewest connections. The kernel would spread the load
+unevenly, because a perdure server opens only a few connections.
 """
 
 import asyncio
@@ -59,12 +59,13 @@ async def supervise(
     listeners: list[socket.socket],
     on_ready: Callable[[list[str]], None],
 ) -> None:
-    """Starts the workers, and passes connections to them until it is cancelled.
+    """Starts the workers, and distributes incoming connections among them.
 
-    ``on_ready`` receives the names of the services once ``count`` workers are ready.
+    Runs until cancelled, and then closes ``listeners``. ``on_ready`` receives the names of the
+    services once ``count`` workers are ready.
 
     Raises:
-        WorkerFailed: A worker exited during the initial startup, before it was ready.
+        WorkerFailed: During the initial startup, a worker exited before becoming ready.
     """
     failures = list[int]()
     has_started = False

@@ -75,7 +75,7 @@ def _check_failure(halted: Halted, recording: Recording) -> str:
 
 
 def _describe_failure(halted: Halted) -> str | None:
-    """Formats the replay's error as a worker would report it, or returns None if there was none."""
+    """Formats the replay's error as a worker would. Returns None if the replay didn't fail."""
     error = halted.error
     if error is None:
         return None

@@ -1,7 +1,7 @@
 """Runs a function in a fork of the worker, isolated from the worker's open files and connections.
 
-Forking gives the child exactly the same code, settings and hash seed as the worker. The drawback is
-that it also inherits the worker's connections and objects, which it must neither use nor finalize.
+Forking gives the child exactly the same code, settings and hash seed as the worker. However, the
+child also inherits the worker's connections and objects, and must neither use nor finalize them.
 """
 
 import gc
@@ -22,7 +22,9 @@ _CHUNK_BYTES = 1 << 16
 
 
 class Fork:
-    """Calls ``work`` in a forked child process, which starts immediately and sends back the result.
+    """A forked child process that calls ``work`` and sends back the result.
+
+    The constructor starts the process.
 
     Raises:
         OSError: The process can't be started.

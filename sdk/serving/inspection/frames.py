@@ -36,10 +36,10 @@ class ProgramFrames:
         self._packages = _find_package_paths(handler_function)
 
     def of_running_task(self) -> Frames:
-        """Returns the program's frames on the current stack.
+        """Returns the frames of user code on the current stack.
 
-        If this task is running a coroutine on behalf of a synchronous handler, the frames of that
-        handler's thread are included.
+        If this task is running a coroutine for a synchronous handler, the frames of that handler's
+        thread are included.
         """
         frames: list[tuple[FrameType, int]] = []
         for frame, line in _walk_stack(sys._getframe(1)):
@@ -118,8 +118,8 @@ def _walk_stack(frame: FrameType | None) -> list[tuple[FrameType, int]]:
 def _find_package_paths(function: Callable[..., Any]) -> tuple[str, ...]:
     """Returns the path prefixes of the top-level package that defines ``function``.
 
-    These are the package's folders or, for a standalone module, its file. perdure's own functions
-    have none.
+    A package's prefixes are its folders. A standalone module's prefix is its file path. Returns an
+    empty tuple for perdure's own functions.
     """
     name = str(getattr(function, "__module__", "")).partition(".")[0]
     module = sys.modules.get(name) if name != "perdure" else None

@@ -1,6 +1,6 @@
-"""Replays a journal without running any steps, then halts the handler so it can be examined.
+"""Replays a journal, then halts the handler for inspection.
 
-The handler isn't unwound until afterwards, so its stack frames and local variables are intact.
+No steps run. The handler's stack frames and local variables stay intact until the inspection ends.
 """
 
 import asyncio
@@ -62,15 +62,15 @@ async def replay_and_halt(
 ) -> T:
     """Replays a journal as far as possible, then calls ``on_halt`` and returns its result.
 
-    Steps and middleware don't run, and there is no time limit. The handler's cleanup blocks run
-    only after ``on_halt``, which can therefore examine its frames. A synchronous handler runs in a
-    pooled thread, so a debugger must call ``threading.settrace`` before any replay.
+    Steps and middleware don't run, and there is no time limit. ``on_halt`` can examine the
+    handler's frames, because cleanup blocks haven't run yet. A synchronous handler runs in a pooled
+    thread, so a debugger must call ``threading.settrace`` before any replay.
 
     Args:
         on_halt: A function or coroutine function, which runs in the caller's task.
-        on_start: Called before the handler starts, for example to apply ``guard.protect``.
-        on_command: Called within the handler for each step, call and send, with its arguments.
-            If it returns True, the command's stack is kept in ``frames`` even if it succeeded.
+        on_start: Called before the handler starts, for example to block side effects.
+        on_command: Called within the handler for each command, such as a step or call. Return
+            True to record the command's stack. Otherwise, successful commands have no stack.
 
     Raises:
         CannotReplay: The handler doesn't exist, or the journal is unusable.

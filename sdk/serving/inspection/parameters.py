@@ -62,10 +62,10 @@ def _name_step_arguments(
 
 
 def _find_signatures(function: Callable[..., Any], once: object) -> list[inspect.Signature]:
-    """Returns the signatures to try when binding a step's arguments, most likely first.
+    """Returns the candidate signatures for a step's arguments, most likely first.
 
-    There may be two, because a ``once`` step's database connection is usually passed by the SDK
-    rather than by the caller.
+    A step with the ``once`` option may have two: without and with its database connection. The SDK
+    usually supplies that argument. Returns an empty list if ``function`` has no signature.
     """
     try:
         signature = inspect.signature(function)
@@ -82,7 +82,7 @@ def _find_signatures(function: Callable[..., Any], once: object) -> list[inspect
 
 
 def _find_captured(function: Any, step: Step[Any, Any]) -> dict[str, Any]:
-    """Returns the handler's variables captured by a nested function's closure."""
+    """Returns the variables that a nested step function captures from its handler, by name."""
     captured = {}
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
         if step.scope is not None and name in step.scope.co_cellvars:

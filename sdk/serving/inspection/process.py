@@ -1,4 +1,4 @@
-"""Replays a journal for inspection in a separate process, which is killed if it takes too long."""
+"""Replays a journal for inspection, using a separate process with a time limit."""
 
 import asyncio
 import os
@@ -46,9 +46,10 @@ class ReplayProcess:
         self._fork = Fork(partial(_main, app, request), limits.INSPECTION_REPLAY_MEMORY_BYTES_MAX)
 
     def read_reply(self) -> WorkerReply:
-        """Blocks until the process exits, and returns its report or the reason it has none.
+        """Blocks until the process exits, and returns the reply for the server.
 
-        The report hasn't been passed through the application's payload codec yet.
+        The reply contains either a report or the reason for a failure. The report hasn't been
+        passed through the application's payload codec yet.
         """
         try:
             result = self._fork.read_result(limits.INSPECTION_REPLAY_MS / 1000 + _LAST_WORDS_S)
@@ -105,10 +106,10 @@ def _replay(app: "App", request: InspectionRequest) -> WorkerReply:
 def _describe_edits(
     report: InspectionReport, loaded_at_ms: int, started_at_ms: int
 ) -> Iterator[str]:
-    """Yields a warning for each file in the report that changed after the invocation started.
+    """Yields a warning for each source file that changed after the invocation started.
 
-    Changes made after this worker loaded the program don't count, because the replay didn't run
-    them.
+    Only the files in ``report`` are checked. A file is skipped if it was last edited after this
+    worker loaded the program, because the replay didn't run that edit.
     """
     locations = [frame for stack in report.stacks for frame in stack.frames]
     locations += [command.location for command in report.commands if command.location]

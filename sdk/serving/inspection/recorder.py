@@ -32,8 +32,8 @@ _NO_COMPLETION = -1
 class ReplayedCommand(msgspec.Struct):
     """An operation that the handler performed during a replay, such as a step, call or signal.
 
-    ``args``, ``kwargs`` and ``frames`` may be empty for a successful command, so that a long replay
-    doesn't retain every value.
+    A successful command's arguments and stack frames may be dropped, so that a long replay doesn't
+    retain every value.
     """
 
     kind: Literal["step", "call", "send", "signal", "resolve", "reject"]
@@ -54,7 +54,7 @@ class ReplayedCommand(msgspec.Struct):
 
     @property
     def location(self) -> tuple[CodeType, int] | None:
-        """The code object and line that issued the command, if its frames were retained."""
+        """The code object and line that issued the command, or None if no frames were kept."""
         return (self.frames[-1][0].f_code, self.frames[-1][1]) if self.frames else None
 
     @property
@@ -64,14 +64,14 @@ class ReplayedCommand(msgspec.Struct):
 
 
 class Recorder:
-    """Observes a replay, collecting the handler's steps and calls and the details of any failure.
+    """Collects a handler's steps, calls and failure details during a replay.
 
-    Create it after the journal has received its recorded entries, but before the handler starts.
+    Create the recorder after the journal has received its entries, but before the handler starts.
 
     Attributes:
         mismatch: The first journal mismatch. Other tasks may cause more before the attempt ends.
         diverging: The step or call that caused the mismatch, if any.
-        abort_frames: The stack at which the SDK called ``Invocation.abort``, if it did.
+        abort_frames: The stack at which the SDK aborted the attempt. Empty if there was no abort.
     """
 
     def __init__(
@@ -108,7 +108,7 @@ class Recorder:
         return {commands.read_completion(each): each for each in self._other_commands}
 
     def find_recorded_failure(self) -> Failure | None:
-        """Returns the terminal error with which the journal ends, if any."""
+        """Returns the terminal error at the end of the journal, or None if there isn't one."""
         last = self._other_commands[-1]
         is_output = last.kind == MessageType.OUTPUT_COMMAND
         return commands.read_output_failure(last.payload) if is_output else None

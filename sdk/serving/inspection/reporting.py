@@ -46,13 +46,13 @@ WATCHED_COMMANDS_MAX = 2_000
 async def inspect_recording(
     app: "App", recording: Recording, first: int = 0, limit: int = 100
 ) -> InspectionReport:
-    """Replays a journal, and returns a report with one page of its steps and calls.
+    """Replays a journal, and returns a report with one page of steps and calls.
 
     The page starts at the journal index ``first``, and has at most ``limit`` items. If the journal
     can't be replayed at all, the report contains only a warning.
 
-    Call this in a separate process: it runs the program's code without a time limit, and silences
-    the process's logs and standard streams in the meantime.
+    Call this function in a separate process. The program's code runs without a time limit, and all
+    logs and standard streams are silenced in the meantime.
     """
     reporter = _Reporter(recording, first, limit)
     try:
@@ -69,10 +69,10 @@ async def inspect_recording(
 
 
 class _Reporter:
-    """Builds the ``InspectionReport`` for a replay.
+    """Builds the inspection report for a replay.
 
-    The arguments of the steps and calls on the requested page are formatted as the handler makes
-    them. Stacks and warnings are added once the replay has halted.
+    Arguments are formatted as soon as the handler issues a step or call, but only for the requested
+    page. Stacks and warnings are added once the replay has halted.
     """
 
     _invocation: Invocation

@@ -44,8 +44,8 @@ _TURNED_OFF = NoReport(
 class InspectionRoute:
     """Handles the server's requests to inspect an invocation by replaying it.
 
-    ``is_worker`` means that requests arrive only over connections that this process has opened, so
-    they are known to come from the server.
+    Set ``is_worker`` if this process only receives requests over its own outgoing connections. Such
+    requests are known to come from the server.
     """
 
     def __init__(self, app: "App", clock: Clock, *, is_worker: bool) -> None:
@@ -70,9 +70,10 @@ class InspectionRoute:
             _respond(exchange, WorkerReply(refusal=refusal))
 
     def _check_sender(self, exchange: Exchange) -> NoReport | None:
-        """Returns a rejection unless the request is known to come from the server.
+        """Checks that a request comes from the server.
 
-        This check applies under every inspection policy, including ``"open"``.
+        Returns None on success, or else the reason for rejection. The check applies under every
+        inspection policy, including ``"open"``.
         """
         if self._app.verifier is not None:
             if (problem := self._app.verifier.find_problem(INSPECT_PATH, exchange.header)) is None:
@@ -135,8 +136,9 @@ class InspectionRoute:
     def _encode(self, reply: WorkerReply) -> WorkerReply:
         """Passes a reply's report through the payload codec.
 
-        This runs in the worker rather than in the forked replay process. The fork has a copy of the
-        codec's state, so it could encrypt with the same nonces as the worker.
+        If the codec raises an exception, returns a failure reply. This method must run in the
+        worker. A forked replay process has a copy of the codec's state, and could reuse the
+        worker's encryption nonces.
         """
         if reply.refusal is not None:
             return reply

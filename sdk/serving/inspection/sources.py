@@ -17,8 +17,8 @@ _LINE_CHARACTERS_MAX = 200
 class Sources:
     """Reads the source code excerpts for one inspection report.
 
-    It remembers which functions it has quoted, so that ``find_changed_files`` can tell whether they
-    have been edited since they were loaded.
+    The quoted functions are remembered, so that the ``find_changed_files`` method can check them
+    for edits.
     """
 
     def __init__(self) -> None:
@@ -38,7 +38,7 @@ class Sources:
         return CodeLocation(file=_display(path), line=line, function=code.co_name, source=source)
 
     def find_changed_files(self) -> list[str]:
-        """Returns the files in the report whose source on disk differs from the loaded code.
+        """Returns the source files that no longer match the loaded code.
 
         Only the functions that appear in the report are compared.
         """
@@ -60,7 +60,7 @@ def _has_changed(path: str, functions: set[CodeType]) -> bool:
 def _is_loaded_verbatim(path: str) -> bool:
     """Returns whether a file was imported by Python's standard source loader.
 
-    If it wasn't, an import hook such as pytest's may have rewritten its code.
+    Other loaders, such as pytest's, may rewrite the file's code.
     """
     loaders = (
         getattr(module, "__dict__", {}).get("__loader__") for module in [*sys.modules.values()]
@@ -76,7 +76,7 @@ def _walk_code(code: CodeType) -> Iterator[CodeType]:
 
 
 def _display(path: str) -> str:
-    """Makes a path relative to the working directory. Paths outside it are returned unchanged."""
+    """Makes a path relative to the working directory, if the path is inside that directory."""
     file, directory = Path(path), Path.cwd()
     is_inside = file.is_relative_to(directory) and directory != directory.parent
     return str(file.relative_to(directory)) if is_inside else path

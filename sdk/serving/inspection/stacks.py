@@ -16,14 +16,13 @@ from perdure.sdk.serving.inspection.waits import Waits, summarize
 
 
 class HaltedStack(msgspec.Struct, kw_only=True):
-    """A stack trace from a halted replay, for an exception, a failing step or a waiting task.
+    """A stack trace that shows where a replayed handler failed or is waiting.
 
     Attributes:
         frames: The frames of user code with their line numbers, innermost last. May be empty.
         error: The exception, if the handler raised one here.
-        command: The step or call at this location that is being awaited, is failing, or caused a
-            journal mismatch, if any.
-        first_awaited: The first of several steps and calls that are awaited here, if any.
+        command: The awaited, failing or mismatched step or call, if any.
+        first_awaited: The earliest step or call, if several are awaited together.
         task_count: The number of tasks with this stack. The other attributes describe the first.
     """
 
@@ -145,10 +144,10 @@ def _find_waiting_stacks(
 
 
 def find_task_error(task: "asyncio.Task[Any] | None") -> BaseException | None:
-    """Returns the exception that ended a task, including ``CancelledError``, or None.
+    """Returns the exception that ended a task, including ``CancelledError``.
 
-    asyncio only hands out the original ``CancelledError`` once, so a second call returns one
-    without the task's traceback.
+    Returns None if the task is missing, unfinished or successful. asyncio hands out the original
+    ``CancelledError`` only once, so a second call returns an error without the task's traceback.
     """
     if task is None or not task.done():
         return None
@@ -162,9 +161,11 @@ def find_task_error(task: "asyncio.Task[Any] | None") -> BaseException | None:
 
 
 def _merge(stacks: Iterable[HaltedStack]) -> list[HaltedStack]:
-    """Combines duplicate stack traces, and counts them in ``task_count``.
+    """Combines duplicate stack traces.
 
-    Duplicates have the same location and exception type or, without an exception, the same title.
+    Stacks are duplicates if they have the same location and exception type. Stacks without an
+    exception are compared by location and title. The first stack is kept, and its ``task_count``
+    field is incremented for each duplicate.
     """
     merged: dict[object, HaltedStack] = {}
     for stack in stacks:

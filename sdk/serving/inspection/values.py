@@ -133,7 +133,8 @@ def _open(value: Any) -> _Container | None:
 def _has_plain_repr(owner: type) -> bool:
     """Returns whether a class has a standard ``__repr__``, rather than a handwritten one.
 
-    That covers generated methods, such as a dataclass's, and those of standard containers.
+    Generated methods, such as a dataclass's, count as standard. So do the methods of Python's own
+    containers.
     """
     method = vars(owner)["__repr__"]
     code = getattr(getattr(method, "__wrapped__", method), "__code__", None)
@@ -149,9 +150,11 @@ def _has_plain_repr(owner: type) -> bool:
 def _read_fields(value: Any, owner: Any) -> list[tuple[str, Any]] | None:
     """Returns the ``(name, value)`` pairs of a dataclass-like object, or None for other values.
 
-    This also covers msgspec structs, Pydantic models, named tuples and attrs classes. Fields that
-    are excluded from the ``repr`` get the value ``HIDDEN``. ``owner`` is the class that defines
-    ``__repr__``. It matters because a generated ``__repr__`` omits fields added by subclasses.
+    This covers msgspec structs, Pydantic models, named tuples and attrs classes too. If a field is
+    excluded from the ``repr``, its value is replaced with the ``HIDDEN`` placeholder.
+
+    ``owner`` is the class that defines ``__repr__``. This class is needed because a generated
+    ``__repr__`` omits fields added by subclasses.
     """
     kind = type(value)
     if hasattr(kind, "__pydantic_extra__"):

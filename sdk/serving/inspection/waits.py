@@ -1,4 +1,4 @@
-"""Describes what each asyncio task of an inspected invocation is awaiting when its replay stops."""
+"""Describes what each asyncio task is awaiting at the end of a replay."""
 
 import asyncio
 from collections import Counter
@@ -39,10 +39,10 @@ class Waits:
         return self._unfinished.get(getattr(_waiter_of(task), "completion", 0))
 
     def find_first(self, task: "asyncio.Task[Any]") -> ReplayedCommand | None:
-        """Returns the earliest of the unfinished steps and calls that a task is awaiting together.
+        """Returns the earliest unfinished step or call in the group that a task is awaiting.
 
-        Returns None unless the task is awaiting some through ``asyncio.gather`` or
-        ``asyncio.wait``.
+        A group is the set of arguments to ``asyncio.gather`` or ``asyncio.wait``. Returns None if
+        there is no group, or no such step or call.
         """
         futures = getattr(_waiter_of(task), "_children", ())  # the children of a `gather`
         frames = [*walk_awaits(task)]
