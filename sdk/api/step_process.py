@@ -1,7 +1,8 @@
-"""Runs an attempt of a ``process=True`` step in a new process, and stops it with signals.
+"""Runs each attempt of a ``process=True`` step in its own process.
 
-The worker itself is never forked, because it has threads and open connections. On Linux the new
-process comes from a fork server (see ``step_forks``), and elsewhere it is a new interpreter.
+The worker stops these processes with OS signals. The worker itself is never forked, because it has
+threads and open connections. On Linux, new processes come from a fork server (see the
+``step_forks`` module). On other systems, each process starts a new interpreter.
 """
 
 import asyncio
@@ -44,10 +45,10 @@ _slots = WeakKeyDictionary[asyncio.AbstractEventLoop, asyncio.Semaphore]()
 async def run_in_process(
     attempt: StepAttempt, step: "Step[..., Any]", call: partial[Any], run_async: _RunAsync
 ) -> Any:
-    """Runs one attempt of a step in a new process, and returns its result.
+    """Runs one attempt of a step in a new process, and returns the step's result.
 
-    This waits for the process to exit, and kills it if it lingers after the step has ended. Django
-    tests run the step in the current process by default; see ``_run_in_test``.
+    This waits for the process to exit. A process that lingers after the step has ended is killed.
+    Django tests use the current process by default (see ``_run_in_test``).
     """
     function = step.function  # `call.func` may be a copy
     test_settings = None
@@ -194,10 +195,10 @@ async def _wait_for_both(
 async def _converse(
     connection: socket.socket, attempt: StepAttempt, job: Job, signalled: asyncio.Event
 ) -> tuple[Reply, Any] | None:
-    """Sends ``job`` to the child process and handles its messages until the step ends.
+    """Sends ``job`` to the child process, and handles the replies until the step ends.
 
-    Returns the final ``(Reply, value)`` tuple, which holds the result or exception, or None if the
-    process died without sending one.
+    Returns the final ``(Reply, value)`` pair, which holds the result or exception. Returns None if
+    the process died without a final reply.
     """
     reader, writer = await asyncio.open_unix_connection(sock=connection.dup())
     try:

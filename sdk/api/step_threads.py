@@ -1,8 +1,8 @@
 """Associates threads with steps, because threads don't inherit context variables.
 
-A ``ThreadPoolExecutor`` job belongs to the step that submitted it, so it inherits that step's
-context. Any other thread may serve several steps through a queue, so we only record which step
-started it.
+A ``ThreadPoolExecutor`` job inherits the context of the submitting step. Other threads may serve
+several steps through a queue, so they inherit nothing. We only record which step started each
+thread.
 """
 
 from collections.abc import Callable

@@ -75,12 +75,12 @@ class StepOptions(msgspec.Struct, frozen=True, kw_only=True):
         thread: Whether a synchronous function runs in a thread. Defaults to True. Set it to False
             only for quick functions that never block the event loop.
         process: If True, each attempt runs in a new process, which can be killed. The step must be
-            declared when its module is imported, and its arguments and result must be picklable. It
-            can't be a method of an object or workflow, or be combined with ``once`` or
-            ``thread=False``. With ``"fork"``, the process starts much faster, as a copy of one that
-            has already imported the step's module. Defaults to False.
+            declared at import time, and can't be a method of an object or workflow. The arguments
+            and result must be picklable. This option can't be combined with ``once`` or
+            ``thread=False``. ``"fork"`` starts attempts much faster, by copying a process that has
+            already imported the step's module. Defaults to False.
         once: A function that opens a session or connection to your database. The step's result is
-            then committed in the same transaction as your own rows, so its writes happen exactly
+            then committed in the same transaction as your own rows, so the rows are written exactly
             once. Off by default.
     """
 
@@ -392,9 +392,9 @@ def step(function: Any = None, /, **options: Any) -> Any:
         @step(retry=Retry(tries=5), timeout=10)
         async def charge(card: str, cents: int) -> str: ...
 
-    A step can run more than once if its worker crashes before the result is recorded, so make it
-    idempotent. For writes to your own database, pass ``once`` instead. The function then receives
-    the session or connection as its first argument, and commits exactly once:
+    Make your steps idempotent, because a step runs again if the worker crashes before the result is
+    recorded. For writes to your own database, pass ``once`` instead. The function then receives the
+    session or connection as its first argument, and commits exactly once:
 
         @step(once=sessions)
         async def book(db: AsyncSession, item: str) -> int: ...

@@ -1,6 +1,6 @@
-"""Publishes stream messages with HTTP requests to the current attempt's stream URL.
+"""Publishes stream messages over HTTP, using the current attempt's stream URL.
 
-A ``StreamWriter`` falls back to this when it can't use a ``StreamChannel``.
+A ``StreamWriter`` falls back to these requests when no ``StreamChannel`` is available.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ _BUSY = (429, 500, 502, 503, 504)
 class StreamClosed(Exception):
     """Raised by a ``StreamWriter`` when a later attempt has taken over the stream.
 
-    The step that receives it is obsolete, and should let the exception propagate.
+    The step that was writing is now obsolete, and should let this exception propagate.
     """
 
 
@@ -111,9 +111,10 @@ class StreamRequests:
         raise Unreachable(f"could not publish to the stream: {reason}")
 
     async def _pause(self, seconds: float, address: str) -> bool:
-        """Sleeps between retries, and returns whether the stream URL has changed from ``address``.
+        """Sleeps before a retry, waking early if a new attempt starts.
 
-        A new URL means that a new attempt has started, so it ends the sleep early.
+        ``address`` is the last known stream URL, and each attempt has a different one. Returns
+        whether the URL has changed.
         """
         while seconds > 0 and address == self._find_address():
             await asyncio.sleep(min(seconds, _LOOK_S))

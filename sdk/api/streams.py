@@ -72,7 +72,7 @@ def open(ctx: Context | None = None, *, piece: str = "", name: str = "") -> "Str
 
     Raises:
         OutsideHandler: No invocation is running, or the server is older than perdure 0.3.
-        OutsideStep: It was called from a handler rather than from a step.
+        OutsideStep: You called this function from a handler rather than from a step.
         ValueError: You passed ``ctx``, and another step in this attempt has used the same
             ``piece``.
     """
@@ -110,11 +110,12 @@ def open(ctx: Context | None = None, *, piece: str = "", name: str = "") -> "Str
 
 
 def _claim(attempt: str, piece: str) -> str:
-    """Reserves ``piece`` as the name of one step's output in a stream, and returns it.
+    """Reserves the chunk name ``piece`` for one step, and returns the name.
 
-    Raises ``ValueError`` if the name is already in use in this attempt of the invocation, which is
-    identified by its stream URL, ``attempt``. If two steps shared a name, retrying one of them
-    would retract the output of both.
+    Names must be unique within an attempt. Otherwise, retrying one step would retract another
+    step's output too. ``attempt`` is the attempt's stream URL.
+
+    Raises ``ValueError`` if the name is already taken.
     """
     if piece:
         known = _pieces.setdefault(attempt, set())
@@ -131,17 +132,17 @@ def _claim(attempt: str, piece: str) -> str:
 
 
 class _Batch(NamedTuple):
-    """A batch of messages. The server uses its sequence number to discard duplicates."""
+    """A batch of messages, numbered so that the server can discard duplicates."""
 
     sequence: int
     messages: bytes
 
 
 class StreamWriter:
-    """The writer that ``streams.open`` returns, for publishing messages from a step.
+    """Publishes messages from a step. Create a writer with ``streams.open``.
 
-    Messages are batched and sent in the background. Leaving the ``async with`` block waits until
-    they have all been stored, and so does the end of the step.
+    Messages are batched and sent in the background. The ``async with`` block doesn't exit until all
+    messages have been stored. The step also waits for them before it completes.
     """
 
     def __init__(
@@ -255,9 +256,10 @@ class StreamWriter:
             asyncio.get_running_loop().call_soon(self.push)
 
     def _push(self, *, is_last: bool = False) -> None:
-        """Sends the buffered messages over the ``StreamChannel``, or over HTTP if there is none.
+        """Sends the buffered messages to the server.
 
-        If ``is_last`` is true, the server is asked to confirm that it has stored them.
+        They go over the ``StreamChannel`` if one is available, and over HTTP otherwise. If
+        ``is_last`` is true, the server is asked to confirm that they are stored.
         """
         self._is_push_due = False
         if self._sending is not None and not self._sending.done():
@@ -349,7 +351,7 @@ class StreamWriter:
 class _WriterInThread(StreamWriter):
     """A writer for a step that runs its own event loop in a thread.
 
-    It delegates to the worker's event loop, which owns the connection to the server.
+    Operations are forwarded to the worker's event loop, which owns the connection to the server.
     """
 
     def __init__(

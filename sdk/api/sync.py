@@ -1,7 +1,7 @@
-"""The API for synchronous handlers, which is exported as ``perdure.sync``.
+"""The API for synchronous handlers, exported as ``perdure.sync``.
 
-Each handler occupies a thread while it is running. The wrappers here block that thread until the
-corresponding operation of the async API completes.
+Each running handler occupies a thread. The functions here wrap the async API, and block that thread
+until the operation completes.
 """
 
 import asyncio
@@ -265,7 +265,11 @@ def handler(
     **options: Any,
 ) -> _MethodDecorator: ...
 def handler(function: Any = None, /, *, shared: bool = False, **options: Any) -> Any:
-    """Decorator that makes a synchronous method a durable handler. See ``handler``."""
+    """Decorator that makes a synchronous method a durable handler.
+
+    This is the blocking version of ``perdure.handler``. For the parameters, see ``handler`` in the
+    async API.
+    """
     if function is None:
         return lambda made: SyncMethod(made, shared, options)
     return SyncMethod(function, shared, options)
@@ -287,7 +291,8 @@ class Service(AsyncService):
             sleep(60)
             return charge(item)
 
-    Each handler occupies a thread while it is running. See ``Service``.
+    This is the blocking version of ``perdure.Service``. Each running handler occupies a thread. For
+    the parameters, see ``Service`` in the async API.
     """
 
     @overload  # type: ignore[override]
@@ -297,7 +302,10 @@ class Service(AsyncService):
         self, *, name: str | None = None, final: tuple[type[Exception], ...] = (), **options: Any
     ) -> _HandlerDecorator: ...
     def handler(self, function: Any = None, /, **options: Any) -> Any:  # type: ignore[misc]
-        """Decorator that adds a synchronous handler to this service. See ``Service.handler``."""
+        """Decorator that adds a synchronous handler to this service.
+
+        For the parameters, see ``Service.handler`` in the async API.
+        """
         name, final = options.pop("name", None), options.pop("final", ())
 
         def make(made: Callable[..., Any]) -> SyncHandler[..., Any]:
@@ -405,7 +413,11 @@ def step(
     stop_grace: Duration = ...,
 ) -> Callable[[Callable[Concatenate[T, P], R]], SyncStep[P, R]]: ...
 def step(function: Any = None, /, **options: Any) -> Any:
-    """Decorator that makes a function a step for synchronous handlers. See ``step``."""
+    """Decorator that makes a function a step for synchronous handlers.
+
+    This is the blocking version of ``perdure.step``. For the parameters, see ``step`` in the async
+    API.
+    """
     settings = make_options(StepOptions, options)
     if function is None:
         return lambda made: SyncStep(made, settings)
@@ -425,7 +437,11 @@ def sleep(seconds: Duration) -> None:
 
 
 def sleep_until(moment: datetime) -> None:
-    """Sleeps until a given time, using a durable timer. See ``sleep_until``."""
+    """Sleeps until a given time, using a durable timer.
+
+    This is the blocking version of ``perdure.sleep_until``. For the parameter, see ``sleep_until``
+    in the async API.
+    """
     wait(context.sleep_until(moment))
 
 
@@ -434,12 +450,20 @@ def signal(name: str, kind: type[T]) -> T: ...
 @overload
 def signal(name: str, kind: "TypeForm[T]") -> T: ...
 def signal(name: str, kind: "TypeForm[T]") -> T:
-    """Waits for the next signal with the given name and returns its value. See ``signal``."""
+    """Waits for the next signal called ``name``, and returns the signal's value.
+
+    This is the blocking version of ``perdure.signal``. For the parameters, see ``signal`` in the
+    async API.
+    """
     return wait(context.signal(name, kind))
 
 
 def stream(*messages: Any, name: str = "") -> None:
-    """Publishes messages to the invocation's stream from a handler. See ``stream``."""
+    """Publishes a handler's messages to the invocation's stream.
+
+    This is the blocking version of ``perdure.stream``. For the parameters, see ``stream`` in the
+    async API.
+    """
     wait(context.stream(*messages, name=name))
 
 
@@ -462,7 +486,11 @@ def awakeable(kind: type[T]) -> Awakeable[T]: ...
 @overload
 def awakeable(kind: "TypeForm[T]") -> Awakeable[T]: ...
 def awakeable(kind: "TypeForm[T]") -> Awakeable[T]:
-    """Creates an awakeable, which another system completes using its ID. See ``awakeable``."""
+    """Creates an awakeable, which another system can complete by ID.
+
+    This is the blocking version of ``perdure.awakeable``. For the parameter, see ``awakeable`` in
+    the async API.
+    """
     return Awakeable(context.awakeable(kind))
 
 
@@ -471,7 +499,11 @@ def running(invocation_id: str, kind: type[T] = object) -> SyncSent[T]: ...  # t
 @overload
 def running(invocation_id: str, kind: "TypeForm[T]") -> SyncSent[T]: ...
 def running(invocation_id: str, kind: Any = object) -> SyncSent[Any]:
-    """Returns a handle with blocking methods for the invocation with this ID. See ``running``."""
+    """Returns a reference to an existing invocation.
+
+    This is the blocking version of ``perdure.running``. For the parameters, see ``running`` in the
+    async API.
+    """
     return SyncSent(context.running(invocation_id, kind))
 
 
@@ -479,13 +511,19 @@ def running(invocation_id: str, kind: Any = object) -> SyncSent[Any]:
 
 
 class Entries(Generic[T]):
-    """The entries of a ``sync.mapping`` field, with methods that block. See ``Entries``."""
+    """Provides blocking access to the entries of a ``sync.mapping`` field.
+
+    For details, see ``Entries`` in the async API.
+    """
 
     def __init__(self, entries: mappings.Entries[T]) -> None:
         self._entries = entries
 
     def get(self, key: str) -> T | None:
-        """Fetches an entry, and returns None if it doesn't exist. See ``Entries.get``."""
+        """Fetches an entry, or returns None if it doesn't exist.
+
+        For the parameter, see ``Entries.get`` in the async API.
+        """
         return wait(self._entries.get(key))
 
     def keys(self) -> list[str]:
@@ -499,7 +537,10 @@ class Entries(Generic[T]):
         del self._entries[key]
 
     def clear(self) -> None:
-        """Removes all of the object's state, including fields outside this mapping."""
+        """Removes all of the object's state, including fields outside this mapping.
+
+        Issues a ``RuntimeWarning`` if the object has such fields.
+        """
         self._entries.clear()
 
 
@@ -519,7 +560,11 @@ def mapping(kind: type[T], *, prefix: str | None = None) -> MappingField[T]: ...
 @overload
 def mapping(kind: "TypeForm[T]", *, prefix: str | None = None) -> MappingField[T]: ...
 def mapping(kind: "TypeForm[T]", *, prefix: str | None = None) -> MappingField[T]:
-    """Declares a state field whose entries are stored individually. See ``mapping``."""
+    """Declares a state field whose entries are stored individually.
+
+    This is the blocking version of ``perdure.mapping``. For the parameters, see ``mapping`` in the
+    async API.
+    """
     return MappingField(kind, prefix)
 
 
@@ -544,11 +589,17 @@ class Promise(PendingResult, Generic[T]):
         return wait(self._promise.peek())
 
     def resolve(self, value: T) -> None:
-        """Sets the value of the promise. See ``Promise.resolve``."""
+        """Sets the value of the promise.
+
+        For details, see ``Promise.resolve`` in the async API.
+        """
         wait(self._promise.resolve(value))
 
     def reject(self, error: str | TerminalError) -> None:
-        """Completes the promise with an error. See ``Promise.reject``."""
+        """Completes the promise with an error.
+
+        For details, see ``Promise.reject`` in the async API.
+        """
         wait(self._promise.reject(error))
 
 
@@ -568,7 +619,11 @@ def promise(kind: type[T]) -> PromiseField[T]: ...
 @overload
 def promise(kind: "TypeForm[T]") -> PromiseField[T]: ...
 def promise(kind: "TypeForm[T]") -> PromiseField[T]:
-    """Declares a durable promise in a ``Workflow``. See ``promise``."""
+    """Declares a durable promise in a ``Workflow``.
+
+    This is the blocking version of ``perdure.promise``. For the parameter, see ``promise`` in the
+    async API.
+    """
     return PromiseField(kind)
 
 
@@ -579,7 +634,9 @@ class Saga(sagas.Saga):
             saga.undo(cancel_flight, trip)
             book_flight(trip)
 
-    Compensations run in reverse order if the block fails permanently. See ``Saga``.
+    Compensations run in reverse order if the block fails permanently.
+
+    This is the blocking version of ``perdure.Saga``. For details, see ``Saga`` in the async API.
     """
 
     def __enter__(self) -> Self:

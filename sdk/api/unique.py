@@ -15,10 +15,10 @@ class Unique(msgspec.Struct, frozen=True):
         await client.using(unique=Unique(post.id, replace=True), delay=3600).send(publish, post)
 
     Args:
-        key: A template if you declare it on a handler, or a literal key if you pass it to
+        key: The unique key. This is a template in a handler's declaration, and a literal value in
             ``using``. By default, all calls to the handler share one key, or one key per object.
-        replace: If True, a new call cancels the unfinished invocation and starts once that has
-            ended. By default, the call joins the unfinished invocation and receives its result.
+        replace: If True, a new call cancels the unfinished invocation, waits for it to end, and
+            then starts. By default, the call joins the unfinished invocation and shares the result.
     """
 
     key: str = ""

@@ -74,9 +74,9 @@ class BulkSend:
         self.errors: dict[int, TerminalError] = {}
 
     async def run(self, sends: Iterable[KeyedArguments]) -> None:
-        """Sends the inputs in batches, and stores the outcomes in ``ids`` and ``errors``.
+        """Sends the inputs in batches, and stores the outcomes in ``self.ids`` and ``self.errors``.
 
-        Errors that would affect every input, such as an unknown handler, are raised.
+        An error that would affect every input, such as an unknown handler, is raised.
         """
         batch, size = dict[int, Input](), 0
         try:
@@ -135,10 +135,9 @@ class BulkSend:
                 raise self.errors[index]
 
     async def _send_together(self, batch: dict[int, Input]) -> dict[int, str]:
-        """Sends a batch in one request, and records each input's invocation ID or error.
+        """Sends a batch in one request if possible, and records each input's outcome.
 
-        Returns the inputs that should be retried, as a mapping from their index to the server's
-        error message.
+        Returns ``{index: error_message}`` for the inputs that should be retried.
         """
         if len(batch) == 1:  # it may be too large for a bulk send
             await self._send_singly(batch)
@@ -165,10 +164,11 @@ class BulkSend:
         return unavailable
 
     async def _send_singly(self, batch: dict[int, Input], cause: Exception | None = None) -> None:
-        """Sends each input in a separate request, for when a bulk request isn't possible.
+        """Sends each input in a separate request, as a fallback for a bulk request.
 
-        The inputs keep their idempotency keys, so they get the same invocation IDs either way.
-        ``cause`` is the error from a rejected bulk request, and is logged once as a warning.
+        The inputs keep their idempotency keys, so they get the same invocation IDs either way. If
+        the server rejected a bulk request, pass the error as ``cause``. It is logged once as a
+        warning.
         """
         for index, input in batch.items():
             key = input.idempotency_key or ""

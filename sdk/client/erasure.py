@@ -21,8 +21,8 @@ class Erasure(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         invocations: The number of matching invocations, not counting their descendants.
-        kept_objects: The service, key and scope of each object whose state or promises the erased
-            invocations could have written. They are retained, because others may share them.
+        kept_objects: Objects whose state or promises the erased invocations could have changed, as
+            (service, key, scope) tuples. These objects are retained, because they may be shared.
         kept_callers: The IDs of remaining invocations whose journals contain an erased call.
         kept_shared: The IDs of remaining shared invocations, such as batches, that may hold
             the input or headers of an erased call.

@@ -1,7 +1,7 @@
 """Fetches inspection reports from the admin API, and formats them as text.
 
-To inspect an invocation, a worker replays its journal without running any steps. The report shows
-the arguments of each step and call, and where the handler is waiting or has failed.
+A worker produces a report by replaying an invocation's journal without running any steps. The
+report shows the arguments of each step and call, and where the handler is waiting or has failed.
 """
 
 from base64 import b64decode
@@ -31,21 +31,21 @@ NEEDS_UPGRADE = "inspection requires a server of perdure 0.7 or later"
 
 
 class Inspection(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of ``Started.inspect``. Print it to see everything with its source lines.
+    """A report on an invocation's steps, calls and stack traces, from ``Started.inspect``.
 
-    The values are recomputed by a replay and formatted by the worker, so check ``warnings`` before
-    you rely on them. A location has a ``file``, a ``line``, a ``function`` and the surrounding
-    ``source``.
+    Print the report to see all of it, including source lines. The worker recomputes and formats the
+    values during a replay, so check ``warnings`` before you rely on a value. Each source location
+    has a ``file``, a ``line``, a ``function`` and the surrounding ``source``.
 
     Attributes:
         commands: One page of steps and calls. Each has its journal ``index``, a ``kind``, a
             ``name``, a ``location``, and ``arguments`` with a ``name`` and a ``value``.
             ``has_changed`` is true if the arguments differ from the recorded ones.
-        stacks: Where the handler's tasks are waiting, or where it failed. Each has a ``kind``
-            (``"waiting"`` or ``"failed"``), a ``title``, and ``frames``: a list of locations, with
-            the innermost one last.
+        stacks: Stack traces that show where the handler is waiting or has failed. Each has a
+            ``kind`` (``"waiting"`` or ``"failed"``), a ``title``, and ``frames``: a list of
+            locations, with the innermost one last.
         warnings: The reasons why the replay may differ from what happened.
-        next_from: The value of ``first`` for the next page, or None if this is the last one.
+        next_from: The ``first`` argument that fetches the next page, or None on the last page.
         worker: A description of the worker that replayed the journal.
     """
 
@@ -158,9 +158,9 @@ def _format(inspection: Inspection) -> Iterator[str]:
 
 
 def format_command(command: InspectedCommand) -> Iterator[str]:
-    """Yields lines that show a step's or call's name, source location and arguments.
+    """Formats a step or call as lines of text, showing its name, location and arguments.
 
-    The lines contain user data, so the caller must escape control characters before printing them.
+    The lines contain user data, so escape any control characters before printing.
     """
     number = "(not in the journal)" if command.index is None else f"#{command.index}"
     note = "  [differs from the recorded arguments]" if command.has_changed else ""

@@ -1,6 +1,6 @@
-"""A hook that redirects ``perdure.django`` clients to the pytest fixture's engine.
+"""Redirects ``perdure.django`` clients to the server that the pytest fixture runs.
 
-It lives in the SDK because the Django integration and the fixture must not import each other.
+This module is in the SDK because the Django integration and the fixture must not import each other.
 """
 
 from datetime import datetime

@@ -94,8 +94,8 @@ class Selection:
     Iterate over a selection to get ``Listed`` items, or await it to get them as a list. Each use
     queries the server again.
 
-    Bulk operations run on the server, and skip invocations whose status doesn't allow them. To
-    prevent accidents, they raise ``ValueError`` if there is no filter or a filter is empty.
+    Bulk operations run on the server, and skip invocations with an unsuitable status. To prevent
+    accidents, a bulk operation raises ``ValueError`` if there is no filter or a filter is empty.
     """
 
     def __init__(self, client: "Client", filters: Filters) -> None:
@@ -205,8 +205,8 @@ class Selection:
     def _has_completed_in_range(self, row: "_Row") -> bool:
         """Returns whether a listed invocation satisfies the filters on completion time.
 
-        An unfinished invocation always does. This check detects older servers, which ignore those
-        filters.
+        The result is always True for an unfinished invocation. The check detects older servers,
+        which ignore these filters.
         """
         after, before = self._query.get("completed_after"), self._query.get("completed_before")
         at = row.completed_at

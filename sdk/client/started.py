@@ -117,12 +117,12 @@ class Handle(Generic[R]):
         return await client._describe(self.id, codec)
 
     async def inspect(self, *, first: int = 0, limit: int = 100) -> "Inspection":
-        """Returns the arguments of the invocation's steps and calls, and its stack traces.
+        """Returns a report of the invocation's step arguments, call arguments and stack traces.
 
             print(await order.inspect())
 
-        A worker recovers them by replaying the journal, without running any steps. This requires
-        the ``inspect`` permission.
+        A worker produces the report by replaying the journal, without running any steps. This
+        method requires the ``inspect`` permission.
 
         Args:
             first: The journal index at which the page of steps and calls starts. For the next
@@ -190,7 +190,7 @@ class Handle(Generic[R]):
         await self._post(f"signals/{quote(name, safe='')}/resolve", content, ENCODED)
 
     async def reject_signal(self, name: str, message: str) -> None:
-        """Sends an error in place of a signal, so that awaiting it raises ``TerminalError``.
+        """Sends an error in place of a signal. The waiting handler gets a ``TerminalError``.
 
         Args:
             name: The name of the signal.
@@ -228,8 +228,8 @@ class Handle(Generic[R]):
 
             return StreamingResponse(await order.events(), media_type="text/event-stream")
 
-        Awaiting is optional. It checks that the invocation exists, so that you get an error before
-        the response has started.
+        Awaiting the result is optional, but checks that the invocation exists. If not, you get the
+        error before your HTTP response has started.
 
         Args:
             name: The name of an additional stream. Defaults to the main stream.
@@ -306,7 +306,7 @@ class Started(msgspec.Struct, Handle[R], frozen=True, dict=True):
     id: str
 
     async def status(self) -> Status:
-        """Returns the invocation's progress without waiting for it to complete."""
+        """Returns the invocation's current progress, without waiting for the result."""
         return await self._read_status()
 
 
@@ -379,9 +379,10 @@ class Events(AsyncIterator[bytes]):
 
 
 def _to_events(part: _Part, offset: str) -> bytes:
-    """Formats part of a stream as the server-sent events that the server itself would send.
+    """Formats the result of a long poll as server-sent events.
 
-    An event's ID is the offset at which a reconnecting browser resumes.
+    The format matches the server's own events. Each event ID is the offset at which a reconnecting
+    browser resumes.
     """
     control: dict[str, Any] = {"streamNextOffset": part.next}
     if part.is_last:

@@ -1,7 +1,8 @@
-"""Prunes ``perdure_steps``, the table in the user's database that deduplicates ``once`` steps.
+"""Deletes old rows from the ``perdure_steps`` table in the user's database.
 
-An old row may still be needed, because an invocation can stay paused indefinitely. A row is
-therefore only deleted once the server confirms that its invocation has finished.
+The table deduplicates steps that use the ``once`` option. Even an old row may still be needed,
+because an invocation can stay paused indefinitely. A row is therefore deleted only after the server
+confirms that the invocation has finished.
 """
 
 from collections.abc import Awaitable, Callable, Coroutine
@@ -55,7 +56,7 @@ def prune_step_table(
 
         prune_step_table(sessions, older_than=timedelta(days=7))
 
-    It checks each row with the server, and retains the rows of invocations that haven't completed.
+    Each row is checked with the server, and the rows of unfinished invocations are retained.
 
     Args:
         connect: The function that you pass to your steps as ``once``. If it is asynchronous, await

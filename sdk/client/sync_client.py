@@ -1,7 +1,7 @@
 """The blocking client, for calling handlers from programs without an event loop.
 
-It reuses the async client's code with blocking I/O, so its coroutines never suspend. A private
-event loop would fail under gevent, inside a running loop, and after a fork.
+This client runs the async client's coroutines with blocking I/O, so they never suspend. The
+alternative, a private event loop, would fail under gevent, inside a running loop or after a fork.
 """
 
 import asyncio
@@ -142,7 +142,7 @@ class SyncStarted(msgspec.Struct, SyncHandle[R], frozen=True, dict=True):
     id: str
 
     def status(self) -> Status:
-        """Returns the invocation's progress without waiting for it to complete."""
+        """Returns the invocation's current progress, without waiting for the result."""
         return self._do(self._started._read_status())
 
 
@@ -176,14 +176,14 @@ class SyncClient:
         with SyncClient("http://localhost:8080") as client:
             receipt = client.call(buy, "tea", "4242")
 
-    It pools its connections, can be shared between threads and greenlets, and keeps working after a
-    fork. Apart from the two below, its arguments are those of the async client. See ``Client``.
+    The client pools its connections, can be shared between threads and greenlets, and keeps working
+    after a fork. For the connection arguments, see ``Client``.
 
     Args:
-        client: An async client to send requests through, in which case the connection arguments are
-            ignored. By default, requests use blocking sockets.
-        runner: An ``asyncio.Runner``, or a similar object, on whose event loop requests run. By
-            default, no event loop is involved.
+        client: An async client to send requests through. If you pass one, the connection arguments
+            are ignored. By default, requests use blocking sockets.
+        runner: An ``asyncio.Runner``, or a similar object, that runs the requests on an event loop.
+            By default, an event loop is used only if you pass ``client``.
     """
 
     def __init__(
