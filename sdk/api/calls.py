@@ -37,10 +37,10 @@ R = TypeVar("R")
 if TYPE_CHECKING:
 
     class _Awaited(DurableFuture[R], Coroutine[object, None, R]):
-        """A typing-only base class that lets a ``Call`` be passed where a coroutine is expected.
+        """Makes type checkers accept a ``Call`` as a coroutine.
 
-        The yield and send types aren't ``Any``, because mypy would then fail to infer the result of
-        ``asyncio.gather``.
+        This base class exists only during type checking. The yield and send types aren't ``Any``,
+        because mypy would then fail to infer the result of ``asyncio.gather``.
         """
 
         def send(self, value: Any, /) -> Any: ...
@@ -160,7 +160,9 @@ class Sent(Generic[R]):
         self._signal(await self.id(), name, content, {"value": value})
 
     async def reject_signal(self, name: str, error: str | TerminalError) -> None:
-        """Sends an error in place of a signal, so that awaiting the signal raises it.
+        """Sends an error in place of a signal.
+
+        The receiving handler gets the error as an exception when awaiting the signal.
 
         Args:
             name: The name of the signal.
@@ -308,7 +310,7 @@ class CallOptions(Generic[P, R]):
 
 
 def _refuse_host(invocation: Invocation) -> None:
-    """Fails the attempt when a call uses ``host=`` with a server that doesn't support it.
+    """Fails the attempt because the server doesn't support a call's ``host=`` option.
 
     Such a server would ignore the option and run the call on any host. This does nothing if the
     call is being replayed.

@@ -52,7 +52,7 @@ def invocation() -> Info:
     """Returns the ID, key, headers and retry count of the current invocation.
 
     Raises:
-        OutsideHandler: It was called in a step or outside a handler.
+        OutsideHandler: This function was called in a step or outside a handler.
     """
     running = current()
     start = running.start
@@ -64,13 +64,15 @@ def running(invocation_id: str, kind: type[T] = object) -> Sent[T]: ...  # type:
 @overload
 def running(invocation_id: str, kind: "TypeForm[T]") -> Sent[T]: ...
 def running(invocation_id: str, kind: Any = object) -> Sent[Any]:
-    """Returns a reference to another invocation, so that you can await, signal or cancel it.
+    """Returns a reference to another invocation.
+
+    Use the reference to wait for the result, send a signal or cancel the invocation:
 
         total = await running(invocation_id, int).result()
 
     Args:
         invocation_id: The ID of the invocation.
-        kind: The type of its result. By default, the result is decoded as plain JSON.
+        kind: The type of the result. By default, the result is decoded as plain JSON.
     """
     return Sent(current(), invocation_id, codec_for(Any if kind is object else kind))
 
@@ -93,9 +95,10 @@ def awakeable(kind: type[T]) -> Awakeable[T]: ...
 @overload
 def awakeable(kind: "TypeForm[T]") -> Awakeable[T]: ...
 def awakeable(kind: "TypeForm[T]") -> Awakeable[T]:
-    """Creates an awakeable: a future with an ID that another system uses to complete it.
+    """Creates an awakeable, a future that another system completes by ID.
 
-    Use it to wait for a callback, a webhook or a human decision. The wait survives restarts.
+    Use an awakeable to wait for a callback, a webhook or a human decision. The wait survives
+    restarts.
 
         approval = awakeable(bool)
         await email_manager(approval.id)  # a step
@@ -134,7 +137,9 @@ def resolve(awakeable_id: str, value: Any = None) -> None:
 
 
 def reject(awakeable_id: str, error: str | Exception) -> None:
-    """Completes another invocation's awakeable with an error, so that awaiting it raises.
+    """Completes another invocation's awakeable with an error.
+
+    Awaiting the awakeable then raises the error.
 
     Args:
         awakeable_id: The ID of the awakeable.
@@ -170,12 +175,12 @@ def signal(name: str, kind: "TypeForm[T]") -> "DurableFuture[T]":
 
         address = await signal("address", str)
 
-    Clients send signals with ``Started.signal``, and other handlers with ``Sent.signal``. A signal
-    that arrives early is buffered, and each call receives the next one in order.
+    Clients send signals with ``Started.signal``, and handlers use ``Sent.signal``. Signals that
+    arrive early are buffered. Each call to this function receives the next signal in order.
 
     Args:
         name: The name of the signal.
-        kind: The type of its value.
+        kind: The type of the signal's value.
     """
     invocation = current()
     made: DurableFuture[T] = DurableFuture(invocation.loop, None, name)
@@ -217,15 +222,16 @@ async def stream(*messages: Any, name: str = "") -> None:
 
 
 def _read_nothing(notification: Notification) -> None:
-    """Raises the call's error if it failed, and otherwise discards its result."""
+    """Raises the error if ``notification`` reports a failure. A successful result is ignored."""
     if notification.kind == FAILURE:
         read_result(codec_for(Any), notification)
 
 
 def now() -> datetime:
-    """Returns the current time in UTC, and records it so that a replay sees the same value.
+    """Returns the current time in UTC.
 
-    Use this instead of ``datetime.now()`` in a handler.
+    The time is recorded in the journal, so a replay sees the same value. Use this instead of
+    ``datetime.now()`` in a handler.
     """
     invocation = current()
     completion = invocation.journal.next_completion()

@@ -39,9 +39,10 @@ def continue_as_new(*args: Any, **kwargs: Any) -> NoReturn:
 
 
 def check_is_running(handler: object, key: str | None) -> None:
-    """Checks that ``continue_as_new`` was called on the handler that is currently running.
+    """Checks that a ``continue_as_new`` call targets the running handler.
 
-    Raises ``TypeError`` if ``handler`` or ``key`` differs from that of the current invocation.
+    Raises ``TypeError`` if ``handler`` or ``key`` doesn't match the current invocation. A ``key``
+    of None isn't checked.
     """
     invocation = current()
     if handler is not invocation.handler or (key is not None and key != invocation.start.key):

@@ -47,7 +47,7 @@ class CurrentStep:
 
     @property
     def idempotency_key(self) -> str:
-        """An idempotency key for external services, which stays the same across retries."""
+        """An idempotency key to pass to external services. The key is the same on every retry."""
         self._key = self._key or str(uuid4())
         return self._key
 
@@ -94,9 +94,10 @@ class CurrentStep:
         self.raise_if_cancelled()
 
     def _on_progress(self, content: bytes) -> None:
-        """Receives each encoded progress value. Subclasses override this to report it.
+        """Receives each encoded progress value, for subclasses to report.
 
-        The base class is used for steps called outside a handler, so it discards the value.
+        The default implementation discards the value, because the base class represents a step
+        called outside a handler.
         """
 
     def _cancel(self) -> None:
@@ -117,7 +118,9 @@ stubbed_in_parent = set[str]()
 
 
 def current_step() -> CurrentStep:
-    """Returns the running step, so that it can report progress and check for cancellation.
+    """Returns the current attempt of the running step.
+
+    Use the result to report progress and check for cancellation:
 
         @step(timeout=3600)
         def export(pages: int) -> None:
@@ -127,14 +130,14 @@ def current_step() -> CurrentStep:
                 export_page(page)
                 this.progress(page + 1)
 
-    If you call the step outside a handler, for example in a unit test, it is never cancelled and
-    its progress is discarded.
+    You can also call a step outside a handler, for example in a unit test. The step is then never
+    cancelled, and its progress is discarded.
 
-    It also works in jobs that the step submits to a ``ThreadPoolExecutor``. For any other thread,
-    call it in the step and pass the result to the thread.
+    ``current_step()`` works in jobs that the step submits to a ``ThreadPoolExecutor``. For any
+    other thread, call ``current_step()`` in the step and pass the result to the thread.
 
     Raises:
-        OutsideStep: It was called from a handler, or from a thread whose step is unknown.
+        OutsideStep: The caller is a handler, or a thread whose step is unknown.
     """
     if is_in_handler():
         raise OutsideStep("current_step() works only inside a step, not in the handler itself")
@@ -164,7 +167,7 @@ def find_starter() -> CurrentStep | None:
 
 
 def qualified_name(target: object) -> str:
-    """Returns a step's or resource's dotted name, which identifies it across processes."""
+    """Returns the dotted name that identifies a step or resource across processes."""
     return f"{target.__module__}.{getattr(target, '__qualname__', '')}"
 
 
@@ -172,7 +175,7 @@ def check_not_stubbed(target: object) -> None:
     """Raises ``PauseForPeople`` if a test has stubbed ``target`` in the parent process.
 
     A step with ``process=True`` runs in a subprocess, where stubs don't apply. Without this check,
-    it would silently use the real step or resource.
+    the subprocess would silently use the real step or resource.
     """
     if stubbed_in_parent and (name := qualified_name(target)) in stubbed_in_parent:
         raise PauseForPeople(
@@ -198,10 +201,12 @@ class DirectCall:
 
 @contextmanager
 def awaiting_invocation() -> Iterator[None]:
-    """Marks the running step, if any, as waiting for another invocation during the block.
+    """Marks the running step as waiting for another invocation.
 
-    The step still occupies a concurrency slot. If such steps fill all the slots, the worker may be
-    deadlocked, and reports this in its status.
+    The mark lasts until the ``with`` block ends. Outside a step, this does nothing.
+
+    A waiting step still occupies a slot. If waiting steps fill all the slots, the worker's status
+    reports a possible deadlock.
     """
     step = running_step.get()
     if step is None:

@@ -1,8 +1,8 @@
 """Manages Django's database connections in steps, the way Django does in requests.
 
-Django's connections belong to threads, and only its request handler closes them. Without this, a
-step's thread would keep a broken connection forever. Nothing here imports Django unless the
-program has done so.
+Each connection belongs to a thread, and Django closes connections only while handling requests.
+Without this module, a step's thread would keep a broken connection forever. Django is imported here
+only if the program has already imported it.
 """
 
 import sys
@@ -13,7 +13,7 @@ from perdure.sdk.own_log import log as _log
 
 
 def is_django_used() -> bool:
-    """Returns whether the program has loaded Django's database layer and its settings."""
+    """Returns whether ``django.db`` is imported and Django's settings are configured."""
     if "django.db" not in sys.modules:
         return False
     from django.conf import settings

@@ -81,7 +81,7 @@ class _Storage:
 
 
 class _StepConnection:
-    """A ``DatabaseWrapper`` mixin for the connections that steps use in tests.
+    """A mixin that adapts Django's ``DatabaseWrapper`` for steps under test.
 
     If the test isn't allowed to access the database, the step fails the test instead of being
     retried.
@@ -144,9 +144,9 @@ class _BorrowingConnection(_StepConnection):
             return result
 
     def _check_savepoint(self) -> None:
-        """Prevents a step's function from committing after its attempt has ended.
+        """Prevents a step's function from committing after the attempt has ended.
 
-        If the attempt has stopped waiting for the function, this rolls back and raises an error.
+        If the function has outlived the attempt, this rolls back the savepoint and raises an error.
         """
         if _is_left_running():
             self._rollback()
@@ -257,10 +257,10 @@ def _connections_of(attempt: "StepAttempt") -> dict[tuple[int, str], Any]:
 
 
 def release_connections(attempt: "StepAttempt") -> None:
-    """Closes a step attempt's database connections, so that the test database can be dropped.
+    """Closes an attempt's connections, so that the test database can be dropped.
 
-    If the step's function is still running, the connections are left open, but any savepoint that
-    the step holds on the test's connection is rolled back.
+    If the step's function is still running, the connections stay open. In that case, this only
+    rolls back the step's savepoints on borrowed connections.
     """
     for connection in [*_by_attempt.get(attempt, {}).values()]:
         with suppress(Error):
@@ -296,10 +296,10 @@ def _mix(mixin: type, wrapper: type) -> type:
 
 
 def _must_lend(connection: Any) -> bool:
-    """Returns whether steps have to share the test's connection instead of opening their own.
+    """Returns whether steps must borrow the test's ``connection`` instead of opening their own.
 
-    A separate connection wouldn't see rows in the test's open transaction. With an in-memory SQLite
-    database, it could also find tables locked.
+    A separate connection wouldn't see the test's uncommitted rows. It could also run into locked
+    tables if the test uses SQLite in memory.
     """
     if connection.connection is None:
         return False

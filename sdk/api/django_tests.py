@@ -53,7 +53,7 @@ def refuse(reason: str) -> NoReturn:
 def sends_in_tests() -> bool:
     """Returns whether the project allows its tests to use a real server.
 
-    A project opts in with the ``send_in_tests`` option of a backend in its ``TASKS`` setting.
+    To opt in, a project sets a backend's ``send_in_tests`` option in the ``TASKS`` setting.
     """
     from django.conf import settings
 
@@ -61,10 +61,11 @@ def sends_in_tests() -> bool:
 
 
 def is_real_server(url: str) -> bool:
-    """Returns whether ``url`` points to a real server that the running Django test must not use.
+    """Returns whether ``url`` is off limits to the running Django test.
 
-    The default local URLs and those in the project's ``TASKS`` setting count as real, unless an
-    embedded engine is listening there. Always False outside tests, or if ``send_in_tests`` is set.
+    The default local URLs and the URLs in the ``TASKS`` setting are assumed to reach a real server.
+    Addresses of embedded engines are exempt. Always returns False outside tests, or if the project
+    has set the ``send_in_tests`` option.
     """
     if not is_django_test() or sends_in_tests():
         return False
@@ -128,7 +129,10 @@ async def check_once_database(database: Any) -> None:
 
 
 def pack_overrides() -> bytes:
-    """Pickles the settings overridden by the running test, to be passed to ``seal_process``."""
+    """Pickles the running test's overridden settings for the ``seal_process`` function.
+
+    Fails the test if a setting can't be pickled.
+    """
     from django.conf import settings
 
     names = {name for layer in _settings_layers()[:-1] for name in vars(layer) if name.isupper()}
@@ -168,10 +172,9 @@ def seal_process(overrides: bytes) -> None:
 
 
 def _settings_layers() -> list[Any]:
-    """Returns the stack of Django settings objects that are currently in effect.
+    """Returns the active layers of Django's settings, innermost first.
 
-    There is one for each active ``override_settings``, starting with the innermost. The project's
-    own settings come last.
+    Each active ``override_settings`` block adds one layer. The project's own settings come last.
     """
     from django.conf import settings
 
@@ -192,7 +195,11 @@ def _address_of(url: str) -> tuple[str | None, int]:
 
 
 def _find_project_directory() -> Path:
-    """Returns the Django project's root: the parent of the settings module's top-level package."""
+    """Returns the Django project's root directory.
+
+    The settings module belongs to a top-level package, and the root is that package's parent
+    directory. Falls back to the working directory if the package can't be located.
+    """
     name = _settings_layers()[-1].SETTINGS_MODULE or ""
     module = sys.modules.get(name.partition(".")[0])
     location = next(iter(getattr(module, "__path__", ())), getattr(module, "__file__", None))

@@ -1,8 +1,8 @@
 """Applies the payload codec to handler inputs.
 
-Inputs need special handling because the server works with some of them, but doesn't have the codec.
-It fills in ``{input:...}`` templates, joins inputs into batches, supplies the inputs of scheduled
-calls, and reads the inputs of its built-in services.
+Inputs need special handling because the server processes some of them without the codec. The server
+fills in ``{input:...}`` templates, joins inputs into batches, supplies the inputs of scheduled
+calls, and reads the inputs of built-in services.
 """
 
 from collections.abc import Mapping

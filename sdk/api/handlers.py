@@ -110,7 +110,7 @@ class Handler(Generic[P, R]):
 
     @property
     def target(self) -> "tuple[Handler[P, R], str | None]":
-        """The handler to call and its object key, which is always None for a service."""
+        """The pair ``(handler, key)`` to call. The key is None, because services have no keys."""
         return self, None
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
@@ -118,14 +118,14 @@ class Handler(Generic[P, R]):
         return CallOptions(self, "")(*args, **kwargs)
 
     def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent[R]:
-        """Starts the handler from another handler, without waiting for its result.
+        """Starts this handler from another handler, without waiting for the result.
 
         Args:
             args: The handler's positional arguments.
             kwargs: The handler's keyword arguments.
 
         Returns:
-            A ``Sent``, which you can use to await, signal or cancel the invocation later.
+            A ``Sent`` reference. Use it to get the result, send a signal or cancel the invocation.
         """
         return CallOptions(self, "").send(*args, **kwargs)
 
@@ -179,7 +179,10 @@ class Handler(Generic[P, R]):
         )
 
     def continue_as_new(self, *args: P.args, **kwargs: P.kwargs) -> NoReturn:
-        """Restarts this handler, with type-checked arguments. See ``continue_as_new``."""
+        """Restarts this handler with new arguments and an empty journal.
+
+        This is the type-checked version of ``perdure.continue_as_new``.
+        """
         check_is_running(*self.target)
         continue_as_new(*args, **kwargs)
 
@@ -282,13 +285,13 @@ class Service:
         @shop.handler
         async def buy(item: str) -> str: ...
 
-    Creating a service registers it with the process, so workers that import its module serve it. If
+    A service registers itself when created, so a worker only has to import the defining module. If
     you need state, use ``Object`` or ``Workflow`` instead.
 
     Args:
         name: The name of the service, which appears in URLs and journals.
-        elsewhere: If True, another program serves this service, and you declare its handlers'
-            signatures only to call them. Defaults to False.
+        elsewhere: If True, another program serves this service, and you declare the handlers only
+            to call them. Defaults to False.
         options: Any of the ``ServiceOptions``.
     """
 
@@ -347,7 +350,10 @@ class Service:
         return make if function is None else make(function)
 
     def add_handler(self, handler: Handler[..., Any]) -> None:
-        """Adds a handler, with a warning if it replaces one of the same name."""
+        """Adds a handler to the service, replacing any handler with the same name.
+
+        Warns if the replaced handler was defined somewhere else, except in a REPL.
+        """
         known = self.handlers.get(handler.name)
         if known is not None and not hasattr(sys, "ps1"):  # redefinition is normal in a REPL
             places = [describe_function(each.function) for each in (known, handler)]
@@ -385,7 +391,7 @@ class BoundHandler(Generic[P, R]):
 
     @property
     def target(self) -> tuple[Handler[P, R], str | None]:
-        """The underlying ``Handler`` and the object key that it is bound to."""
+        """The pair ``(handler, key)`` to call. The key identifies the object or workflow."""
         return self._handler, self._instance.key
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
@@ -407,7 +413,10 @@ class BoundHandler(Generic[P, R]):
         return self.using().send(*args, **kwargs)
 
     def continue_as_new(self, *args: P.args, **kwargs: P.kwargs) -> NoReturn:
-        """Restarts this handler, with type-checked arguments. See ``continue_as_new``."""
+        """Restarts this handler with new arguments and an empty journal.
+
+        This is the type-checked version of ``perdure.continue_as_new``.
+        """
         check_is_running(*self.target)
         continue_as_new(*args, **kwargs)
 
@@ -543,7 +552,7 @@ def _make_service_options(kind: str, options: dict[str, Any]) -> ServiceOptions:
 class Object:
     """Base class for virtual objects, which have durable state for each key.
 
-    Only one handler runs at a time for a given key, unless it is shared, so you don't need locks:
+    Apart from shared handlers, only one handler runs at a time per key, so you don't need locks:
 
         class Stock(Object):
             left = state(10)
@@ -560,8 +569,8 @@ class Object:
 
     Args:
         name: The name under which the object is registered. Defaults to the name of the class.
-        elsewhere: If True, another program serves this object, and you declare its handlers'
-            signatures only to call them. Defaults to False.
+        elsewhere: If True, another program serves this object, and you declare the handlers only
+            to call them. Defaults to False.
         options: Any of the ``ServiceOptions``.
 
     Attributes:

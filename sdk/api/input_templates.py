@@ -40,7 +40,10 @@ def adapt_template(template: str, signature: Signature) -> str:
 
 @lru_cache(maxsize=4096)
 def find_pointers(handler: "Handler[..., Any]") -> tuple[str, ...]:
-    """Returns the JSON Pointers used by templates in a handler's or its service's options."""
+    """Returns the JSON Pointers in a handler's ``{input:...}`` templates, sorted.
+
+    Templates come from the options of both the handler and its service.
+    """
     options = msgspec.structs.replace(handler.options, schedule=None)
     texts = [adapt_template(text, handler.signature) for text in _texts_in(options)]
     texts += _texts_in(handler.service.service_options)

@@ -1,7 +1,7 @@
 """Deserializes an invocation's input, even if the handler's signature has since changed.
 
-The server tells the worker which signature the handler had when it was called. The input can then
-still be matched to the right parameters if, for example, a second parameter has been added. An
+The server tells the worker which signature was in effect at the time of the call. The input can
+then still be matched to the right parameters if, for example, a second parameter has been added. An
 invalid input counts as the caller's error only if the signature hasn't changed.
 """
 
@@ -47,9 +47,9 @@ _PLAIN = f":{crc32(msgspec.json.encode(PLAIN_RULES)):08x}"
 
 
 class UnreadableInput(RetryLater):
-    """Raised when a handler can't read its input because its signature has changed since the call.
+    """Raised when a handler can't read an input accepted by earlier code.
 
-    The invocation is retried rather than failed, because a later deploy may be able to read the
+    The invocation is retried rather than failed, because a later deployment may be able to read the
     input.
     """
 
@@ -68,7 +68,7 @@ def declare_input(signature: Signature) -> str:
 
 @lru_cache(maxsize=4096)
 def declared_by(handler: "Handler[..., Any]") -> str:
-    """Returns the ``declare_input`` summary of a handler's current signature, with caching."""
+    """Returns the cached result of ``declare_input`` for a handler's current signature."""
     return declare_input(handler.signature)
 
 
@@ -96,19 +96,20 @@ def read_input(handler: "Handler[..., Any]", invocation: "Invocation") -> dict[s
 
 
 def _is_same(declared: str, now: str) -> bool:
-    """Returns whether two ``declare_input`` strings describe the same signature.
+    """Returns whether two input declarations describe the same signature.
 
-    ``declared`` is the one stored by the server. If it comes from an earlier release, it lacks the
-    field names, so only the first two parts are compared.
+    ``declared`` comes from the server, and ``now`` from the current code. Earlier releases omitted
+    the ``FIELDS`` part (see ``declare_input``), so that part is compared only if ``declared``
+    includes it.
     """
     return declared == now or (declared.count(":") == 1 and now.startswith(f"{declared}:"))
 
 
 def _read_former(signature: Signature, declared: str, payload: bytes) -> dict[str, Any]:
-    """Deserializes an input that was sent to an earlier version of the handler's signature.
+    """Deserializes an input written for an earlier signature of the handler.
 
-    ``declared`` is the ``declare_input`` string for that version. Raises ``TerminalError`` if the
-    input can't be safely mapped to the current parameters.
+    ``declared`` describes the earlier signature (see ``declare_input``). Raises ``TerminalError``
+    if the input can't be safely mapped to the current parameters.
     """
     arguments, is_plain = signature.arguments, signature.content_type == BINARY
     quoted, _, types = declared.partition(":")
@@ -144,7 +145,7 @@ def _read_former(signature: Signature, declared: str, payload: bytes) -> dict[st
 
 
 def _has_begun(invocation: "Invocation") -> bool:
-    """Returns whether the journal shows that an earlier attempt decoded the input successfully."""
+    """Returns whether an earlier attempt got past decoding the input, judging by the journal."""
     recorded = invocation.journal.peek()
     return recorded is not None and recorded.kind != MessageType.OUTPUT_COMMAND
 

@@ -22,7 +22,7 @@ LabelValues = Mapping[str, str | int | UUID | None]
 
 
 def label(labels: LabelValues | None = None, /, **named: str | int | UUID | None) -> None:
-    """Sets labels on the current invocation, so that you can search for it later.
+    """Sets searchable labels on the current invocation.
 
         label(stage="approval")
 
@@ -35,7 +35,7 @@ def label(labels: LabelValues | None = None, /, **named: str | int | UUID | None
 
     Raises:
         ValueError: A name is invalid or a value is too long.
-        OutsideHandler: It was called in a step or outside a handler.
+        OutsideHandler: This function was called in a step or outside a handler.
     """
     invocation, changes = current(), to_labels({**(labels or {}), **named})
     journal = invocation.journal
@@ -73,9 +73,10 @@ def format_deadline(deadline: Duration | datetime) -> str:
 
 
 def to_label_filter(labels: LabelValues) -> dict[str, str]:
-    """Validates the labels to search for, and returns them with their values as strings.
+    """Validates ``labels`` and converts them to a search filter with string values.
 
-    An empty value raises ``ValueError``: empty labels are never stored, so it could never match.
+    Raises ``ValueError`` if a value is empty or None. Empty labels are never stored, so such a
+    filter could never match.
     """
     found = dict(to_labels(labels))
     for name, value in found.items():

@@ -28,10 +28,11 @@ T = TypeVar("T")
 
 
 class Entries(Generic[T]):
-    """The entries of a ``mapping`` field, as a handler sees them through ``self``.
+    """Gives a handler access to the entries of a ``mapping`` field.
 
-    Set an entry with ``self.parts[key] = value``, and remove it with ``del self.parts[key]``.
-    Changes made in place to a value aren't stored until you assign it again.
+    For a field named ``parts``, set an entry with ``self.parts[key] = value``, and remove one with
+    ``del self.parts[key]``. If you modify a value in place, assign the value again to store the
+    change.
     """
 
     def __init__(
@@ -45,7 +46,7 @@ class Entries(Generic[T]):
 
     @guarded
     async def get(self, key: str) -> T | None:
-        """Fetches an entry from the server, and returns None if it doesn't exist.
+        """Fetches an entry's value from the server. Returns None if there is no such entry.
 
         Args:
             key: The key of the entry.
@@ -86,8 +87,8 @@ class Entries(Generic[T]):
     def clear(self) -> None:
         """Removes all of the object's state, including fields outside this mapping.
 
-        Issues a ``RuntimeWarning`` if the object has such fields. To remove only this mapping's
-        entries, delete each of its ``keys``.
+        Issues a ``RuntimeWarning`` if the object has such fields. To empty only this mapping,
+        delete each key returned by ``keys()``.
         """
         self._check_writable()
         if others := _fields_outside(self._owner, self._prefix):
@@ -157,7 +158,7 @@ def mapping(kind: "TypeForm[T]", *, prefix: str | None = None) -> MappingField[T
 
 
 def _fields_outside(owner: type[Any], prefix: str) -> list[str]:
-    """Returns the names of the class's fields whose state keys don't start with ``prefix``."""
+    """Returns the names of the state fields that ``owner`` stores outside ``prefix``."""
     keys = {
         name: field.name if isinstance(field, StateField) else field.prefix or ""
         for base in owner.__mro__

@@ -65,11 +65,11 @@ def _find_cure(kind: type[Any], name: str) -> str:
 
 
 def check_members(kind: type[Any], members: Mapping[str, object], handlers: Iterable[str]) -> None:
-    """Checks an ``Object`` or ``Workflow`` subclass for common mistakes when it is defined.
+    """Checks a newly defined ``Object`` or ``Workflow`` subclass for common mistakes.
 
-    Warns if two handlers or two state fields have the same name. Also warns about a class attribute
-    that is an empty list, dictionary or set, which was probably meant to be state. That isn't an
-    error, because the attribute could be a cache.
+    Warns if two handlers or two state fields have the same name. Also warns if a public class
+    attribute is an empty list, dictionary or set. Such an attribute was probably meant to be state,
+    but is allowed because it could be a cache.
 
     Raises:
         TypeError: A state field uses a reserved name, or a method is a ``process=True`` step.

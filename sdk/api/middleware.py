@@ -35,7 +35,7 @@ class Attempt:
         step: The name of the step, or an empty string in handler middleware.
         headers: The headers of the call that started the invocation.
         is_replay: Whether the invocation has already done some work, either in earlier attempts or
-            before ``continue_as_new``.
+            before ``continue_as_new``. Always False in step middleware.
         outcome: None before the ``yield``. Afterwards it is ``"succeeded"``, ``"failed"``,
             ``"cancelled"``, ``"suspended"``, ``"continued"`` (after ``continue_as_new``) or
             ``"checked"`` (if the journal was only checked for compatibility).
@@ -56,9 +56,9 @@ class Attempt:
 
 
 def handler_middleware(function: M) -> M:
-    """Decorator that runs a generator around every attempt of every handler in this process.
+    """Decorator that runs a generator around every handler attempt in this process.
 
-    Use it for metrics, error reporting or authorization:
+    Use middleware for metrics, error reporting or authorization:
 
         @handler_middleware
         def count(attempt: Attempt) -> Iterator[None]:
@@ -68,9 +68,9 @@ def handler_middleware(function: M) -> M:
                 if attempt.is_final:
                     completed.labels(attempt.service, attempt.outcome).inc()
 
-    Middleware isn't recorded in the journal, so it may read the clock and perform I/O, but it can't
-    call steps or handlers. If the handler raises an exception, it is raised at the ``yield``. A
-    suspension doesn't raise anything.
+    Middleware isn't recorded in the journal. It may read the clock and perform I/O, but can't call
+    steps or handlers. An exception from the handler is raised at the ``yield``. A suspension
+    doesn't raise anything.
 
     Args:
         function: A synchronous generator function that takes an ``Attempt`` and yields once.
@@ -80,10 +80,11 @@ def handler_middleware(function: M) -> M:
 
 
 def step_middleware(function: M) -> M:
-    """Decorator that runs a generator around every attempt of every step in this process.
+    """Decorator that runs a generator around every step attempt in this process.
 
-    It runs in the step's own thread or task, and is skipped when a step's result is replayed. For a
-    step with ``process=True``, it runs in the worker rather than in the step's process.
+    The generator runs in the step's own thread or task, and is skipped when a step's result is
+    replayed. For a step with ``process=True``, the generator runs in the worker, not in the
+    subprocess.
 
     Args:
         function: A synchronous generator function that takes an ``Attempt`` and yields once.
@@ -135,11 +136,11 @@ class _Stack:
                 self._open.append((function, generator))
 
     def exit(self, error: BaseException | None, *, is_settled: bool) -> BaseException | None:
-        """Finishes the middleware, innermost first, and returns the attempt's error.
+        """Finishes the middleware generators, innermost first.
 
-        Middleware can't suppress ``error``, but it can replace it by raising another exception. If
-        ``is_settled`` is true, it is too late to change the outcome, so such an exception is only
-        logged.
+        Returns the attempt's final error, or None if there is no error. A generator can't suppress
+        ``error``, but can raise another exception as a replacement. If ``is_settled`` is true, the
+        outcome can no longer change, so the new exception is only logged.
         """
         while self._open:
             function, generator = self._open.pop()
@@ -184,10 +185,11 @@ def _has_started(invocation: Invocation) -> bool:
 def _resume(
     function: Middleware, generator: Generator[None, None, None], error: BaseException | None
 ) -> None:
-    """Resumes a middleware generator after its ``yield``, throwing ``error`` into it if given.
+    """Runs a middleware generator from its ``yield`` to the end.
 
-    ``contextlib.contextmanager`` can't be used for this, because it fails if the exception is a
-    frozen dataclass.
+    If given, ``error`` is raised at the ``yield``. A second ``yield`` causes a ``RuntimeError``.
+    ``contextlib.contextmanager`` isn't used, because it fails on exceptions that are frozen
+    dataclasses.
     """
     try:
         next(generator) if error is None else generator.throw(error)

@@ -25,7 +25,7 @@ _users_lock = Lock()
 class Refused(NeedsCorrection):
     """Raised when a ``once`` step can't be guaranteed to commit exactly once.
 
-    It pauses the invocation, with a message that explains the problem and how to fix it.
+    This error pauses the invocation. The message explains the problem and the fix.
     """
 
     def __init__(self, step: str, reason: str) -> None:
@@ -44,12 +44,12 @@ class Result(NamedTuple):
 class Database:
     """An adapter that manages one transaction on a user-supplied connection.
 
-    Methods that use the connection may return an awaitable, so call them through ``run``.
+    Methods that use the connection may return an awaitable, so call them through ``self.run``.
 
     Attributes:
         name: The name of the step.
-        is_step: True if a handler called the step, which must then really commit. Otherwise the
-            transaction may be nested in the caller's, as in a test or a migration.
+        is_step: True if a handler called the step, in which case the commit must be real. A direct
+            call, as in a test or a migration, may be nested in the caller's transaction.
         arguments: The leading arguments to pass to the step's function.
         connection: The library's connection object, on which the step's statements run.
         dialect: ``postgresql``, ``mysql`` or ``sqlite``. Only valid after ``begin``.
@@ -93,9 +93,9 @@ class Database:
         raise NotImplementedError
 
     def flush(self, id: str) -> Any:
-        """Writes any changes that the library has buffered, just before the step commits.
+        """Writes the library's buffered changes just before the step commits.
 
-        ``id`` is the primary key of the step's row in ``perdure_steps``.
+        ``id`` identifies the step's row in the ``perdure_steps`` table.
         """
 
     def commit(self) -> Any:
@@ -108,15 +108,16 @@ class Database:
     def complete(self, id: str) -> list[str]:
         """Runs the work that was deferred until the commit, such as sending Django tasks.
 
-        ``id`` is the primary key of the step's row in ``perdure_steps``. Returns a description of
+        ``id`` identifies the step's row in the ``perdure_steps`` table. Returns a description of
         each task that couldn't be sent.
         """
         return []
 
     def claim(self, connection: Any) -> None:
-        """Reserves a driver connection for this step, or raises ``Refused`` if it is in use.
+        """Reserves a driver connection for this step.
 
-        If two steps shared a connection, one of them could commit the other's unfinished work.
+        Raises ``Refused`` if another step is using the connection, because either step could then
+        commit the other's unfinished work. A step called outside a handler reserves nothing.
         """
         if self.is_step:
             with _users_lock:
@@ -127,9 +128,9 @@ class Database:
         self._claimed = connection
 
     def needs_connection(self) -> bool:
-        """Returns whether this step is still using the connection that it reserved with ``claim``.
+        """Returns whether this step still needs its reserved connection.
 
-        Subclasses return False once their library may have returned the connection to its pool.
+        Subclasses return False as soon as the connection may be back in the connection pool.
         """
         return True
 

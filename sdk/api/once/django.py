@@ -1,9 +1,9 @@
 """The Django adapter, for steps that pass ``once=transaction.atomic`` and use models as usual.
 
-If a step enqueues Django tasks, they are stored in an extra ``perdure_steps`` row as part of the
-step's transaction, and sent after the commit. If the process dies in between, the next attempt
-sends them from that row. Other ``on_commit`` callbacks can't be stored, so that attempt only logs
-that they may not have run.
+Django tasks enqueued by a step are sent after the commit. The step's transaction also stores them
+as an extra row of the ``perdure_steps`` table. If the process dies before sending the tasks, the
+next attempt sends them from that row. Other ``on_commit`` callbacks can't be stored, so the next
+attempt only logs that they may not have run.
 """
 
 import logging
@@ -66,10 +66,11 @@ class PendingTask(msgspec.Struct, frozen=True):
 
 
 class _Pending(msgspec.Struct):
-    """The work that remains after a step commits, stored as JSON in ``perdure_steps``.
+    """The work that remains after a step commits.
 
-    ``tasks`` maps IDs to serialized tasks. ``callbacks`` has the names of the other ``on_commit``
-    callbacks, so that they can be logged as possibly lost after a crash.
+    This is stored as JSON in the ``perdure_steps`` table. ``tasks`` maps IDs to serialized tasks.
+    ``callbacks`` names the other ``on_commit`` callbacks, which are logged as possibly lost after a
+    crash.
     """
 
     tasks: dict[str, str]
@@ -77,7 +78,7 @@ class _Pending(msgspec.Struct):
 
 
 class DjangoDatabase(Database):
-    """The adapter for the current thread's connection to a Django database."""
+    """The adapter for Django's ORM. It uses the current thread's database connection."""
 
     can_nest = True
 
@@ -181,10 +182,10 @@ class DjangoDatabase(Database):
         return reasons
 
     def _find_tasks(self, row: str) -> list[Callable[[], object]]:
-        """Returns the tasks that an earlier attempt stored in ``perdure_steps`` but didn't send.
+        """Loads an earlier attempt's unsent tasks from the ``perdure_steps`` table.
 
-        That attempt's other ``on_commit`` callbacks can't be recovered, so this logs that they may
-        not have run.
+        ``row`` is the ID of the row to read. Returns one callback per task, which sends the task.
+        Other ``on_commit`` callbacks can't be recovered, so they are logged as possibly lost.
         """
         rows = self._execute_alone(_FIND_TASKS, row).rows
         if not rows:
@@ -216,10 +217,10 @@ def find_class(opened: Any, is_async: bool) -> type[Database] | None:
 
 @contextmanager
 def enter(atomic: Any) -> Iterator[Any]:
-    """Yields ``atomic`` unchanged, and closes any broken connections afterwards.
+    """Yields ``atomic`` without entering it, and closes broken or expired connections afterwards.
 
-    After an error, the step looks up its row in ``perdure_steps`` to find out whether it committed.
-    That query needs a working connection.
+    After an error, the step queries the ``perdure_steps`` table to learn whether the transaction
+    committed. That query needs a working connection.
     """
     try:
         yield atomic
@@ -246,7 +247,10 @@ def check_message(description: str) -> None:
 
 
 def find_step_connection() -> Any:
-    """Returns the running ``once`` step's Django connection, if any."""
+    """Returns the Django connection of the running ``once`` step.
+
+    Returns None outside a ``once`` step, or if the step uses another database library.
+    """
     guard = current_guard()
     if guard is None or not isinstance(guard.database, DjangoDatabase):
         return None

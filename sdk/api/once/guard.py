@@ -1,4 +1,4 @@
-"""Protects a ``once`` step's transaction by checking each SQL statement before it runs.
+"""Protects a ``once`` step's transaction by checking each SQL statement in advance.
 
 Checking at the end of the step would be too late, because a ``COMMIT`` or a write to another
 database can't be rolled back. The guard is meant to catch mistakes, and is not a sandbox.
@@ -58,7 +58,7 @@ _current: ContextVar["Guard | None"] = ContextVar("once_guard", default=None)
 
 
 class TransactionLost(Refused):
-    """Raised when a step's transaction has ended before its function returned.
+    """Raised when the transaction ends while the step's function is still running.
 
     The cause may be transient, such as a database deadlock, so the step is retried a few times
     before the invocation is paused.
@@ -66,9 +66,10 @@ class TransactionLost(Refused):
 
 
 class Guard:
-    """Rejects SQL statements that would end a step's transaction or write outside it.
+    """Rejects SQL statements that would end or bypass a step's transaction.
 
-    The guard remembers the error, so the step is rolled back even if the function catches it.
+    The guard remembers a rejection, so the transaction is rolled back even if the step catches the
+    error.
     """
 
     def __init__(self, database: Database) -> None:
@@ -110,10 +111,10 @@ class Guard:
                 self._check_engine(*target)
 
     def check_other(self, sql: str, dialect: str, place: str) -> None:
-        """Checks SQL that the step runs on another connection, outside its own transaction.
+        """Checks SQL that runs on a connection other than the step's own.
 
-        Raises ``Refused`` if the SQL writes data, unless it comes from a log handler or Django's
-        cache. ``place`` describes the other connection for the error message.
+        Raises ``Refused`` if the SQL writes data. Writes by log handlers and Django's cache are
+        exempt. ``place`` describes the other connection for the error message.
         """
         if any(map(statements.is_write, statements.split(sql, dialect))) and not is_repeatable():
             self.check_open()
@@ -143,10 +144,10 @@ class Guard:
             )
 
     def _explain(self, error: Exception) -> Refused | None:
-        """Returns a ``Refused`` error to raise in place of a database library's error, or None.
+        """Translates a database library's error into a clearer ``Refused`` error.
 
-        An error is replaced if it shows that the step's function tried to control the transaction,
-        or kept using it after it had ended.
+        This covers two mistakes in a step: controlling the transaction directly, and using a
+        transaction that has ended. Returns None for any other error.
         """
         original = getattr(error, "orig", None) or error.__cause__ or error
         text = " ".join(str(each) for each in error.args[:1] if isinstance(each, str))
@@ -177,10 +178,10 @@ def is_repeatable() -> bool:
 
 
 def _install_hooks() -> None:
-    """Installs the SQL-checking hooks in SQLAlchemy and Django, if they have been imported.
+    """Installs the guard's hooks in SQLAlchemy and Django, if those libraries are imported.
 
-    This lets the guard catch writes that a step makes through a library other than the one that
-    opened its transaction.
+    A step may open its transaction with one library and write through another. The hooks let the
+    guard catch such writes.
     """
     if "sqlalchemy.engine" in sys.modules:
         import_module("perdure.sdk.api.once.sqlalchemy")

@@ -1,7 +1,7 @@
-"""Opens the connection for a ``once`` step, and selects the adapter for it.
+"""Opens the connection for a ``once`` step, and selects the matching adapter.
 
-Synchronous and async libraries share one implementation. It is written with ``await``, but never
-suspends if the library is synchronous, so ``run_blocking`` can run it without an event loop.
+Synchronous and async libraries share the same coroutines. With a synchronous library, the
+coroutines never suspend, so the ``run_blocking`` function can run them without an event loop.
 """
 
 import inspect
@@ -49,11 +49,11 @@ class Opener(NamedTuple):
     is_step: bool = False
 
     async def use(self, work: Callable[[Database], Awaitable[T]]) -> T:
-        """Opens a connection, calls ``work`` with its adapter, and returns the result.
+        """Opens a connection and returns the result of ``work(adapter)``.
 
-        The connection is closed by the user's context manager, which has only limited influence on
-        the outcome. It can't suppress an error from ``work``, or replace a ``Refused`` error with
-        its own. If it raises after a step's work has succeeded, the exception is only logged.
+        The user's context manager closes the connection afterwards, but can't suppress an error
+        from ``work`` or replace a ``Refused`` error. If ``work`` succeeded and a handler called the
+        step, an error during closing is only logged.
         """
         results, errors = list[T](), list[BaseException]()
         try:
@@ -107,10 +107,10 @@ class Opener(NamedTuple):
 
 
 async def transact(database: Database, work: Callable[[], Awaitable[T]], *, commit: bool) -> T:
-    """Runs ``work`` in a transaction and returns its result.
+    """Runs ``work`` in a transaction and returns the result.
 
-    The transaction is committed if ``work`` succeeds and ``commit`` is true. Otherwise it is rolled
-    back.
+    Commits if ``work`` succeeds and ``commit`` is true, and otherwise rolls back. Either way, the
+    step's reservation of the connection is released.
     """
     try:
         await database.run(database.begin)
@@ -131,7 +131,10 @@ async def transact(database: Database, work: Callable[[], Awaitable[T]], *, comm
 
 
 def run_blocking(work: Coroutine[Any, Any, T]) -> T:
-    """Runs a coroutine without an event loop. Raises ``TypeError`` if it suspends."""
+    """Runs a coroutine without an event loop, and returns the result.
+
+    Raises ``TypeError`` if the coroutine suspends.
+    """
     try:
         work.send(None)
     except StopIteration as stop:
