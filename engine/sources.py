@@ -1,8 +1,9 @@
 """Exactly-once ingestion from external sources, such as Kafka topics.
 
 A single log record both starts the invocations and advances the read position. The record takes
-effect only if the stored position hasn't moved since the batch was read (F-4). Late or
-duplicate proposals are therefore ignored, as are those from a former leader.
+effect only if the stored position hasn't moved since the batch was read (see F-4 in
+``node/sources/DESIGN.md``). Late or duplicate proposals are therefore ignored, as are those from a
+former leader.
 
 Backpressure is based on sampling. Some invocations, the *samples*, report back when they end. Each
 source partition keeps a count of its unfinished samples. The leader uses this count to estimate the

@@ -1,4 +1,4 @@
-"""Hands long retry delays over to the server once all of an attempt's steps are backing off."""
+"""Hands long retry delays over to the server when all running steps are backing off."""
 
 import asyncio
 from collections.abc import Iterator
@@ -16,7 +16,7 @@ class WaitingStep(Protocol):
     is_awaiting_retry: bool
 
     def stop_waiting(self) -> None:
-        """Ends the step in this process. A later attempt of the invocation will start it again."""
+        """Ends the step in this process, leaving the retry to the invocation's next attempt."""
         ...
 
     def keep(self) -> None: ...
@@ -27,10 +27,11 @@ class WaitingStep(Protocol):
 
 
 class RetryDelays:
-    """Decides whether the worker or the server waits out the delay before a step is retried.
+    """Decides whether a step's retry is scheduled by the worker or by the server.
 
-    The worker handles delays of up to ``wait_ms_max`` itself. If all steps have longer to wait, or
-    the worker is shutting down, the attempt can end so that the server schedules the retry.
+    The worker waits out delays of up to ``wait_ms_max``. If every running step has longer to wait,
+    or the worker is shutting down, the invocation's attempt can end. The server then schedules the
+    retry.
     """
 
     def __init__(self, invocation: "Invocation", wait_ms_max: float) -> None:
@@ -66,7 +67,8 @@ class RetryDelays:
     def close(self) -> None:
         """Stops all steps that are waiting for a retry.
 
-        Their failure counts are kept for the next attempt, in case the server didn't receive them.
+        Their failure counts may not have reached the server, so the counts are kept for the next
+        attempt.
         """
         while self._errors:
             step, _ = self._errors.popitem()
@@ -90,11 +92,11 @@ class RetryDelays:
 
     @property
     def _is_idle(self) -> bool:
-        """True if the attempt has nothing to do until one of its steps is retried.
+        """True if the attempt has nothing to do until a step is retried.
 
-        Only an idle attempt should leave the delay to the server. While the server waits to retry
-        an invocation, only a cancellation wakes it early, so timers, signals and the results of
-        calls would be handled late.
+        Only an idle attempt should leave the delay to the server. During a server-side delay,
+        nothing but a cancellation wakes the invocation. Timers, signals and call results would
+        therefore be handled late.
         """
         invocation = self._invocation
         is_cut_off = invocation.journal.is_input_closed and invocation.start.step_report is None

@@ -1,6 +1,7 @@
-"""Makes step retries respect the rate limits and temporary holds of the invocation's pools.
+"""Makes step retries respect the limits of the invocation's pools.
 
-The worker retries steps itself, so it asks the server for a *permit* before each retry.
+A pool may be rate-limited or temporarily on hold. The worker retries steps locally, so it asks the
+server for a *permit* before each retry.
 """
 
 import asyncio
@@ -22,15 +23,15 @@ class _Waiter(NamedTuple):
 
 
 class RetryPermits:
-    """A queue of steps that need the server's permission to retry, because of a pool's limits.
+    """A queue of steps that are waiting for the server's permission to retry.
 
-    Permits are requested one at a time. If the pool has a rate limit, the start of this attempt has
-    already counted against it. The start therefore serves as the permit for one step that failed in
-    an earlier attempt.
+    Permits are requested one at a time. In a rate-limited pool, starting the invocation's attempt
+    has already counted against the limit. One step that failed in an earlier attempt may therefore
+    retry without a permit.
 
-    Permits arrive in the body of the server's request, so there can be no more once that body has
-    ended. In that case, a rate-limited attempt ends as soon as all of its steps are waiting for a
-    permit. Later attempts then retry those steps.
+    Permits arrive in the request body, so none can arrive after the body has ended. From then on,
+    steps retry freely unless there is a rate limit. With a rate limit, the attempt ends once all
+    running steps need a permit, and later attempts retry those steps.
     """
 
     def __init__(self, invocation: "Invocation") -> None:
@@ -44,13 +45,15 @@ class RetryPermits:
     async def wait(
         self, step: str, failed_attempts: int, is_resumed: bool, end_attempt: Callable[[], None]
     ) -> bool:
-        """Waits until a step may be retried. Returns False if the attempt ends first.
+        """Waits until a step may be retried.
+
+        Returns True once the retry is permitted, or False if the invocation's attempt ends first.
 
         Args:
             step: The name of the step.
-            failed_attempts: How often it has failed.
-            is_resumed: Whether it last failed in an earlier attempt of the invocation.
-            end_attempt: Fails the attempt on behalf of the step.
+            failed_attempts: How many times the step has failed.
+            is_resumed: Whether the step last failed in an earlier attempt of the invocation.
+            end_attempt: Fails the invocation's attempt on behalf of the step.
         """
         waiter = _Waiter(step, failed_attempts, is_resumed, end_attempt, self._loop.create_future())
         self._waiters.append(waiter)
@@ -64,7 +67,7 @@ class RetryPermits:
     def update_soon(self) -> None:
         """Schedules a check of which waiting step may retry next.
 
-        The check is deferred, so that steps that start waiting at the same time are all considered.
+        The check is deferred, so that steps arriving together are considered together.
         """
         self._loop.call_soon_threadsafe(self._update)  # a handler's thread can cancel steps
 

@@ -1,8 +1,8 @@
 """Runtime support for reruns and ``continue_as_new``, each of which starts a new *run*.
 
-Every run has its own random seed and awakeable IDs. While a rerun is replaying commands that an
-earlier run recorded, it uses the seed and IDs of that run, so the handler sees the same values.
-After the last such command, it switches to its own.
+Every run has its own random seed and awakeable IDs. A rerun may begin by replaying an earlier run's
+commands. During that replay, the earlier run's seed and IDs are used, so the handler sees the same
+values as before. Afterwards, the rerun switches to its own seed and IDs.
 """
 
 from collections import Counter
@@ -32,9 +32,11 @@ def find_continuation(error: BaseException | None) -> ContinueAsNew | None:
 
 
 def enter_part(invocation: "Invocation") -> None:
-    """Switches to the random seed and awakeable IDs of the run that recorded the next command.
+    """Sets the random seed and awakeable IDs for the next part of the journal.
 
-    Once no commands from earlier runs remain, it switches to those of the current run.
+    A *part* is a series of commands retained from one earlier run, and uses that run's seed and
+    IDs. This function schedules itself to be called again when the part ends. After the last part,
+    the current run's seed and IDs apply.
     """
     journal, run = invocation.journal, invocation.start.run
     assert run is not None
@@ -53,8 +55,9 @@ def enter_part(invocation: "Invocation") -> None:
 def encode_ending(invocation: "Invocation", received: Counter[int | str]) -> bytes:
     """Encodes the ``Ending`` message that accompanies the handler's output.
 
-    It tells the server whether the handler continues as new, and which commands a saga has
-    compensated. ``received`` counts the signals that the run has consumed, by name.
+    The message tells the server whether the handler called ``continue_as_new``, and which commands
+    a saga has compensated. ``received`` counts the signals consumed by this run, keyed by name or
+    number.
     """
     from perdure.proto import runs  # rarely needed
 

@@ -1,8 +1,9 @@
 """Detects step failures that were caused by a shutdown.
 
-Heroku and systemd send SIGTERM to every process, much as a terminal does on Ctrl-C. The worker
-starts its grace period, but a step's subprocess dies, which the step may report as any exception. A
-failure is therefore attributed to any stop signal that arrived during the attempt.
+Heroku and systemd send SIGTERM to every process, much as a terminal signals every process on
+Ctrl-C. The worker starts its grace period, but a step's subprocess dies. The step may then raise
+any kind of exception. A failure is therefore blamed on the shutdown if a stop signal arrived while
+the step was running.
 """
 
 import asyncio
@@ -34,9 +35,10 @@ _interrupted = set[LiveStep]()
 
 
 def watch_signals() -> None:
-    """Starts counting shutdown signals, such as SIGTERM, in ``signal_count``.
+    """Starts counting stop signals, such as SIGTERM, in the global ``signal_count``.
 
-    It does so by wrapping the signal handlers that the program has already installed.
+    This wraps the signal handlers that the program has already installed. Python's default handlers
+    are left alone. Does nothing outside the main thread.
     """
     global _initial_child_usage
     for number in STOP_SIGNALS:
@@ -55,19 +57,21 @@ def watch_signals() -> None:
 def count_indirect_child() -> None:
     """Records the exit of a subprocess that isn't a direct child of this process.
 
-    ``has_caused`` uses ``getrusage`` to find out whether any subprocess has exited, which misses
-    those reaped by another process.
+    The ``has_caused`` function needs to know whether any subprocess has exited. It relies on
+    ``resource.getrusage``, but that call misses subprocesses reaped by another process.
     """
     global _indirect_children
     _indirect_children += 1
 
 
 async def has_caused(error: BaseException, earlier_signals: int) -> bool:
-    """Returns whether a step's error should be attributed to the worker being shut down.
+    """Returns whether a step's error should be blamed on the worker's shutdown.
 
-    That is the case if a stop signal has arrived since the step's attempt started, when
-    ``signal_count`` was ``earlier_signals``. A subprocess can receive the signal before the worker
-    does, so this may wait briefly for it.
+    The shutdown is blamed if a stop signal has arrived since the step's attempt started.
+    ``earlier_signals`` is the value of the global ``signal_count`` at that start. ``RetryLater``
+    and ``PauseForPeople`` errors are never blamed on a shutdown.
+
+    A subprocess can be signalled before the worker, so this function may wait briefly for a signal.
     """
     if isinstance(error, RetryLater | PauseForPeople):
         return False
@@ -78,19 +82,20 @@ async def has_caused(error: BaseException, earlier_signals: int) -> bool:
 
 
 async def wait_for_signal(earlier_signals: int, timeout_ms: int) -> bool:
-    """Waits for a new shutdown signal, and returns False if none arrives in time.
+    """Waits for a new stop signal, and returns whether one arrived in time.
 
-    A signal is new if it takes ``signal_count`` above ``earlier_signals``.
+    ``earlier_signals`` is a previous value of the global ``signal_count``. Any signal since then
+    counts as new.
     """
     await _poll(lambda: signal_count > earlier_signals, timeout_ms)
     return signal_count > earlier_signals
 
 
 async def wait_for_other_steps(step: LiveStep, live: LiveSteps) -> None:
-    """Waits for the invocation's other steps to finish after a shutdown has interrupted ``step``.
+    """Gives the invocation's other steps time to finish after a shutdown has interrupted ``step``.
 
-    The wait is limited to the grace period, and ignores steps that were also interrupted or are
-    waiting for a retry.
+    The wait is limited to the grace period. Steps that were also interrupted, or are backing off,
+    aren't waited for.
     """
 
     def are_done() -> bool:
@@ -118,7 +123,7 @@ def _on_signal(handler: Callable[..., object], number: int, frame: FrameType | N
 
 
 def _read_child_usage() -> object:
-    """Returns a value that changes whenever a subprocess has ended."""
+    """Returns a value that changes whenever a subprocess exits. Returns None on Windows."""
     if sys.platform == "win32":
         return None
     import resource
@@ -127,7 +132,7 @@ def _read_child_usage() -> object:
 
 
 def _reports_signal(error: BaseException) -> bool:
-    """Returns whether an error shows that a subprocess was killed by a shutdown signal.
+    """Returns whether an error reports a subprocess killed by a stop signal.
 
     This checks the ``returncode`` attribute of the error, and of any chained or grouped errors.
     """

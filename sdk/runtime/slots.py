@@ -11,7 +11,9 @@ CONCURRENCY_VARIABLE = "PERDURE_CONCURRENCY"
 
 
 def configured_concurrency() -> int | None:
-    """Returns the limit set by ``--concurrency`` or the environment, or None if it is unset.
+    """Returns the worker's limit on concurrent steps, or None if no limit is set.
+
+    The limit comes from ``--concurrency`` or the ``PERDURE_CONCURRENCY`` environment variable.
 
     Raises:
         ValueError: The value isn't a positive integer.
@@ -86,10 +88,10 @@ class Slots:
 
 
 class HandlerSlots:
-    """Acquires and releases concurrency slots for the steps of one handler.
+    """Acquires and releases slots for the steps of one handler.
 
-    It also records whether the handler has run any steps, and whether they needed threads. That
-    determines how much free capacity the worker reports for the handler.
+    This class also remembers whether the handler has run any steps, and whether they needed
+    threads. The ``free`` property uses this history to report the handler's spare capacity.
     """
 
     def __init__(self, slots: Slots, service: Limit) -> None:
@@ -107,11 +109,11 @@ class HandlerSlots:
 
     @property
     def free(self) -> int:
-        """The number of additional attempts of this handler that the server may start here.
+        """How many more attempts of this handler the server may start on this worker.
 
         A negative value, ``-n``, means that the worker is full but accepts ``n`` attempts anyway.
-        This only happens if the handler has never run a step, because it may not need a slot at
-        all. See ``SLOTS_PATH``.
+        This happens only if the handler has never run a step, because such a handler may not need
+        slots. See the protocol constant ``SLOTS_PATH``.
         """
         free = min(self._total.free, self._service.free, FREE_SLOTS_MAX)
         with_threads = min(free, self.threads.free)
@@ -126,9 +128,10 @@ class HandlerSlots:
 
     @property
     def full_limit(self) -> Limit:
-        """The limit that is exhausted: either the service's or the worker's overall one.
+        """The limit that is keeping a step from getting a slot.
 
-        This is only meaningful right after ``request`` has failed to get a slot.
+        This is either the service's limit or the worker's overall limit. The value is only
+        meaningful right after the ``request`` method has failed to get a slot.
         """
         return self._service if self._service.is_full else self._total
 
@@ -152,9 +155,9 @@ class HandlerSlots:
     def request(self, in_thread: bool, invocation: bytes = b"") -> "asyncio.Future[None] | None":
         """Requests a slot for a step.
 
-        If a slot is free, this acquires it and returns None. Otherwise it returns a future that
-        resolves once the step has been given a slot. Either way, the caller must later pass the
-        return value to ``release``.
+        Returns None if a slot was acquired immediately, either a free one or one reserved for
+        ``invocation``. Otherwise, returns a future that resolves when a slot is granted. Either
+        way, the caller must later pass the return value to the ``release`` method.
         """
         self._has_steps = True
         if in_thread:

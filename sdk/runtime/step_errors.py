@@ -1,4 +1,4 @@
-"""Records the exception behind a step's final failure, and restores it for the handler."""
+"""Records the exception behind a step's final failure, and restores the details for the handler."""
 
 import traceback
 
@@ -19,11 +19,11 @@ STEP_ERROR_CHARACTERS_MAX = 8_000
 
 
 def encode_step_error(error: TerminalError, payloads: Payloads) -> Failure:
-    """Returns the failure to record for a step that ends with this error.
+    """Converts a step's final error to the failure to record.
 
-    It includes the class, message, source location and traceback of the exception that the step
-    raised. That is either ``error`` itself or, if the SDK created ``error`` as a wrapper, its
-    cause. The class and location aren't passed through the payload codec.
+    The failure includes the original exception's class, message, source location and traceback. The
+    original is ``error`` itself, or its cause if the SDK created ``error`` as a wrapper. The class
+    and location bypass the payload codec.
     """
     failure = payloads.encode_error(error)
     exception = error if error.__traceback__ is not None else error.__cause__
@@ -42,7 +42,12 @@ def encode_step_error(error: TerminalError, payloads: Payloads) -> Failure:
 
 
 def restore_step_error(error: TerminalError, payloads: Payloads) -> TerminalError:
-    """Converts a step's recorded failure into the exception to raise in the handler."""
+    """Converts a step's recorded failure into the exception to raise in the handler.
+
+    A plain ``TerminalError`` becomes a ``StepFailed`` that describes the original exception. For a
+    subclass, ``error`` itself is returned. Either way, the details added by ``encode_step_error``
+    are removed from ``error.metadata``.
+    """
     classes, location, message, trace = (
         error.metadata.pop(key, "") for key in (CLASSES, LOCATION, MESSAGE, TRACEBACK)
     )

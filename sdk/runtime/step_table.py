@@ -1,4 +1,4 @@
-"""Tracks each of an attempt's steps from when it is called until its result is recorded."""
+"""Tracks an attempt's steps until their results are recorded."""
 
 from collections.abc import Iterable
 from itertools import islice
@@ -24,9 +24,9 @@ if TYPE_CHECKING:
 class Step(Protocol):
     """The interface that ``StepTable`` needs from a step call.
 
-    ``start`` eventually calls ``Invocation.end_step`` or ``fail_step``. ``place`` is the source
-    location of the call, and ``result`` is the future that the handler awaits. If the attempt is
-    lost, the step keeps running, and the next attempt adopts it.
+    ``place`` is the call's source location, and ``result`` is the future that the handler awaits.
+    The ``start`` method eventually calls the invocation's ``end_step`` or ``fail_step`` method. If
+    the invocation's attempt is lost, the step keeps running and is adopted by the next attempt.
     """
 
     completion: int
@@ -39,20 +39,20 @@ class Step(Protocol):
     def start(self, invocation: "Invocation") -> None: ...
 
     def keep(self) -> None:
-        """Retains the result for the next attempt, because the server hasn't acknowledged it."""
+        """Retains the step's unacknowledged result for the invocation's next attempt."""
         ...
 
     def forget(self) -> None:
-        """Removes the step from ``LiveSteps``, once the server has recorded its result."""
+        """Removes the step from the ``LiveSteps`` registry once the result has been recorded."""
         ...
 
 
 class StepTable:
     """The steps of one attempt, keyed by completion ID.
 
-    A step moves from ``_new`` to ``_running`` to ``_unrecorded``, and is removed when the server
-    acknowledges its result. A ``once`` step first waits in ``_held`` until the server has stored
-    its call. See ``announce``.
+    A step moves through three dicts: ``_new``, ``_running`` and ``_unrecorded``. The step is
+    removed when the server acknowledges the result. A step with the ``once`` option first waits in
+    the ``_held`` dict until the server has stored the call (see ``announce``).
     """
 
     crash: StepCrash | None = None  # set if a step crashed the worker in an earlier attempt
@@ -103,18 +103,22 @@ class StepTable:
 
     @property
     def announcements(self) -> Iterable[int]:
-        """The completion IDs of the journal entries that ``once`` steps are waiting for.
+        """The completion IDs of the announcements that the server has yet to confirm.
 
-        Such a step can't start until the server has stored its entry. See ``announce``.
+        An announcement is a journal entry that must be stored before a ``once`` step can start (see
+        ``announce``).
         """
         return self._held
 
     def add(self, step: Step) -> None:
-        """Schedules a step to start once all tasks are waiting, unless it has a recorded result."""
+        """Schedules a step to start once all of the handler's tasks are waiting.
+
+        A step with a recorded result is never started.
+        """
         self._new[step.completion] = step
 
     def announce(self, name: str) -> None:
-        """Adds an *announcement*: an extra journal entry that precedes a ``once`` step.
+        """Adds an *announcement*: an extra journal entry before a step with the ``once`` option.
 
         The step doesn't start until the server has stored both the announcement and the step's own
         entry. This guarantees that no later attempt can give the step's completion ID to a
@@ -124,7 +128,10 @@ class StepTable:
         self._journal.add(commands.run(completion, f"{name} begins"))
 
     def hold(self, step: Step, invocation: "Invocation") -> None:
-        """Keeps a ``once`` step from starting until the entry added by ``announce`` is stored."""
+        """Holds back a ``once`` step until its announcement is stored (see ``announce``).
+
+        Also queues the announcement's empty result for the server, unless already recorded.
+        """
         announcement = step.completion - 1
         self._held[announcement] = step
         invocation.listen(announcement, self._release)
@@ -138,9 +145,9 @@ class StepTable:
             self.add(step)
 
     def begin(self, invocation: "Invocation") -> bool:
-        """Starts new steps in journal order, and returns whether there were any.
+        """Starts new steps in journal order, and returns whether any were started.
 
-        Steps beyond ``STEPS_AT_ONCE_MAX`` wait until others have finished.
+        At most ``STEPS_AT_ONCE_MAX`` steps run at a time. The rest wait for a later call.
         """
         has_begun = False
         while self._new and (free := STEPS_AT_ONCE_MAX - len(self._running)) > 0:
@@ -178,9 +185,10 @@ class StepTable:
             self.drop(completion)
 
     def end(self, completion: int, result: bytes | Failure) -> bool:
-        """Queues a step's result for the server, and keeps a copy until it is acknowledged.
+        """Queues a step's result for the server.
 
-        Returns False, and queues nothing, if the handler is no longer waiting for the step.
+        A copy is kept until the server acknowledges the result. Returns False, and queues nothing,
+        if the handler is no longer waiting for the step.
         """
         step = self._running.pop(completion, None)
         if step is None or self._journal.is_ended:
@@ -206,10 +214,11 @@ class StepTable:
         return self._running.pop(completion, None) is not None and not self._journal.is_ended
 
     def complete(self, completion: int, notification: Notification) -> Notification:
-        """Stops tracking a step whose result is recorded, and returns the notification to deliver.
+        """Stops tracking a step whose result has been recorded.
 
-        The server may acknowledge a result without repeating it. If this attempt sent the result,
-        its own copy is therefore returned in place of ``notification``.
+        Returns the notification to deliver to the handler. If this attempt sent the result, a local
+        copy is returned, because the server's acknowledgement may omit the value. Otherwise,
+        ``notification`` is returned.
         """
         if (step := self._unrecorded.pop(completion, None)) is not None:
             step.forget()
@@ -230,7 +239,11 @@ class StepTable:
         self.streams.end()
 
     def keep_unrecorded(self) -> None:
-        """Clears the table when an attempt ends, keeping unrecorded results for the next one."""
+        """Clears the table when an attempt ends.
+
+        Unrecorded results are kept for the next attempt. The stream channel is closed, and steps
+        that are waiting to retry are stopped.
+        """
         self.streams.end()
         if self.delays is not None:
             self.delays.close()
@@ -248,10 +261,10 @@ class StepTable:
         self._running.clear()
 
     def check_awaited(self, last_completion: int) -> None:
-        """Raises ``RuntimeError`` if the handler called a step and returned without awaiting it.
+        """Raises ``RuntimeError`` if the handler returned without awaiting a step.
 
-        Such a step would never run. Only steps called since the handler was last resumed are
-        checked, which are those with a completion ID above ``last_completion``.
+        Such a step would never run. Only steps with a completion ID above ``last_completion`` are
+        checked. These are the steps called since the handler last resumed.
         """
         if not (self._new or self._held):
             return

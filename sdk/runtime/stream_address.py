@@ -22,15 +22,15 @@ class Writer(Protocol):
 
 
 class StepPieces:
-    """Tracks the stream writers that a step opens, and names the chunks that they publish.
+    """Tracks a step's stream writers, and names their chunks.
 
-    A chunk is a group of messages that a retry can replace, by publishing under the same name. Each
-    call of a step has its own ``StepPieces``, whose names are unique to that call but the same on
-    every retry.
+    A chunk is a named group of messages. A retry replaces a chunk by publishing under the same
+    name. Each step call has its own ``StepPieces``. Chunk names are unique to the call, but stay
+    the same across retries.
 
     Args:
-        step: The step's number in the journal. It is part of every name, so that the server can
-            tell which messages to keep when the invocation is rerun.
+        step: The step's number in the journal. Every chunk name includes this number, so that the
+            server can tell which messages to keep in a rerun.
         streams: The transports to publish over. They are replaced if a later attempt of the
             invocation takes over the running step.
     """
@@ -56,9 +56,10 @@ class StepPieces:
         self._attempts += 1
 
     def name(self, piece: str) -> tuple[str, int]:
-        """Allocates a unique chunk name, and returns it with the step's attempt number.
+        """Allocates a unique chunk name based on ``piece``.
 
-        For example, ``"answer@3.2"`` is the second chunk called ``answer`` in step number 3.
+        Returns the name and the step's attempt number. For example, ``"answer@3.2"`` names the
+        second ``answer`` chunk of step 3.
         """
         self._used[piece] = count = self._used.get(piece, 0) + 1
         return f"{piece}@{self._step}.{count}", self._attempts

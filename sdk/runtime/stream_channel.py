@@ -1,8 +1,8 @@
-"""Publishes stream messages over the attempt's own connection, if the server supports that.
+"""Publishes stream messages over the attempt's own connection to the server.
 
-This avoids a request and response per message: the server confirms publications only when the
-writer asks it to. If the connection ends, writers resend unconfirmed messages in the next attempt
-or over HTTP, and the server discards duplicates.
+This requires server support, and avoids an HTTP request per message. The server confirms messages
+only when a writer asks. If the connection ends, writers resend their unconfirmed messages, either
+in the next attempt or over HTTP. The server discards duplicates.
 """
 
 import asyncio
@@ -55,7 +55,7 @@ class StreamChannel:
         self._count = 0
 
     def join(self, user: ChannelUser) -> int:
-        """Registers a writer, and returns the number that identifies it on this channel."""
+        """Registers a writer, and returns the writer's number on this channel."""
         self._count += 1
         self._users[self._count] = user
         return self._count
@@ -77,16 +77,22 @@ class StreamChannel:
         *,
         is_awaited: bool,
     ) -> None:
-        """Sends a batch of messages for the writer that ``join`` registered as ``number``.
+        """Sends one writer's batch of messages.
 
-        ``writer`` describes that writer to the server, and is only passed with its first batch.
-        ``is_awaited`` requests a confirmation once the batch is stored.
+        Args:
+            number: The writer's number, as returned by ``join``.
+            sequence: The batch's sequence number.
+            writer: Describes the writer to the server. None after the first batch.
+            is_awaited: Whether the server should confirm that the batch is stored.
         """
         payload = encode(Publication(number, sequence, messages, writer))
         self._write(encode_frame(PUBLICATION, payload, REQUESTED_ACK if is_awaited else 0))
 
     def on_stored(self, payload: bytes) -> None:
-        """Passes the server's confirmation or rejection of a batch to the writer that sent it."""
+        """Forwards the server's confirmation or rejection to the right writer.
+
+        A rejected writer is also removed from the channel.
+        """
         stored = decode_stored(payload)
         user = self._users.get(stored.number)
         if user is None:
@@ -105,10 +111,10 @@ class StreamChannel:
 
 
 class AttemptStreams:
-    """Gives the steps of one attempt a way to send stream messages to the server.
+    """The transports that carry an attempt's stream messages to the server.
 
-    If ``offer_channel`` has been called, steps use a ``StreamChannel`` on the attempt's own
-    connection. Otherwise, they send HTTP requests to ``address``.
+    If the ``offer_channel`` method has been called, steps use a ``StreamChannel`` on the attempt's
+    own connection. Otherwise, they send HTTP requests to ``self.address``.
     """
 
     def __init__(self) -> None:

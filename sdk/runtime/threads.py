@@ -1,9 +1,8 @@
-"""Runs a synchronous handler in a thread that acts as one more task on the durable loop.
+"""Runs a synchronous handler in a thread that behaves like a task on the invocation's event loop.
 
 The thread and the loop take turns. While the thread runs, the loop is paused and the thread owns
-the invocation. To wait, the thread hands an awaitable to its task and blocks until the result is
-ready. Nothing ever runs concurrently with it, so replays are as deterministic as with
-``async def``.
+the invocation. To wait, the thread hands an awaitable to the loop and blocks until the result is
+ready. The two never run concurrently, so replays are as deterministic as with ``async def``.
 """
 
 import asyncio
@@ -48,9 +47,9 @@ class HandlerThread:
         self._turn: asyncio.Future[Awaitable[Any] | _Outcome]
 
     async def run(self) -> Any:
-        """Runs the handler in a thread and returns its result.
+        """Runs the handler in a thread, and returns the handler's result.
 
-        Whenever the thread calls ``wait``, this coroutine awaits the awaitable on its behalf.
+        This coroutine awaits whatever the thread passes to the ``wait`` method.
         """
         self._invocation.threads += 1
         try:
@@ -74,7 +73,8 @@ class HandlerThread:
     def _hand_over(self, wake: Callable[[T], object], argument: T) -> None:
         """Pauses the invocation's event loop, so that the handler's thread can run.
 
-        ``wake(argument)`` must start or resume the thread. It is called soon after this returns.
+        ``wake(argument)`` is called soon after this method returns, and must start or resume the
+        thread.
         """
         self._turn = self._invocation.loop.create_future()
         self._invocation.loop.is_paused = True
@@ -152,15 +152,15 @@ _computing = set[HandlerThread]()
 
 
 def wait(awaitable: Awaitable[T]) -> T:
-    """Blocks a synchronous handler until an awaitable completes, and returns its result.
+    """Blocks a synchronous handler until an awaitable completes, and returns the result.
 
         left = wait(asyncio.gather(Stock("tea").reserve(1), Stock("milk").reserve(1)))
 
     Args:
-        awaitable: A call, step or future from the async API, or a coroutine that uses it.
+        awaitable: A call, step or future from the async API, or a coroutine that uses this API.
 
     Raises:
-        OutsideHandler: It wasn't called from a synchronous handler.
+        OutsideHandler: The caller isn't a synchronous handler.
     """
     thread: HandlerThread | None = getattr(_current, "thread", None)
     if thread is not None:
@@ -184,7 +184,10 @@ def _threads() -> ThreadPoolExecutor:
 
 
 def _forget_threads() -> None:
-    """Resets the thread pool after a fork, so it doesn't wait forever for the parent's threads."""
+    """Resets the thread pool in a forked child process.
+
+    The inherited pool would wait forever for threads that exist only in the parent.
+    """
     _threads.cache_clear()
     _computing.clear()
 

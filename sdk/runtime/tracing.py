@@ -42,7 +42,10 @@ def add_current(headers: Mapping[str, str]) -> dict[str, str]:
 
 
 def read_context() -> dict[str, str]:
-    """Returns the current span and baggage as headers, to pass to a step run in a subprocess."""
+    """Returns the current OpenTelemetry span context and baggage as headers.
+
+    A step's subprocess passes the headers to ``enter_context`` to continue the trace.
+    """
     from opentelemetry import propagate
 
     headers = dict[str, str]()
@@ -72,7 +75,11 @@ def export_spans() -> None:
 
 
 async def trace_attempt(invocation: "Invocation", name: str, run: Callable[[], Awaitable[T]]) -> T:
-    """Runs the handler in a span, which ends when the handler or the attempt does."""
+    """Runs the handler in a span that covers one attempt.
+
+    The span ends when the handler finishes or the attempt is over. Nothing is traced during a
+    replay check.
+    """
     from opentelemetry import context, trace
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
@@ -99,7 +106,7 @@ async def trace_attempt(invocation: "Invocation", name: str, run: Callable[[], A
 
 
 async def trace_step(name: str, run: Callable[[], Awaitable[T]]) -> T:
-    """Runs one attempt of a step in a child of the handler's span."""
+    """Runs one attempt of a step in its own span, nested under the handler's span."""
     from opentelemetry import context, trace
 
     span = trace.get_tracer(_NAME).start_span(f"step {name}")
@@ -117,10 +124,10 @@ async def trace_step(name: str, run: Callable[[], Awaitable[T]]) -> T:
 
 @cache
 def _parent_class() -> Any:
-    """Returns a wrapper class for an attempt's span, which keeps replayed code out of the trace.
+    """Returns a span wrapper class that keeps replayed code out of the trace.
 
-    During a replay, the wrapper reports that the span isn't sampled, so any child spans that the
-    handler opens aren't recorded.
+    An instance wraps an attempt's span. During a replay, the wrapper reports the span as unsampled,
+    so the handler's child spans aren't recorded.
     """
     from opentelemetry.trace import NonRecordingSpan, SpanContext, TraceFlags
 

@@ -1,11 +1,12 @@
 """Describes what a suspending invocation is waiting for, as a tree of conditions.
 
-The server resumes the invocation once the condition is true. Resuming too early only costs an
-attempt, but resuming too late would hang the invocation. Therefore only a ``gather`` of durable
-futures counts as "all of these", and everything else counts as "any of these".
+The server resumes the invocation once the root condition is true. Resuming too early only costs an
+attempt, but resuming too late would hang the invocation. Therefore only an ``asyncio.gather`` of
+durable futures counts as "all of these", and everything else counts as "any of these".
 
-A handler that waits for several tasks has to be resumed for each result, but still needs them all.
-``mark_needed`` makes that visible to operators, without changing when the condition is true.
+A handler that waits for several tasks must be resumed for each result, even if it needs them all.
+The ``mark_needed`` function shows operators that all the results are needed, without changing when
+the invocation resumes.
 """
 
 import asyncio
@@ -26,10 +27,10 @@ _GROUP_CALLBACKS = ("_on_task_done", "task_done")  # used by asyncio and anyio t
 
 
 class Condition:
-    """A node in the tree that describes when a suspended invocation should resume.
+    """A condition for resuming a suspended invocation.
 
-    Its operands are completion IDs, signals and nested conditions. ``kind`` says whether one of
-    them is enough or all are required.
+    The operands are completion IDs, signals and nested conditions. ``kind`` says whether one
+    operand is enough or all are required.
     """
 
     def __init__(self, kind: int) -> None:
@@ -48,9 +49,9 @@ class Condition:
         return len(self.completions) + len(self.signals) + len(self.nested)
 
     def absorb(self, other: "Condition") -> None:
-        """Adds all the completions and signals in another tree directly to this node.
+        """Flattens the tree ``other`` into this node, by adding all of its completions and signals.
 
-        This is safe for an "any" node, because it can only make the invocation resume earlier.
+        Flattening into an "any" node is safe, because the invocation can only resume earlier.
         """
         self.completions |= other.completions
         self.signals |= other.signals
@@ -82,15 +83,15 @@ def find_condition(
     completions: Iterable[int],
     signals: Iterable[int | str],
 ) -> Condition:
-    """Builds the condition for resuming an invocation, by inspecting what its tasks are awaiting.
+    """Builds the condition for resuming an invocation, based on what ``tasks`` are awaiting.
 
-    The condition is met as soon as any task could continue, or the invocation is cancelled. If a
-    task is waiting for something opaque, such as a lock, any of ``completions`` and ``signals``
-    meets it.
+    The condition is met as soon as any task could continue, or the invocation is cancelled. A task
+    may be waiting for something opaque, such as a lock. In that case, any of ``completions`` or
+    ``signals`` meets the condition.
 
     Args:
-        wakers: The IDs of completions that always resume the invocation, such as timers and the
-            journal entries that announce ``once`` steps.
+        wakers: The IDs of completions that always resume the invocation. Examples are timers and
+            the announcements of ``once`` steps (see ``StepTable.announce``).
         completions: The IDs of all outstanding completions.
         signals: All signals that are being awaited.
     """
@@ -111,14 +112,15 @@ def mark_needed(
     timers: Mapping[asyncio.TimerHandle, int],
     signals: Mapping[int | str, Iterable[_Future]],
 ) -> None:
-    """Rearranges ``top`` to show operators which results the handler can't finish without.
+    """Rearranges the condition ``top`` to show operators which results the handler needs.
 
-    If the handler's task, ``main``, depends on several results, they are moved to an "any" node
-    that is wrapped in two "all" nodes. The wrappers have no other operands, so the condition means
-    the same. The admin API recognizes this shape, and reports it as "all of".
+    If several results are needed, they are moved to a new "any" node inside two nested "all" nodes.
+    Each "all" node has a single operand, so the condition's meaning doesn't change. The admin API
+    recognizes this shape, and reports it as "all of".
 
     Args:
-        results: The receiver of each outstanding completion.
+        main: The handler's task.
+        results: The callback of each outstanding completion.
         timers: The completion ID of each timer.
         signals: The futures of each awaited signal.
     """
@@ -181,7 +183,10 @@ def _waiters(future: "asyncio.Future[Any]") -> list[Any]:
 
 
 def _outer_of(callback: Any) -> "asyncio.Future[Any] | None":
-    """Returns the future of the ``gather`` or ``shield`` call that added ``callback``, if any."""
+    """Returns the outer future of the ``gather`` or ``shield`` call that added ``callback``.
+
+    Returns None if neither of these asyncio functions added the callback.
+    """
     code = getattr(callback, "__code__", None)
     if code is None or code.co_filename != _TASKS or "outer" not in code.co_freevars:
         return None
@@ -190,9 +195,9 @@ def _outer_of(callback: Any) -> "asyncio.Future[Any] | None":
 
 
 def _add(top: Condition, future: "asyncio.Future[Any]") -> bool:
-    """Adds the completions and signals that ``future`` is waiting for to the condition ``top``.
+    """Extends the condition ``top`` with whatever ``future`` is waiting for.
 
-    Returns False if they can't be determined, for example because the future belongs to a lock.
+    Returns False if the future is opaque, such as a lock's future.
     """
     if future.done() or isinstance(future, asyncio.Task):
         return True  # the other task is examined separately
@@ -209,10 +214,10 @@ def _add(top: Condition, future: "asyncio.Future[Any]") -> bool:
 
 
 def _all_of(gathering: Any) -> Condition | None:
-    """Returns an "all" condition for the unfinished futures of an ``asyncio.gather``.
+    """Builds an "all" condition from the unfinished children of an ``asyncio.gather``.
 
-    Returns None if the handler may have to resume before all of them are done. That is the case if
-    one is also awaited elsewhere, or is neither a durable future nor a nested ``gather``.
+    Returns None if the handler may have to resume before every child is done. This happens if a
+    child is also awaited elsewhere, or is neither a durable future nor a nested ``gather``.
     """
     group = Condition(_ALL)
     for child in gathering._children:
@@ -230,9 +235,10 @@ def _all_of(gathering: Any) -> Condition | None:
 
 
 def _find_needed(main: _Future, futures: Iterable[_Future]) -> set[int]:
-    """Returns the ``id()`` of every future that has to finish before the task ``main`` can.
+    """Returns the ``id()`` of every future that the task ``main`` depends on.
 
-    The search starts at ``futures``, because only their callbacks show who is waiting for them.
+    The search works up from ``futures``, because dependencies are only visible in the callbacks of
+    the awaited futures.
     """
     inputs: dict[int, list[_Future]] = {}
     pending = list(futures)
@@ -248,7 +254,7 @@ def _find_needed(main: _Future, futures: Iterable[_Future]) -> set[int]:
 
 
 def _dependents(future: _Future) -> Iterator[_Future]:
-    """Yields the futures and tasks that can't finish before this one, unless something fails."""
+    """Yields the unfinished futures and tasks that need ``future`` in order to succeed."""
     for callback, _ in future._callbacks or ():
         dependent = _dependent_of(callback)
         if isinstance(dependent, asyncio.Future) and not dependent.done():
@@ -277,16 +283,16 @@ def _dependent_of(callback: Any) -> object:
 
 
 def _future_of(completion: int, receiver: Any) -> object:
-    """Returns the future that is waiting for the completion with this ID, or None.
+    """Returns the future that is waiting for a completion.
 
-    ``receiver`` is the completion's callback. The future is only found if that callback is one of
-    its methods, possibly wrapped in a ``partial``.
+    ``receiver`` is the completion's callback. Returns None unless the callback is a bound method of
+    that future, possibly wrapped in a ``partial``.
     """
     future = getattr(getattr(receiver, "func", receiver), "__self__", None)
     return future if getattr(future, "completion", None) == completion else None
 
 
 def _sleeper_of(timer: Any) -> object:
-    """Returns the future that a timer resolves, or None unless ``asyncio.sleep`` set the timer."""
+    """Returns the future behind an ``asyncio.sleep`` timer, or None for any other timer."""
     is_sleep = getattr(timer._callback, "__name__", "") == "_set_result_unless_cancelled"
     return timer._args[0] if is_sleep else None

@@ -1,9 +1,11 @@
 """The built-in encryption codec: AES-256-GCM, with key IDs for key rotation.
 
-A payload consists of ``ENCRYPTED``, the length of the key ID (1 byte), the key ID, a salt (12
-bytes), a nonce (12 bytes), and the ciphertext with its tag. Each payload is encrypted with a
-derived key: the HMAC-SHA256 of everything before the nonce. With a single key, random nonces would
-be safe for only 2**32 payloads, which a busy cluster writes in days.
+A payload consists of the ``ENCRYPTED`` prefix, the length of the key ID (1 byte), the key ID, a
+salt (12 bytes), a nonce (12 bytes), and the ciphertext with its tag.
+
+Each payload is encrypted with its own derived key: the HMAC-SHA256 of everything before the nonce.
+With a single key, random nonces would be safe for only 2**32 payloads. A busy cluster writes that
+many in days.
 """
 
 import hmac
@@ -28,7 +30,7 @@ class AesGcmCodec:
         app = App(shop, codec=codec)
         client = Client(url, codec=codec)
 
-    If a worker doesn't have the key for one of an invocation's payloads, the invocation is paused.
+    If a worker lacks the key to decrypt a payload, the invocation is paused.
     """
 
     def __init__(
@@ -39,7 +41,7 @@ class AesGcmCodec:
         accept_plaintext: bool = True,
         encrypt: bool = True,
     ) -> None:
-        """Creates a codec.
+        """Creates a codec from one or more encryption keys.
 
         Args:
             keys: The keys by ID, each given as 32 random bytes or as a base64 string. The first key
@@ -48,12 +50,13 @@ class AesGcmCodec:
                 didn't encrypt.
             accept_plaintext: Whether to accept unencrypted payloads, such as old data and webhooks.
                 This is ignored if there is a ``previous`` codec.
-            encrypt: If False, data is still written as before. Deploy this first, so that every
-                process can decrypt before any of them starts to encrypt.
+            encrypt: If False, new payloads are encoded by ``previous``, or left as plaintext.
+                Deploy with False first, so that every process can decrypt before encryption starts.
 
         Raises:
-            ImportError: ``cryptography`` isn't installed.
-            ValueError: No key was given, or a key or its ID is invalid.
+            ImportError: The ``cryptography`` package isn't installed.
+            ValueError: No key was given, a key or its ID is invalid, or the options would make the
+                codec reject its own output.
         """
         try:
             from cryptography.exceptions import InvalidTag
@@ -94,8 +97,12 @@ class AesGcmCodec:
     def decode(self, content: bytes) -> bytes:
         """Decrypts a payload. See ``PayloadCodec.decode``.
 
+        A payload that this class didn't encrypt is passed to the ``previous`` codec, or treated as
+        plaintext if there is none.
+
         Raises:
-            UndecodablePayload: The key is missing or wrong, or the payload has been modified.
+            UndecodablePayload: The key is missing or wrong, or the payload has been modified. Also
+                raised for plaintext if ``accept_plaintext`` is False.
         """
         if not content.startswith(ENCRYPTED) or len(content) <= _ID_AT:
             return self._decode_other(content)

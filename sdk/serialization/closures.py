@@ -41,8 +41,9 @@ def copy_function(
 ) -> FunctionType:
     """Copies a function, along with its default arguments and captured variables.
 
-    ``scope`` is the code of the enclosing function, usually the handler. Variables captured from
-    anywhere else stay shared. ``known`` maps the ``id()`` of each object copied so far to its copy.
+    ``scope`` is the code object of the enclosing function, usually the handler. Variables captured
+    from anywhere else stay shared. ``known`` holds the copies made so far, keyed by the original's
+    ``id()``, and is updated in place.
     """
     own = scope.co_cellvars if scope is not None else ()
     cells = function.__closure__ or ()

@@ -46,7 +46,7 @@ class _Refused(ValueError):
 
 
 class Unreadable(_Refused):
-    """Raised when a value can be encoded but not decoded, as it doesn't match its declared type."""
+    """Raised when an encoded value can't be decoded as its declared type."""
 
 
 class Ambiguous(_Refused):

@@ -72,7 +72,7 @@ def _step_codec(hint: Any) -> Codec:
 
 
 def _is_open(hint: Any) -> bool:
-    """Returns whether a type that has no codec may still have JSON-serializable values.
+    """Returns whether an unsupported type may still have JSON-serializable values.
 
     Examples are type variables, protocols and subclasses of built-in types.
     """

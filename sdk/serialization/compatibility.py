@@ -38,11 +38,11 @@ def accept_raw_bytes(codec: Codec, hint: Any) -> Codec:
 
 
 def reject_misread(codec: Codec, hint: Any, *, check_renames: bool) -> Codec:
-    """Wraps a codec so that it raises instead of misreading a value whose type has changed.
+    """Wraps a codec to reject stored values that a type change would silently corrupt.
 
-    If a field has changed from ``bytes`` to ``str``, it would receive base64 text. If a field has
-    been renamed, it would get its default instead of the stored value. The second case is only
-    detected with ``check_renames``.
+    Decoding raises ``ValueError`` in two cases. A field changed from ``bytes`` to ``str`` would
+    receive base64 text. A renamed field would get its default instead of the stored value. Renames
+    are only detected if ``check_renames`` is true.
     """
     if hint in (int, float, bool):
         return codec
@@ -60,11 +60,11 @@ def reject_misread(codec: Codec, hint: Any, *, check_renames: bool) -> Codec:
 
 
 def check_bytes(was: bytes, write: Callable[[], bytes]) -> None:
-    """Detects a field whose type has changed from ``bytes`` to ``str`` since it was stored.
+    """Checks that stored ``bytes`` fields aren't being read as ``str``.
 
-    Such a field would silently receive base64 text. ``was`` is the stored JSON, and ``write``
-    serializes the decoded value with its current type. Comparing the two shows whether the
-    ``bytes`` fields have become text or were simply removed, which is allowed.
+    Such fields would silently receive base64 text. ``was`` is the stored JSON, and ``write``
+    serializes the decoded value with its current type. Comparing the two shows whether the fields
+    have become text or were removed. Removing them is allowed.
 
     Raises:
         ValueError: All the base64 strings are still there, but are no longer declared as ``bytes``.
@@ -79,18 +79,18 @@ def check_bytes(was: bytes, write: Callable[[], bytes]) -> None:
 def encode_names(schema: dict[str, Any] | None) -> str:
     """Returns a fingerprint of a schema's field names, so ``check_fields`` can detect renames.
 
-    It consists of four hex digits per name. Because it is sent with every attempt, a schema with
-    too many fields gets an empty fingerprint instead.
+    The fingerprint has four hex digits per name, and is sent with every attempt. To limit the
+    overhead, a schema with too many fields gets an empty fingerprint.
     """
     found = sorted({_number(name) for name in _names_in(schema)})
     return "".join(found) if len(found) <= _NAMES_MAX else ""
 
 
 def check_fields(content: bytes, schema: dict[str, Any] | None, names: str) -> None:
-    """Checks that no field of a handler's input has been renamed since the call was accepted.
+    """Checks that a handler's input fields haven't been renamed since the call was accepted.
 
-    ``content`` is the input, and ``schema`` is the JSON schema that the handler expects now.
-    ``names`` identifies the fields that it expected back then, as returned by ``encode_names``.
+    ``content`` is the input, and ``schema`` is the handler's current JSON schema. ``names`` is the
+    fingerprint of the original schema, as returned by ``encode_names``.
 
     Raises:
         ValueError: A field may have been renamed.
@@ -169,7 +169,10 @@ def _names_in(schema: Any) -> Iterator[str]:
 
 
 def _resolve(schema: Any, definitions: dict[str, Any]) -> dict[str, Any]:
-    """Follows ``$ref`` links in a JSON Schema, and unwraps optional types."""
+    """Follows ``$ref`` links in a JSON schema, and unwraps optional types.
+
+    Returns an empty dict if the schema can't be resolved.
+    """
     for _ in range(len(definitions) + 2):
         if not isinstance(schema, dict):
             return {}

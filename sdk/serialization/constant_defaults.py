@@ -1,12 +1,12 @@
-"""A fast path for tracking the unset fields of pydantic models whose defaults are constants.
+"""A fast path for recording which fields of a pydantic model are unset.
 
-The general codec (see ``unset_fields``) finds unset fields by walking the value in Python, which
-costs twice as much as pydantic's own work. This module edits the JSON text instead. When encoding,
-it marks the fields that equal their defaults. When decoding, it removes the marked fields, so that
-pydantic fills them in and treats them as unset.
+The general codec, in the ``unset_fields`` module, finds unset fields by walking the value in
+Python. The walk costs twice as much as pydantic's own work. For fields with constant defaults, this
+module edits the JSON text instead. Encoding marks the fields that equal their defaults. Decoding
+removes the marked fields, so that pydantic fills them in and treats them as unset.
 
-Every edit is checked against pydantic's output, and the general codec takes over if they disagree.
-The payload is therefore the same either way.
+Every edit is checked against pydantic's output, and the general codec takes over on a mismatch. The
+payload is therefore the same either way.
 """
 
 import re
@@ -79,13 +79,14 @@ class _Editor:
         self._first_member = re.compile(b'{"(?:%s)(?:,|(?=}))' % marked)
 
     def mark_difference(self, content: bytes, given: bytes) -> bytes | None:
-        """Marks the unset fields in a model's JSON, by inserting a tab before each one's colon.
+        """Returns a copy of ``content`` with the unset fields marked.
 
-        ``content`` is the JSON with all fields, and ``given`` is the JSON with only the explicitly
-        set ones. Every field that equals its constant default is assumed to be unset.
+        ``content`` is a model's JSON with all fields. ``given`` has only the explicitly set fields.
+        A field that equals its constant default is assumed to be unset, and is marked with a tab
+        before the colon.
 
-        Returns the marked copy of ``content``. Returns None if ``given`` contradicts the assumption
-        or may contain very small or large floats. The caller must then use the general codec.
+        Returns None if ``given`` contradicts this assumption, or may contain very small or large
+        floats. The caller must then use the general codec.
         """
         parts = self._plain_member.split(content)
         parts[1::2] = map(self._marked.__getitem__, parts[1::2])
@@ -99,10 +100,10 @@ class _Editor:
 
 
 def _depends_on_given_fields(schema: dict[str, Any]) -> bool:
-    """Returns whether a core schema node may validate differently when default values are omitted.
+    """Returns whether omitting default values could change how ``schema`` validates its input.
 
-    Unions of models, validators and custom initializers can all react to which fields are present
-    in the input, so they rule out the fast path.
+    ``schema`` is one node of a pydantic core schema. Validators, custom initializers and unions of
+    models can all react to which fields are present, so they rule out the fast path.
     """
     kind = schema["type"]
     if kind in ("union", "set", "frozenset"):
@@ -116,8 +117,8 @@ def _depends_on_given_fields(schema: dict[str, Any]) -> bool:
 def _find_constants(schema: Any) -> set[tuple[str, bytes]]:
     """Returns ``(name, default as JSON)`` for each model field that has a constant default.
 
-    A name is left out if any model in the schema gives it a non-constant default, because a text
-    search can't tell the models apart.
+    A field is left out if another model has a field of the same name with a non-constant default. A
+    text search couldn't tell the two fields apart.
     """
     defaults: list[tuple[str, bytes | None]] = []
 
@@ -133,7 +134,10 @@ def _find_constants(schema: Any) -> set[tuple[str, bytes]]:
 
 
 def _constant_json(field: dict[str, Any], config: Any) -> bytes | None:
-    """Returns a field's default as JSON, or None if it wouldn't round-trip exactly."""
+    """Returns a field's default as JSON.
+
+    Returns None unless the default is a simple constant that round-trips exactly.
+    """
     factory = field.get("default_factory")
     default = factory() if factory in (list, dict) else field.get("default", ...)
     if default is None:

@@ -47,10 +47,10 @@ _new, _set = object.__new__, object.__setattr__  # these work on frozen objects 
 
 
 class Items:
-    """The items of an iterator that a handler passes to a step.
+    """The saved items of a step's iterator argument.
 
-    An iterator can be read only once, but a step may be retried, and a replay doesn't run it at
-    all. The handler therefore reads the items up front, and each attempt gets a fresh iterator.
+    An iterator can be read only once, but a step may run several times, or not at all in a replay.
+    The items are therefore read up front, and each attempt of the step gets a fresh iterator.
     """
 
     def __init__(self, iterator: Any) -> None:
@@ -85,12 +85,13 @@ def read_iterators(args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, 
 
 
 def copy_call(call: Call, *, has_values: bool = True, scope: CodeType | None = None) -> Call:
-    """Copies a step's ``partial``, so that running the copy can't modify the handler's data.
+    """Copies a step call, so that the step can't modify the handler's data.
 
     Plain data in the arguments, such as lists and dataclasses, is deep-copied. Other objects, such
-    as connections and clients, are shared, as is anything with a field that isn't serializable. If
-    ``has_values`` is set, the function's defaults, its bound ``self`` and the variables that it
-    captures from ``scope`` are copied too.
+    as connections and clients, are shared. So is any object with an unserializable field.
+
+    If ``has_values`` is true, the function's own data is copied too: default arguments, a bound
+    ``self``, and variables captured from ``scope``.
     """
     known: Known = {}
     function = _copy_callee(call.func, scope, known) if has_values else call.func
@@ -103,7 +104,7 @@ def copy_call(call: Call, *, has_values: bool = True, scope: CodeType | None = N
 
 
 def has_values(function: Any) -> bool:
-    """Returns whether a callable holds data that may need copying before it runs as a step.
+    """Returns whether a step's callable holds data that may need copying.
 
     This is true of bound methods, partials and functions with mutable default arguments.
     """
@@ -127,10 +128,10 @@ def copy_value(value: Any) -> Any:
 
 
 def find_change(before: Call, after: Call, result: Any) -> str | None:
-    """Describes an argument or captured variable that a step has modified, or returns None.
+    """Describes the first argument or captured variable that a step has modified.
 
     ``before`` is an untouched copy of the call, and ``after`` is the copy that ran. A modified
-    value is ignored if it is part of the step's ``result``.
+    value is ignored if it is part of the step's ``result``. Returns None if no change is found.
     """
     for name, was, now in find_variables(before.func, after.func):
         change = _compare(was, now)
@@ -234,7 +235,10 @@ def _copy(value: Any, known: Known) -> Any:
 
 
 def _copy_attributes(value: Any, known: Known) -> Any:
-    """Deep-copies an object whose state is all in its ``__dict__``, faster than ``copy`` can."""
+    """Deep-copies an object that keeps all of its state in ``__dict__``.
+
+    This is faster than using the ``copy`` module.
+    """
     made = known[id(value)] = _new(type(value))
     fields = value.__dict__.copy()
     _set(made, "__dict__", fields)

@@ -59,18 +59,19 @@ def register_type(
 def register_type(
     kind: type[T], *, stored_as: "TypeForm[S]", encode: Callable[[T], S], decode: Callable[[S], T]
 ) -> None:
-    """Makes a class usable in arguments, results, state and signals, including inside other types.
+    """Makes a class serializable.
 
         register_type(URL, stored_as=str, encode=str, decode=URL)
 
-    Call it at import time, before declaring the steps and handlers that use the class, and in every
-    program that sends or receives such values.
+    The class can then be used in arguments, results, state and signals, even inside other types.
+    Call this function at import time, before declaring any step or handler that uses the class.
+    Every program that sends or receives such values must register the class.
 
     Args:
-        kind: The class. The registration also covers its subclasses.
+        kind: The class. Its subclasses are covered too.
         stored_as: The type that values are stored as, such as ``str``, ``bytes`` or a dataclass.
-        encode: Converts a value to ``stored_as``.
-        decode: Converts it back.
+        encode: Converts a value from ``kind`` to ``stored_as``.
+        decode: Converts a value from ``stored_as`` back to ``kind``.
 
     Raises:
         TypeError: ``kind`` is already serializable, or ``stored_as`` is not.
@@ -91,9 +92,10 @@ def register_type(
 
 
 def find_custom_type(hint: Any) -> CustomType | None:
-    """Returns the ``register_type`` entry for a class or its nearest registered base, if any.
+    """Returns the registration that covers a class, or None if there is none.
 
-    Type arguments are ignored, so ``Box[int]`` finds the entry for ``Box``.
+    An unregistered class is covered by its nearest registered base class. Type arguments are
+    ignored, so ``Box[int]`` is treated as ``Box``.
     """
     if not _registered:
         return None
@@ -109,16 +111,17 @@ def has_custom_type(hint: Any) -> bool:
 
 
 def decode_custom(hint: Any, document: Any) -> Any:
-    """msgspec's ``dec_hook`` for building instances of ``register_type`` classes from parsed JSON.
+    """Builds an instance of the registered class ``hint`` from parsed JSON.
 
-    If ``hint`` isn't a registered class, ``document`` is returned unchanged.
+    This function serves as msgspec's ``dec_hook``. If ``hint`` isn't registered, ``document`` is
+    returned unchanged.
     """
     custom = find_custom_type(hint)
     return document if custom is None else custom.from_json(document)
 
 
 def json_schema(hint: Any) -> dict[str, Any]:
-    """Returns msgspec's JSON schema for a type, which may contain registered types.
+    """Returns msgspec's JSON schema for ``hint``, with support for registered types.
 
     Raises:
         TypeError: msgspec doesn't support the type.

@@ -56,9 +56,10 @@ def to_failure(error: TerminalError) -> Failure:
 
 
 def from_failure(failure: Failure) -> TerminalError:
-    """Rebuilds an error from a stored failure, using its original class where possible.
+    """Rebuilds an error from a stored failure.
 
-    If this program doesn't define that class, the result is a plain ``TerminalError``.
+    The error gets its original class where possible. If that class is missing from this program or
+    has changed incompatibly, the result is a plain ``TerminalError``.
     """
     metadata = dict(failure.metadata)
     name = metadata.pop(_CLASS, "")
@@ -77,11 +78,11 @@ def from_failure(failure: Failure) -> TerminalError:
 
 
 def recorded_class(error: TerminalError) -> type[TerminalError]:
-    """Returns the exception class to record for an error, which is usually the error's own class.
+    """Returns the exception class to record for an error.
 
-    Some failures, such as cancellations, come from the server without a class, and the SDK infers
-    one from their message. For those, this returns plain ``TerminalError``, so that a handler that
-    re-raises one records exactly the failure that it received.
+    This is usually ``type(error)``. However, the server sends some failures, such as cancellations,
+    without a class, and the SDK infers one from the message. Such errors are recorded as plain
+    ``TerminalError``, so that re-raising one reproduces the original failure exactly.
     """
     kind = type(error)
     if kind in _IMPLIED_CLASSES.values() and kind is _implied_class(error.code, str(error.message)):
@@ -96,7 +97,8 @@ def _implied_class(code: int, message: str) -> type[TerminalError] | None:
 def _find_class(name: str, module: str) -> type[TerminalError] | None:
     """Returns the ``TerminalError`` subclass called ``name``, or None if there isn't one.
 
-    If ``module`` doesn't define it, a user's class of the same name in another module will do.
+    A class in ``module`` is preferred. Failing that, a user-defined class from any module is
+    accepted.
     """
     kinds = TerminalError._classes.get(name, {})
     namesakes = (kind for kind in kinds.values() if kind not in _IMPLIED_CLASSES.values())
@@ -116,7 +118,10 @@ def _rebuild(
 
 
 def _encode(value: Any, hint: Any) -> bytes:
-    """Serializes an error attribute as JSON, ignoring ``hint`` if the value doesn't match it."""
+    """Serializes an error attribute as JSON.
+
+    If the value doesn't match the type ``hint``, the hint is ignored.
+    """
     try:
         return codec_for(hint, Use.FIELD).encode(value)
     except (TypeError, ValueError):  # the attribute doesn't have the annotated type
@@ -128,9 +133,10 @@ def _decode(content: bytes, hint: Any) -> Any:
 
 
 def _to_text(found: dict[str, bytes]) -> str:
-    """Builds a JSON object from an error's attributes, which are already serialized.
+    """Combines an error's serialized attributes into a JSON object.
 
-    The values are inserted verbatim, because their whitespace may be significant (see ``markers``).
+    The values are inserted verbatim, because their whitespace may be significant (see the
+    ``markers`` module).
     """
     return msgspec.json.encode({name: msgspec.Raw(each) for name, each in found.items()}).decode()
 

@@ -49,9 +49,10 @@ _QUALIFIERS = (Annotated, Final, Required, NotRequired)
 
 
 def needs_fallback(hint: Any) -> bool:
-    """Returns whether a type needs this codec and is fully supported by it.
+    """Returns whether a type should use the fallback codec.
 
-    A type needs it if it contains a path or a union of dataclasses.
+    The type must contain a path or a union of dataclasses, and the codec must support every part of
+    the type.
     """
     builder = _Builder(is_binary=False)
     try:
@@ -62,7 +63,11 @@ def needs_fallback(hint: Any) -> bool:
 
 
 def fallback_codec(hint: Any) -> Codec:
-    """Returns the codec for a type. Raises ``TypeError`` if the type is not supported."""
+    """Builds a codec that handles paths and unions of dataclasses without pydantic.
+
+    Raises:
+        TypeError: ``hint`` contains an unsupported type.
+    """
     codec = _codec_of(hint, is_binary=False)
     if not has_bytes(hint):
         return codec
@@ -189,10 +194,10 @@ def _is_plain_dataclass(kind: type[Any], hints: dict[str, Any]) -> bool:
 
 
 def _is_ambiguous(root: Converter, lost: Difference) -> bool:
-    """Returns whether an ambiguous union explains the round-trip difference ``lost``.
+    """Returns whether an ambiguous union explains why a value didn't round-trip.
 
-    For example, a ``Path`` that is declared as ``Path | str`` is stored as a JSON string, which
-    matches both members.
+    ``lost`` describes how the decoded value differs from the original. For example, ``Path | str``
+    is ambiguous, because both members are stored as JSON strings.
     """
     members = root.members()
     for segment in lost.path:
