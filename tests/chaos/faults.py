@@ -148,6 +148,11 @@ async def clock(context: FaultContext) -> None:
         await context.wait(4.0, 8.0)
         if context.dice.random() < 0.5:
             node.set_clock(0)
+    # One clock may stay wrong. Without a correct majority, a leader that is behind would lengthen
+    # every sleep by its error, and the clients couldn't finish.
+    for other in context.run.nodes:
+        if other is not node:
+            other.set_clock(0)
 
 
 async def full_disk(context: FaultContext) -> None:
