@@ -3,8 +3,9 @@
 Only commands can change a partition's tables. Commands are encoded as tagged arrays, so tags must
 never be reused and fields may only be appended.
 
-Before proposing a command, the leader resolves all non-deterministic values: the time, random IDs
-and registry lookups. These values are stored in the command or its log record.
+A command must have the same effect on every replica. Before proposing one, the leader therefore
+resolves everything non-deterministic (the time, random IDs and registry lookups) and stores the
+values in the command or its log record.
 """
 
 import msgspec
@@ -168,12 +169,12 @@ class AttachWorkflow(msgspec.Struct, frozen=True, array_like=True, tag=69, gc=Fa
 class TraceStart(msgspec.Struct, frozen=True, array_like=True, tag=70, gc=False):
     """Continues the search for the invocation that started a workflow.
 
-    The search begins when a rerun calls an existing workflow, and follows the workflow's call chain
-    upwards. ``id`` is the next caller to examine, ``depth`` levels above the workflow.
+    A rerun may attach to an existing workflow that one of its earlier runs started, directly or
+    indirectly. The engine checks this by walking up the workflow's call chain. ``id`` is the
+    next caller to examine, ``depth`` levels above the workflow.
 
-    ``reruns`` lists the reruns that led to the new call. Each of them repeats an earlier run. If
-    such an earlier run started the workflow, directly or indirectly, the workflow's result goes to
-    the return address ``sink``. Otherwise, the new call fails.
+    ``reruns`` lists the reruns that led to the new call. If the search reaches an earlier run of
+    any of them, the workflow's result is sent to ``sink``. Otherwise, the new call fails.
     """
 
     id: InvocationId
@@ -342,10 +343,7 @@ class SkipMessages(msgspec.Struct, frozen=True, array_like=True, tag=18, gc=Fals
 
 
 class RequestResults(msgspec.Struct, frozen=True, array_like=True, tag=19, gc=False):
-    """Asks again for the results that the given invocations are awaiting.
-
-    This is part of recovery from data loss.
-    """
+    """Asks again, after data loss, for the results that the given invocations are awaiting."""
 
     ids: tuple[InvocationId, ...]
     # In the final batch, the LSN since which all invocations have been processed. Otherwise 0.
@@ -375,7 +373,10 @@ class RaiseApplyVersion(msgspec.Struct, frozen=True, array_like=True, tag=21, gc
 
 
 class CompareTables(msgspec.Struct, frozen=True, array_like=True, tag=22, gc=False):
-    """Makes each replica report a digest of its tables. Requires apply version 2."""
+    """Makes each replica report a digest of its tables, to detect replicas that have diverged.
+
+    Requires apply version 2.
+    """
 
 
 class CompletePromise(msgspec.Struct, frozen=True, array_like=True, tag=23, gc=False):
@@ -468,9 +469,10 @@ class StartRuns(msgspec.Struct, frozen=True, array_like=True, tag=40, gc=False):
 class Ingest(msgspec.Struct, frozen=True, array_like=True, tag=52, gc=False):
     """Starts invocations for a batch of source records, and advances the read position.
 
-    ``part`` is a partition of the source, such as a Kafka partition. ``seen`` is the reader's
-    starting position, and ``version`` is the subscription's version. The command is ignored unless
-    ``seen`` and ``version`` still match the stored values (see F-4 in ``node/sources/DESIGN.md``).
+    ``part`` is a partition of the source, such as a Kafka partition. The batch was read from
+    position ``seen``, under the given ``version`` of the subscription. If either has changed since,
+    the command is ignored, so a stale reader can't ingest the same records again (F-4 in
+    ``node/sources/DESIGN.md``).
     """
 
     subscription: str
@@ -508,9 +510,8 @@ class LeaveInvocation(msgspec.Struct, frozen=True, array_like=True, tag=54, gc=F
 class ReleaseParked(msgspec.Struct, frozen=True, array_like=True, tag=53, gc=False):
     """Retries or discards parked source records.
 
-    ``records`` contains ``(record number, call)`` pairs. Every listed record is deleted. A pair
-    with a call retries the record by making that call, and a pair with None only discards the
-    record.
+    ``records`` contains ``(record number, call)`` pairs. ``call`` is the call that retries the
+    record, or None to discard it. Either way, the parked record is deleted.
     """
 
     subscription: str

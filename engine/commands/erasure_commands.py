@@ -6,10 +6,9 @@ from perdure.core.ids import InvocationId
 
 
 class Erase(msgspec.Struct, frozen=True, array_like=True, tag=61, gc=False):
-    """Kills and deletes the invocation ``id`` if an erasure covers it.
+    """Kills and deletes an invocation if it matches ``selector`` or was caused by ``parent``.
 
-    An invocation is covered if it matches ``selector`` or was caused by the invocation ``parent``.
-    The fields below refine this rule.
+    ``is_joined`` and ``object`` refine this rule.
     """
 
     id: InvocationId
@@ -46,10 +45,9 @@ class ScheduleScrub(msgspec.Struct, frozen=True, array_like=True, tag=63, gc=Fal
 
 
 class ErasePool(msgspec.Struct, frozen=True, array_like=True, tag=64, gc=False):
-    """Deletes an idle pool's row.
+    """Erases an idle pool's stored state, which resets its rate limiter and lifts any hold.
 
-    This resets the pool's rate limiter and lifts any hold set by a ``HoldPool`` command. Nothing
-    happens if invocations are running or waiting in the pool.
+    Does nothing if invocations are running or waiting in the pool.
     """
 
     pool: str

@@ -26,10 +26,11 @@ _Call = pb.CallCommandMessage | pb.OneWayCallCommandMessage
 def identify_start(
     store: PartitionStore, caller: InvocationId, spec: Spec, start: Append
 ) -> Append:
-    """Returns the call ``start`` with a deterministic id for its reusable workflow.
+    """Assigns a deterministic id to the reusable workflow that ``start`` calls.
 
-    This increments the counter for the workflow key, so use it exactly once, before appending the
-    call to the journal. A call with an idempotency key is returned unchanged.
+    Returns an updated copy of ``start``, or ``start`` itself if it has an idempotency key. Each
+    assignment advances the workflow key's counter, so call this exactly once, before appending
+    ``start`` to the journal.
     """
     call, message = start.call, _parse(start.type_code, start.payload)
     assert call is not None
@@ -46,7 +47,7 @@ def identify_start(
 
 
 def _count_kept_starts(store: PartitionStore, caller: InvocationId, start: _Call) -> None:
-    """Restores a rerun's workflow counters from the retained journal entries.
+    """Counts the workflow starts in a rerun's retained journal, so their ids aren't reused.
 
     Only calls to the same service and handler as ``start`` are counted. A marker row ensures that
     the journal is scanned only once per service.

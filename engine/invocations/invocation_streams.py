@@ -2,9 +2,9 @@
 
 Attempts write to these streams, which are closed when the invocation ends.
 
-A stream is created on the first append, so an invocation that publishes nothing needs no rows.
-Creating a stream also sets the invocation's ``has_attachers`` flag. An invocation without this flag
-can end without a scan for streams.
+An invocation that publishes nothing pays nothing for streams. A stream is created only on the first
+append, which also sets the invocation's ``has_attachers`` flag. When an invocation ends, the engine
+looks for streams to close only if that flag is set.
 """
 
 import msgspec
@@ -192,11 +192,10 @@ def _copy(rerun: RerunHandover, messages: KeptMessages) -> None:
 
 
 def _refuse_calls(rerun: RerunHandover, calls: list[str]) -> None:
-    """Blocks discarded calls from appending to a rerun's streams.
+    """Blocks discarded calls from appending to any of a rerun's streams.
 
-    ``calls`` identifies the old run's unfinished calls to the ``perdure.Streams`` service. The ids
-    are stored with the main stream, which is created if necessary. The block applies to all of the
-    invocation's streams.
+    ``calls`` holds the ids of the old run's unfinished calls to the ``perdure.Streams`` service.
+    They are recorded on the main stream, which is created if necessary.
     """
     context, name = rerun.context, format_invocation_id(rerun.id)
     main = context.store.streams.get(stream_key(name))
@@ -235,7 +234,10 @@ def delete(removal: Removal) -> None:
 
 
 def drop_streams(context: ApplyContext, target: InvocationId) -> None:
-    """Deletes an invocation's streams. Streams with forks are only marked as deleted."""
+    """Deletes an invocation's streams.
+
+    A stream with forks is only marked as deleted, because the forks still read its items.
+    """
     for key, stream in _streams_of(context, target):
         if stream.fork_count:
             context.store.streams.put(

@@ -38,9 +38,9 @@ def retain(
 ) -> tuple[list[Entry], list[Entry]]:
     """Builds a rerun's initial journal from the old journal.
 
-    The entries before index ``command.cut`` are retained. So are their results, even those recorded
-    after that index. Sleeps and failed steps are exceptions: they lose such late results and run
-    again.
+    The entries before ``command.cut`` are retained, along with any results that they received
+    later. However, a sleep that ended or a step that failed after the cut runs again. Otherwise,
+    the old timeout or failure would end the new run immediately.
 
     Returns the new journal, and the retained commands that still have no result.
     """
@@ -134,8 +134,9 @@ def wait_again(
 ) -> Spec:
     """Requests the missing results of a rerun's retained commands.
 
-    For a call, the rerun attaches to the existing callee. Steps are skipped, because the SDK runs
-    them again. All other commands, such as sleeps, are reapplied.
+    - Calls are never repeated, so the rerun attaches to the existing callee.
+    - Steps are left to the SDK, which runs them again.
+    - Other commands, such as sleeps, are reapplied.
 
     Results that are available immediately are appended to the journal. Returns a copy of ``spec``
     with the new journal length.

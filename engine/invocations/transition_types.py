@@ -23,10 +23,10 @@ from perdure.proto.runs import Continuation, Run
 
 
 class Handover(msgspec.Struct, kw_only=True):
-    """The data that one run of an invocation passes to the next.
+    """The data that one run passes to the next in a rerun or ``continue_as_new``.
 
-    Both reruns and ``continue_as_new`` use this class. The ``spec`` field starts as a copy from the
-    old run. The functions in ``transitions.py`` then update the fields, one resource at a time.
+    ``spec`` is initially the old run's. The functions in ``transitions.py`` then update the
+    handover, one resource at a time.
     """
 
     context: ApplyContext

@@ -66,10 +66,10 @@ Cell = Callable[[T], None] | If[T] | str
 
 
 class Resource(msgspec.Struct, frozen=True, kw_only=True):
-    """A row of the transition table, describing one thing that an invocation owns.
+    """Something that an invocation owns, such as its journal.
 
-    The journal is one example. Each ``on_*`` field defines the effect of one transition.
-    ``on_erase`` defaults to ``on_purge``.
+    Each resource is a row of the transition table. The ``on_*`` fields say what each transition
+    does to it. ``on_erase`` defaults to ``on_purge``.
     """
 
     name: str

@@ -7,8 +7,8 @@ State and promises are stored by key, and belong to the latest use. Every invoca
 use on acceptance, including invocations of shared handlers. Once a later use starts, the invocation
 is *superseded* and loses access to the state and promises.
 
-A new use is *pending* while awaiting admission to a shared pool. The key is reserved during this
-time, but the previous use remains the latest.
+A new use is *pending* while awaiting admission to a shared pool. It only reserves the key, so that
+the previous use is left intact if the pool rejects the new one.
 
 Non-reusable workflows aren't tracked, and are never superseded.
 """
@@ -69,7 +69,7 @@ def is_superseded(store: PartitionStore, id: InvocationId, spec: Spec) -> bool:
     """Returns whether an invocation's workflow is no longer the latest use of the key.
 
     A superseded invocation can't access the key's state and promises. A pending use also counts as
-    superseded.
+    superseded, because the state and promises still belong to the previous use.
     """
     if spec.target.kind < HandlerKind.WORKFLOW_RUN:
         return False
@@ -96,11 +96,9 @@ def is_reserved(store: PartitionStore, spec: Spec) -> bool:
 
 
 def adopt(store: PartitionStore, key_id: InvocationId) -> None:
-    """Starts tracking a completed workflow that predates key reuse.
+    """Starts tracking a key's completed workflow, if it was started before reuse was enabled.
 
-    A workflow started before reuse was enabled has no rows in the ``workflow_uses`` table. This
-    function adds the rows, making the workflow the key's latest use. Does nothing if there is no
-    such workflow, or if it hasn't completed.
+    The workflow becomes the key's latest use.
     """
     latest = resolve_key(store, key_id)
     if latest == key_id and isinstance(store.invocations.get(key_id), Completed):
@@ -123,11 +121,10 @@ def begin_use(context: ApplyContext, use: Use, spec: Spec) -> None:
 
 
 def begin_if_pending(context: ApplyContext, id: InvocationId, spec: Spec) -> None:
-    """Promotes a pending use to the latest use of its key.
+    """Makes a workflow the latest use of its key, if it has reserved the key.
 
     Call this once the workflow is no longer awaiting admission to a shared pool. The previous
-    workflow's state and promises are deleted. Does nothing unless the invocation has reserved the
-    key.
+    workflow's state and promises are deleted.
     """
     uses = context.store.workflow_uses
     if spec.target.kind != HandlerKind.WORKFLOW_RUN or (use := uses.get(id)) is None:
@@ -141,7 +138,7 @@ def begin_if_pending(context: ApplyContext, id: InvocationId, spec: Spec) -> Non
 def group_of(context: ApplyContext, id: InvocationId, spec: Spec) -> bytes:
     """Returns the storage prefix for a running invocation's state and promises.
 
-    For a superseded shared handler, returns ``NO_OBJECT``, a prefix under which nothing is stored.
+    A superseded shared handler gets ``NO_OBJECT``, so that it can't see a newer workflow's data.
     """
     if spec.target.kind == HandlerKind.WORKFLOW_SHARED and is_superseded(context.store, id, spec):
         return NO_OBJECT
@@ -187,9 +184,8 @@ def keep_binding(rerun: RerunHandover) -> None:
 def close(end: Termination) -> None:
     """Cleans up when a reusable workflow or one of its shared handlers ends.
 
-    If the invocation isn't retained, its rows in the ``workflow_uses`` table are deleted. If a
-    retained workflow ends, its unresolved promises are deleted, and waiting handlers receive a
-    failure.
+    An invocation that isn't retained is no longer tracked. When a retained workflow ends, handlers
+    waiting for its unresolved promises receive a failure, so they don't wait forever.
     """
     context, kind = end.context, end.spec.target.kind
     if kind < HandlerKind.WORKFLOW_RUN or context.store.workflow_uses.get(end.id) is None:

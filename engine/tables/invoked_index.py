@@ -69,7 +69,7 @@ class InvokedIndex:
         self._store.active.unindexed[id] = spec, session, host
 
     def host_of(self, id: InvocationId) -> str:
-        """Returns the host that a queued invocation must run on, or ``""`` if there is none."""
+        """Returns the host that a runnable invocation must run on, or ``""`` if there is none."""
         if (noted := self._store.active.unindexed.get(id)) is not None:
             return noted[2]
         return self._hosts.get(id) or ""

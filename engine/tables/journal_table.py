@@ -137,10 +137,7 @@ class JournalTable:
                 self._retain(prefix, child, chunks)
 
     def _release(self, prefix: bytes, id: bytes) -> None:
-        """Decrements a chunk's reference count.
-
-        When the count reaches zero, this deletes the chunk and releases its children recursively.
-        """
+        """Drops a reference to a chunk, and deletes any chunks that become unreferenced."""
         key = prefix + id
         count = self._counts.get(key)
         if count is None:
