@@ -103,11 +103,11 @@ def renumber_messages(context: ApplyContext, command: DataLoss) -> None:
 def on_peer_data_loss(context: ApplyContext, command: PeerDataLoss) -> None:
     """Handles a report that another partition has lost log records.
 
-    This partition asks its leader to scan for missing results, and registers its invocations with
-    the sender's shared pools again. It also replies, so that both partitions learn the new message
-    numbers.
+    Unless the message is itself a reply (``is_answer``), this partition:
 
-    The reply is a ``PeerDataLoss`` with ``is_answer`` set, and triggers none of the above.
+    - Replies, so that both partitions learn each other's current message numbers.
+    - Registers its invocations with the sender's shared pools again.
+    - Asks its leader to scan for missing results.
     """
     context.store.may_repeat = True
     forget_samples(context)
@@ -121,9 +121,10 @@ def on_peer_data_loss(context: ApplyContext, command: PeerDataLoss) -> None:
 def may_skip(store: PartitionStore, partition: int, sequence: int) -> bool:
     """Returns whether data loss explains a gap in the messages from ``partition``.
 
-    The gap ends at message number ``sequence``. A loss at either the sender or the receiver can
-    cause such a gap. If the sender has lost records, ``sequence`` is in a newer range (or *era*)
-    than the last number received.
+    ``sequence`` is the message number at which the gap ends. A gap is expected in two cases:
+
+    - This partition has lost records, and may have forgotten messages that it received.
+    - The sender has lost records, and has moved to a new range of numbers (an *era*).
     """
     last = store.sequences.get(inbound_counter(partition)) or 0
     return store.lost_epoch > 0 or sequence // OUTBOX_ERA_COUNT > last // OUTBOX_ERA_COUNT
@@ -143,11 +144,10 @@ def skip_messages(context: ApplyContext, command: SkipMessages) -> None:
 
 
 def trim_eras(context: ApplyContext, partition: int, below: int) -> None:
-    """Deletes outbox messages left over from before a data loss.
+    """Deletes the outbox messages for ``partition`` that are numbered less than ``below``.
 
-    Message numbers jump ahead after a loss. The older messages are obsolete once the receiver,
-    ``partition``, has applied newer ones. All of its messages numbered less than ``below`` are
-    deleted.
+    Message numbers jump ahead after a data loss. Normal trimming works backwards and stops at
+    that gap, so it never reaches the messages from before the loss.
     """
     outbox, upper = context.store.outbox, outbox_key(partition, below)
     lower = outbox_key(partition, 0)
@@ -165,7 +165,7 @@ def trim_eras(context: ApplyContext, partition: int, below: int) -> None:
 def partitions_to_query(store: PartitionStore, partition_count: int) -> dict[int, int]:
     """Returns the partitions that must be asked to resend results after data loss.
 
-    The return value is ``{partition: lsn}``, where ``lsn`` marks when the loss became known here.
+    Each one is mapped to the LSN at which this partition learned of the loss.
     """
     rows = store.sequences.scan(RESULT_REQUESTS, partition_count)
     size = len(RESULT_REQUESTS)
@@ -175,8 +175,8 @@ def partitions_to_query(store: PartitionStore, partition_count: int) -> dict[int
 def request_results(context: ApplyContext, command: RequestResults) -> None:
     """Requests missing results again on behalf of the callers in ``command.ids``.
 
-    Requests go only to the partitions that ``partitions_to_query`` returns. A partition is dropped
-    from that set once ``command.done_lsn`` reaches the LSN of its loss.
+    Only results that may have been lost are requested (see ``partitions_to_query``). Losses that
+    were known as of ``command.done_lsn`` are then marked as handled.
     """
     partitions = partitions_to_query(context.store, context.partition_count)
     for caller in command.ids:
@@ -200,8 +200,8 @@ def _requests_of(context: ApplyContext, caller: InvocationId) -> Iterable[Reques
 def handle_result_request(context: ApplyContext, command: RequestResult) -> None:
     """Answers a repeated request for a result after data loss.
 
-    The result is sent now, or when the invocation ends. A lost invocation is recreated from
-    ``command.call``. If that field is None, the caller receives a failure instead.
+    If the invocation itself was lost, it is recreated from ``command.call``. If the request
+    doesn't include the call, the caller receives a failure instead.
     """
     row, sink = context.store.invocations.get(command.id), command.sink
     if sink.type == MessageType.CALL_INVOCATION_ID_COMPLETION:

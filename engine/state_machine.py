@@ -186,10 +186,7 @@ class StateMachine:
         return outcome, context.actions
 
     def _is_next(self, context: ApplyContext, origin: Origin) -> bool:
-        """Returns whether a message from another partition is new rather than a duplicate.
-
-        Either way, the leader is asked to acknowledge the message. A new message's sequence number
-        is also stored.
+        """Records the receipt of another partition's message. Returns false if it is a duplicate.
 
         Raises:
             InvariantViolation: An earlier message from the same sender is missing.
@@ -217,10 +214,10 @@ def _reject_order(store: PartitionStore, lsn: int, epoch: int) -> None:
 
 
 def _start_waiting(context: ApplyContext, tree: PoolTree) -> None:
-    """Starts the waiting invocations that can now get a slot.
+    """Starts waiting invocations that can now get a slot, and schedules the pools' next wake-ups.
 
-    Also applies any resulting messages within this partition, and schedules the pools' next
-    wake-ups.
+    Assigning slots can send messages within this partition, which may in turn allow more
+    invocations to start. This repeats until no messages are left.
     """
     messages = context.local_messages
     applied = len(messages)

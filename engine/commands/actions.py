@@ -112,7 +112,7 @@ class SendMessage(msgspec.Struct, frozen=True):
 
 
 class MessageApplied(msgspec.Struct, frozen=True):
-    """Reports that the messages from ``partition`` have been applied, up to ``sequence``."""
+    """Tells the leader to acknowledge the messages from ``partition``, up to ``sequence``."""
 
     partition: int
     sequence: int
@@ -142,10 +142,10 @@ class LeaderAnnounced(msgspec.Struct, frozen=True):
 
 
 class WorkflowDropped(msgspec.Struct, frozen=True):
-    """Reports that a completed workflow's state was deleted.
+    """Tells the leader that a completed workflow's state was deleted.
 
-    This action is emitted only before apply version ``ALL_DROP_WORKFLOWS``. Until that version,
-    replicas on an older release may keep the state.
+    Replicas on an older release may have kept the state, so the leader proposes a command that
+    clears it explicitly. From apply version ``ALL_DROP_WORKFLOWS`` on, this action isn't emitted.
     """
 
     service: str
@@ -153,9 +153,9 @@ class WorkflowDropped(msgspec.Struct, frozen=True):
 
 
 class ScheduleDue(msgspec.Struct, frozen=True):
-    """Tells the leader when a schedule next needs attention.
+    """Tells the leader when a schedule is next due.
 
-    The time may be in the future. ``key`` identifies the row in the ``schedule_times`` table.
+    ``key`` identifies the row in the ``schedule_times`` table.
     """
 
     key: bytes
@@ -199,10 +199,10 @@ class SubscriptionsChanged(msgspec.Struct, frozen=True):
 
 
 class SourcePartitionChanged(msgspec.Struct, frozen=True):
-    """Tells the leader that a source partition has fewer unfinished invocations.
+    """Tells the leader that it may be able to resume reading a source partition.
 
-    A subscription stops reading while too many of its invocations are unfinished. Reading may now
-    be able to continue.
+    A subscription stops reading while too many of its invocations are unfinished. This action
+    reports that their number has dropped.
     """
 
     key: bytes
@@ -296,7 +296,7 @@ class Rejected(msgspec.Struct, frozen=True):
 
 
 class Recorded(msgspec.Struct, frozen=True, gc=False):
-    """The outcome of a successful ``Effects`` command. Lists the new journal entries by index."""
+    """The outcome of a successful ``Effects`` command, with the indices of the new entries."""
 
     # The journal index of each appended command or step result, in order.
     indices: tuple[int, ...]

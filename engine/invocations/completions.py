@@ -41,9 +41,9 @@ NOT_FOUND = Failure(404, "not found")
 
 
 def complete(context: ApplyContext, command: Complete) -> None:
-    """Delivers a result to the waiting handler, schedule or subscription.
+    """Delivers a result to the waiting invocation, schedule or subscription.
 
-    A handler receives the result in its journal. If the handler has ended, the result is dropped.
+    The result is dropped if the invocation has already ended.
     """
     sink = command.sink
     if sink.type == SinkType.SCHEDULE:
@@ -74,8 +74,8 @@ def complete(context: ApplyContext, command: Complete) -> None:
 def signal(context: ApplyContext, command: Signal) -> None:
     """Delivers a signal to an invocation.
 
-    The cancel signal is passed to the ``cancel`` function instead. If the invocation has ended,
-    awakeable results are forwarded to its reruns, and other signals are dropped.
+    The cancel signal is handled as a cancellation request. If the invocation has ended, an
+    awakeable's result is forwarded to the reruns that inherited it, and other signals are dropped.
     """
     if command.index == notifications.CANCEL_SIGNAL:
         cancel(context, command.id, CancelReason.REQUESTED)
@@ -128,10 +128,7 @@ def attach(context: ApplyContext, command: Attach) -> None:
 
 
 def attach_workflow(context: ApplyContext, command: AttachWorkflow) -> None:
-    """Looks up a workflow by key, and attaches a caller to its invocation.
-
-    If the key is unknown, the caller receives ``NOT_FOUND``. Otherwise, this works like ``attach``.
-    """
+    """Like ``attach``, but looks up the invocation by its workflow key."""
     target = resolve_key(context.store, command.key_id)
     if target is None:
         context.send(command.sink.caller, encode_completion(command.sink, NOT_FOUND))
@@ -172,7 +169,8 @@ def awaits_results(row: Invocation | None) -> TypeGuard[Started | Inboxed]:
     """Returns whether an invocation currently accepts completions.
 
     An invocation normally accepts them from when it starts until it ends. A rerun also accepts them
-    while waiting for a lock or slot, because the retained commands may still need results.
+    while waiting for a lock or slot, because calls inherited from the previous run may finish in
+    the meantime.
     """
     return isinstance(row, Started) or (isinstance(row, Inboxed) and row.spec.run is not None)
 
@@ -189,8 +187,8 @@ def _wake(
 def is_adopted(spec: Spec, sink: CallerSink) -> bool:
     """Returns whether the current run should accept a result addressed to an earlier run.
 
-    ``sink`` identifies the command that requested the result. A rerun accepts only the results of
-    retained commands.
+    A rerun can keep the beginning of the earlier run's journal. It accepts the result only if the
+    command that requested it, identified by ``sink``, is in that part.
     """
     adopted = spec.prefix.adopted if spec.prefix is not None else ()
     return any(sink.accepted_lsn == lsn and sink.completion_id <= last for lsn, last in adopted)

@@ -24,10 +24,10 @@ from perdure.engine.tables.objects import Lock, WaitingInvocation, WaitingMutati
 def release_lock(context: ApplyContext, spec: Spec, holder: InvocationId) -> None:
     """Passes an object's lock to the next waiting invocation, or frees the lock.
 
-    If an operator has queued state changes ahead of that invocation, they are applied first.
+    Any state changes that an operator queued ahead of that invocation are applied first.
 
-    If the object is in a scope, the next invocation also needs a slot. In that case, the lock is
-    passed on when slots are assigned, after the log record's other changes.
+    If the object is in a scope, the next invocation also needs a slot, so the handover is deferred
+    until slots are assigned at the end of the current log record.
     """
     store = context.store
     group = context.object_of(spec)

@@ -35,11 +35,11 @@ Any other value of ``reason`` is the number of a partition that lost records.
 def report_members(context: ApplyContext, lost: int) -> None:
     """Re-registers this partition's invocations with remote shared pools after data loss.
 
-    ``lost`` is the partition that lost records, and normally only its pools are updated. If the
-    loss was in this partition, the pools in all other partitions are updated instead.
+    ``lost`` is the partition that lost records. If that is another partition, only its pools are
+    affected. If it is this one, all remote pools are.
 
-    The invocations get new tickets, because responses to the old ones may still arrive. Limits can
-    be exceeded until all registrations have been delivered.
+    The invocations get new tickets so that late responses to the old ones can be ignored. A pool
+    can exceed its limit until it has received all registrations.
     """
     if context.store.apply_version < SHARED_POOLS:
         return
@@ -150,6 +150,9 @@ def _report(
 
 
 def _accept(context: ApplyContext, target: InvocationId, spec: Spec, ticket: PoolTicket) -> None:
-    """Reports a client's call as accepted if the call was awaiting admission."""
+    """Accepts a client's call if it is still awaiting admission to a pool.
+
+    A renewed ticket can't be rejected, so the client no longer needs to wait for a decision.
+    """
     if ticket.may_reject:
         confirm_call(context, target, spec)

@@ -61,9 +61,10 @@ OpenStream = Callable[[ApplyContext, StreamAppend], Stream | StreamResult]
 def create(context: ApplyContext, command: CreateStream) -> StreamOutcome:
     """Creates a stream, unless it already exists.
 
-    If an invocation id has been reused, the earlier invocation's stream is replaced. A new fork
-    sends a request to the source stream's partition, and stays in the ``FORKING`` state until the
-    response arrives.
+    A stream left over from an earlier invocation with the same id is replaced.
+
+    A fork stays in the ``FORKING`` state until its source stream, which may be in another
+    partition, has responded.
     """
     store = context.store
     key = stream_key(command.name)
@@ -109,8 +110,8 @@ def create(context: ApplyContext, command: CreateStream) -> StreamOutcome:
 def _compare(known: Stream, command: CreateStream) -> StreamOutcome:
     """Returns the outcome of trying to create a stream that already exists.
 
-    Creation is idempotent. If the settings match, the outcome is ``EXISTS``, or ``FORKING`` for a
-    pending fork. If they differ, or the stream is marked as deleted, the outcome is ``TAKEN``.
+    Creation is idempotent, so it fails only if the settings differ or the stream is marked as
+    deleted.
     """
     if known.state == StreamState.DELETED:
         return StreamOutcome(StreamResult.TAKEN, known)
@@ -131,8 +132,7 @@ def _compare(known: Stream, command: CreateStream) -> StreamOutcome:
 def publish(context: ApplyContext, command: Publish, open_stream: OpenStream) -> Published:
     """Applies a batch of appends, each of which succeeds or fails independently.
 
-    Returns one outcome per append, and tells the leader which streams changed. ``open_stream``
-    comes from the ``invocation_streams`` module, and is passed in to avoid a circular import.
+    ``open_stream`` is passed in to avoid a circular import of ``invocation_streams``.
     """
     changed: dict[bytes, None] = {}
     outcomes: list[StreamOutcome] = []

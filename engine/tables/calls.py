@@ -29,12 +29,12 @@ class CallSummary(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False)
     This row is written from apply version 7 onwards.
 
     Attributes:
-        accepted_lsn: The first run's LSN. Distinguishes invocations with the same ID.
+        accepted_lsn: The first run's LSN, which distinguishes invocations with the same ID.
         has_other_calls: Whether any call lacks a ``HandlerCall`` row. Such a call can't be
             repeated by retrying a calling handler.
         is_replacing: Whether the first call had a unique key with the ``replace`` policy.
-        superseded: The previous invocation with the same unique key. None unless that invocation
-            used the ``replace`` policy.
+        superseded: The previous invocation with the same unique key, if it used the ``replace``
+            policy. It becomes the key's latest invocation again if a pool rejects this one.
     """
 
     accepted_lsn: int

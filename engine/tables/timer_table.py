@@ -46,10 +46,10 @@ class TimerTable:
         self.shared: Rows[int] = Rows(store, TableId.TIMERS, int)
 
     def begin_queues(self, lsn: int) -> None:
-        """Records ``lsn`` as the point at which per-handler queues take effect.
+        """Switches to per-handler queues for runs accepted at or after ``lsn``.
 
-        Runs accepted before ``lsn`` keep using the shared queue. If the shared queue is empty,
-        nothing is recorded, and all runs use the new queues.
+        Earlier runs keep using the shared queue, so that their existing timers can still be found.
+        If that queue is empty, all runs switch immediately.
         """
         if self.shared.scan(b"", 1):
             self._sequences.put(SHARED_TIMERS_UNTIL, lsn)
@@ -105,16 +105,13 @@ class TimerTable:
         return [decode_stored_key(key) for key, _ in rows if key[:_QUEUE_BYTES] == queue]
 
     def earliest(self, limit: int) -> list[bytes]:
-        """Returns the keys of the ``limit`` earliest timers. This reads every queue."""
+        """Returns the keys of the ``limit`` earliest timers across all queues."""
         shared = [key for key, _ in self.shared.scan(b"", limit)]
         return list(islice(merge(shared, *(self.read(key, limit) for key in self.heads())), limit))
 
 
 def deadline_queue(queue: bytes) -> bytes:
-    """Returns the id of a handler's deadline queue.
-
-    ``queue`` may identify either of the handler's two queues.
-    """
+    """Returns the id of a handler's deadline queue, given the id of either of its queues."""
     return queue[:-1] + bytes((queue[-1] | 1,))
 
 
