@@ -15,10 +15,9 @@ from perdure.engine.tables.ruleset import Rule
 
 
 def adopt(context: ApplyContext, command: AdoptRules) -> None:
-    """Applies a new version of the cluster's rules to this partition.
+    """Applies a newer version of the cluster's rules to this partition.
 
-    Affected pools and subscriptions are updated too. The command is ignored unless its version is
-    newer than the stored one.
+    Affected pools and subscriptions are updated too. Stale or duplicate commands are ignored.
     """
     ruleset = context.store.ruleset
     if command.version > ruleset.version:

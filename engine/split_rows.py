@@ -128,10 +128,9 @@ def divide_rows(split: Split) -> Iterator[ChildRow]:
 
 
 def _by(find_partition_key: Callable[[bytes], int]) -> Division:
-    """Returns a function that divides a table's rows by partition key.
+    """Returns a function that divides a table's rows by ``find_partition_key(row_key)``.
 
-    ``find_partition_key`` maps a row key to a partition key. The row key is passed without the
-    leading table id.
+    ``row_key`` excludes the leading table ID.
     """
 
     def divide(split: Split, table: TableId) -> Iterator[ChildRow]:

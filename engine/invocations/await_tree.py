@@ -75,8 +75,10 @@ def evaluate(future: Future, lookup: Lookup) -> Future | None:
 def evaluate_notification(pending_tree: Future, arrival: Arrival) -> Future | None:
     """Updates a pending await tree with one new notification.
 
-    Returns the part that is still pending, or None if the invocation should resume. Calling
-    ``evaluate`` on every arrival would instead take O(n²) lookups for n results.
+    Returns the part that is still pending, or None if the invocation should resume.
+
+    This is the incremental form of ``evaluate``, which would need O(n²) lookups if it were called
+    for each of n results.
     """
     return _evaluate_root(pending_tree, partial(_remove_arrived, arrival))
 
@@ -84,13 +86,13 @@ def evaluate_notification(pending_tree: Future, arrival: Arrival) -> Future | No
 def sample(future: Future, leaves_max: int) -> tuple[Future, bool]:
     """Shrinks an await tree, so that a suspended invocation watches fewer results.
 
-    Only nodes that wait for all of their leaves are reduced. Each keeps at most ``leaves_max``
-    leaves of each kind: the first, the last, and evenly spaced ones in between. By the time those
-    results have arrived, most of the others have usually arrived too.
+    A node that waits for all of its leaves keeps at most ``leaves_max`` of each kind: the first,
+    the last, and evenly spaced ones in between. By the time those results have arrived, most of the
+    others have usually arrived too.
 
     Returns ``(smaller_tree, resume_on_failure)``. If the flag is true, the invocation must also
-    resume on any failure, because a failure outside the sample could end the wait. Nothing else can
-    complete the full tree before the smaller one.
+    resume on any failure, because a failure outside the sample could end the wait. This way, the
+    invocation may resume too early, but never too late.
     """
     sampled = _sample(future, leaves_max)
     return sampled, sampled != future and _fails_fast(future)

@@ -128,7 +128,7 @@ def _has_expired_unused(
 def _deliver(context: ApplyContext, target: InvocationId, row: Started) -> None:
     """Appends the cancel signal to the journal.
 
-    A paused invocation resumes to handle the signal, and a pending pause request is withdrawn.
+    The invocation has to run in order to clean up, so this overrides any current or pending pause.
     """
     if isinstance(row, Invoked) and row.is_pausing:
         row = Invoked(row.spec, row.progress, row.session)

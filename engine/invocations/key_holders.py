@@ -42,10 +42,9 @@ def take_key(rerun: RerunHandover) -> None:
 
 
 def release_key(end: Termination) -> None:
-    """Releases an invocation's unique key when the invocation ends.
+    """Releases an ending invocation's unique key, so that its successor, if any, can start.
 
-    The successor, if any, acquires the key and is scheduled to start. If the ending invocation is
-    itself the successor, the current holder keeps the key.
+    If the invocation was still waiting for the key, it only gives up its place as the successor.
     """
     context, store, key = end.context, end.context.store, end.spec.unique
     holder = store.unique.get(key)

@@ -84,8 +84,8 @@ def resume(context: ApplyContext, target: InvocationId, pin: Pin | None = None) 
 
     Any retry delays are skipped, and a pause that hasn't taken effect is cancelled.
 
-    ``pin`` selects a different deployment. It applies only to a paused or suspended invocation that
-    is already pinned.
+    If a paused or suspended invocation is pinned to a deployment, ``pin`` can move it to another
+    one. Otherwise, ``pin`` is ignored.
     """
     row = _find_started(context, target)
     if not isinstance(row, OperatorResult):

@@ -2,8 +2,8 @@
 
 A call that joins an existing invocation has no row in the ``invocations`` table. Instead, the
 ``joined`` table links the call's ID to the invocation. A link is valid for as long as the
-invocation exists. Timers delete stale links later, so the cost of a purge doesn't depend on the
-number of calls.
+invocation exists. A purge leaves the links for timers to delete, so that its cost doesn't depend on
+the number of calls.
 """
 
 from hashlib import blake2b
@@ -47,11 +47,8 @@ def record_call(
 ) -> None:
     """Records that a call has created or joined a shared invocation.
 
-    Duplicate detection and bulk retries rely on this information. If the call is linked to the
-    invocation in the ``joined`` table, an expiry timer is set too.
-
-    If the call has a row in the ``coalesced_inputs`` table, ``input_number`` is the row's key
-    suffix.
+    Duplicate detection and bulk retries rely on this information. ``input_number`` is the key
+    suffix of the call's row in the ``coalesced_inputs`` table, if it has one.
     """
     store, is_first = context.store, invocation == command.id
     if store.apply_version < ACCOUNTED_CALLS:
@@ -95,10 +92,10 @@ def find_joined(store: PartitionStore, call: InvocationId) -> InvocationId | Non
 
 
 def expire_call(context: ApplyContext, call: InvocationId) -> None:
-    """Handles the expiry timer of a call that joined a shared invocation.
+    """Deletes a call's link to a shared invocation, if that invocation no longer exists.
 
-    If the invocation has been deleted, removes the call's link to it. Otherwise, sets the timer
-    again.
+    Called when the link's expiry timer fires. The link must last as long as the invocation, so the
+    timer is set again if the invocation still exists.
     """
     store = context.store
     invocation = find_joined(store, call) if store.apply_version >= ACCOUNTED_CALLS else None
@@ -116,10 +113,7 @@ def expire_call(context: ApplyContext, call: InvocationId) -> None:
 
 
 def forget_unless_retained(end: Termination) -> None:
-    """Deletes the list of calls to a shared invocation when the invocation ends.
-
-    Does nothing if the invocation is retained.
-    """
+    """Deletes the list of calls to a shared invocation that ends without being retained."""
     if not end.is_retained:
         _forget(end.context, end.id, end.spec)
 
@@ -170,11 +164,7 @@ def is_superseded(store: PartitionStore, invocation: InvocationId, spec: Spec) -
 
 
 def hand_over(rerun: RerunHandover) -> None:
-    """Records a rerun in the ``calls`` table, for use by bulk retries.
-
-    If the invocation id is unchanged, records which calls the rerun will repeat. Otherwise, records
-    the rerun as the latest invocation for its unique key, if any.
-    """
+    """Records a rerun, so that bulk retries can tell which work it repeats or supersedes."""
     context, store = rerun.context, rerun.context.store
     if rerun.new_id == rerun.id:
         _record_repeated_calls(store, rerun.id, rerun.journal[rerun.command.cut :])
@@ -190,8 +180,9 @@ def _record_repeated_calls(
 ) -> None:
     """Records that a rerun will repeat the calls in the ``discarded`` journal entries.
 
-    A rerun under the same id removes these calls from the journal. Without a marker, they would
-    look like calls made before a ``continue_as_new``. Such calls are never repeated.
+    Bulk retries need to know whether a call will be made again, and the journal can't tell them.
+    Both a rerun under the same ID and ``continue_as_new`` remove calls from the journal, but only a
+    rerun repeats them.
     """
     store.calls.put(invocation, REPEATED, Mark())
     for entry in discarded:
@@ -230,10 +221,10 @@ def _expire_after(context: ApplyContext, call: InvocationId, delay_ms: int) -> N
 def _set_latest(
     context: ApplyContext, invocation: InvocationId, unique_key: bytes, is_replacing: bool
 ) -> InvocationId | None:
-    """Records ``invocation`` as the latest one for a unique key.
+    """Updates the latest invocation for a unique key, and returns the previous one, if any.
 
-    Only the ``replace`` conflict policy is tracked, so the key's entry is deleted instead if
-    ``is_replacing`` is false. Returns the previously recorded invocation, or None.
+    ``is_superseded`` needs this information only for the ``replace`` conflict policy. If
+    ``is_replacing`` is false, the key's entry is simply deleted.
     """
     joined, key = context.store.joined, _latest_key(invocation, unique_key)
     previous = joined.get(key)
@@ -245,10 +236,9 @@ def _set_latest(
 
 
 def _latest_key(invocation: InvocationId, unique_key: bytes) -> InvocationId:
-    """Hashes ``unique_key`` into a row ID for the ``joined`` table.
+    """Returns the key of the ``joined`` row that holds the latest invocation for ``unique_key``.
 
-    The row stores the latest invocation with this unique key. ``invocation`` only determines the
-    partition.
+    ``invocation`` only determines the partition.
     """
     digest = blake2b(unique_key, digest_size=INVOCATION_ID_BYTES - PARTITION_KEY_BYTES).digest()
     return InvocationId(invocation[:PARTITION_KEY_BYTES] + digest)

@@ -1,7 +1,7 @@
 """Admits calls to workflows, including reusable ones (see ``workflow_uses.py``).
 
-All workflow calls pass through this module, because reuse may have been enabled or disabled since a
-key was last used.
+Reuse can be enabled or disabled between calls, so a workflow that isn't reusable now may have keys
+that were reused earlier. All workflow calls therefore pass through this module.
 """
 
 from collections.abc import Callable

@@ -85,8 +85,11 @@ class PoolTree:
     def take_slot(self, pools: tuple[bytes, ...], queue: bytes, is_new: bool) -> bool:
         """Tries to acquire a slot in each of the pools, and returns whether it succeeded.
 
-        No slots are acquired if any pool is at its limit or on hold, or if other invocations are
-        queued ahead. An exclusive call that hasn't started also requires its object to be unlocked.
+        Fails without acquiring any slots if:
+
+        - a pool is at its limit or on hold,
+        - other invocations are queued ahead, or
+        - the invocation is a new exclusive call to a locked object.
         """
         if not self._has_slot(pools, queue, is_new, may_overtake=False):
             return False
@@ -189,7 +192,7 @@ class PoolTree:
         return position
 
     def dequeue(self, queue: bytes, line: int, position: int) -> None:
-        """Removes a waiting invocation from a queue. No slots are acquired."""
+        """Removes a waiting invocation from a queue without starting it."""
         self._take_out(queue, line, position)
         self.refresh(queue)
 
@@ -239,9 +242,9 @@ class PoolTree:
     def refresh(self, key: bytes) -> None:
         """Updates the scheduler after a change to the pool or queue ``key``.
 
-        The scheduler only finds branches that are listed in their parent's FIFOs. There is one FIFO
-        per priority and kind of work. ``key`` is added wherever it has work ready, and removed from
-        the other FIFOs. Any change propagates up the tree.
+        The scheduler only finds branches that are listed in their parent's FIFOs. This method
+        ensures that ``key`` is listed in exactly those FIFOs for which it has work ready, and
+        propagates any change up the tree.
         """
         while (parent := parent_of(key)) is not None:
             row = self._store.pools.get(key) or EMPTY
@@ -271,7 +274,7 @@ class PoolTree:
         self.refresh(pool)
 
     def forget(self, pool: bytes) -> None:
-        """Resets a pool's rate limiter and lifts any hold, provided that the pool is idle."""
+        """Resets an idle pool's rate limiter and lifts any hold. Busy pools are left unchanged."""
         row = self._store.pools.get(pool)
         if row is None or row.usage or row.waiting:
             return
@@ -316,8 +319,8 @@ class PoolTree:
     def plan_wakeups(self) -> list[int]:
         """Schedules wake-ups for pools that are rate-limited or on hold.
 
-        Only pools affected by the current log record are considered. Wake-up times are stored in
-        the ``pool_times`` table. Returns the new times, so that the caller can set timers.
+        Only pools affected by the current log record are considered. Returns the new wake-up times,
+        so that the caller can set timers.
         """
         store = self._store
         times = []
@@ -379,10 +382,10 @@ class PoolTree:
         return None
 
     def _startable(self, key: bytes, row: Pool) -> tuple[int, ...]:
-        """Returns the kinds of work that the pool or queue ``key`` could start now.
+        """Returns the numbers of the parent's FIFOs for which ``key`` could start work now.
 
-        The result is a tuple of FIFO numbers, as used by the parent. Each number encodes a priority
-        and a kind of work. If a rate limit blocks ``key``, this also requests a wake-up.
+        Each number encodes a priority and a kind of work. If a rate limit is blocking ``key``, a
+        wake-up is requested as a side effect.
         """
         if not row.lines or row.held_until_ms:
             return ()
@@ -424,7 +427,8 @@ class PoolTree:
     def _park(self, queue: bytes) -> None:
         """Stops scheduling new invocations from a queue while their object is locked.
 
-        The queue joins the object's inbox. ``unpark`` is called when the queue reaches the front.
+        The whole queue waits for the lock as one entry in the object's inbox, and is unparked when
+        that entry reaches the front.
         """
         store = self._store
         group = lock_of_queue(queue)
@@ -441,10 +445,10 @@ class PoolTree:
     # --- Turns and lines --------------------------------------------------------------------------
 
     def _rotate_branch(self, key: bytes, priority: int) -> None:
-        """Sends a branch to the back of its parent's FIFOs after starting an invocation.
+        """Lets a branch's siblings go next, after the branch has started an invocation.
 
-        Only FIFOs of the given priority are rotated. The branch stays in front if its weight allows
-        another start. The branch leaves a FIFO when no matching work is ready.
+        Once the branch has had as many starts as its weight allows, it moves to the back of its
+        parent's FIFOs for ``priority``. It also leaves any FIFO for which it has no work ready.
         """
         parent = parent_of(key)
         row = self._store.pools.get(key) or EMPTY
@@ -516,10 +520,7 @@ class PoolTree:
             pool = parent_of(pool)
 
     def _put(self, key: bytes, row: Pool) -> None:
-        """Stores the row of a pool or queue.
-
-        An idle row is deleted instead, unless a wake-up or hold is pending.
-        """
+        """Stores the row of a pool or queue, or deletes the row if it is no longer needed."""
         is_used = row.usage or row.waiting or row.lines or row.turn or row.turns
         if is_used or row.look_at_ms or row.held_until_ms:
             self._store.pools.put(key, row)
@@ -544,7 +545,7 @@ class PoolTree:
         return _with_line(row, FifoRange(number, head, tail + 1, count + 1)), tail
 
     def _remove(self, key: bytes, row: Pool, number: int, position: int) -> Pool:
-        """Removes a value from a FIFO and returns the updated row. Other values don't move."""
+        """Removes a value from a FIFO and returns the updated row. Other positions stay valid."""
         line = next(each for each in row.lines if each.number == number)
         self._store.pool_turns.delete(turn_key(key, number, position))
         head = line.head
@@ -555,7 +556,7 @@ class PoolTree:
         return _with_line(row, FifoRange(number, head, line.tail, line.count - 1))
 
     def _first(self, key: bytes, line: FifoRange) -> bytes:
-        """Returns the first value in a non-empty FIFO, without removing the value."""
+        """Peeks at the first value in a non-empty FIFO."""
         value = self._store.pool_turns.get(turn_key(key, line.number, line.head))
         invariant(value is not None, "the head of a line has a value", key=key)
         assert value is not None
@@ -577,10 +578,7 @@ def _is_free(store: PartitionStore, lock: bytes | None) -> bool:
 
 
 def _held(row: Pool) -> tuple[int, ...]:
-    """Returns the FIFOs in which a branch is waiting, as sorted FIFO numbers.
-
-    ``row`` describes the branch. The FIFOs belong to the branch's parent.
-    """
+    """Returns the sorted numbers of the parent's FIFOs in which a branch is waiting."""
     if not row.turns:
         return (PRIORITY_DEFAULT,) if row.turn else ()
     numbers = [number for number, _ in row.turns]

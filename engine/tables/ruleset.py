@@ -59,8 +59,8 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True, tag="rule"):
 class Membership(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="membership"):
     """A rule that makes matching handlers members of a shared pool.
 
-    The state machine doesn't use this row to find a call's pools, because each call already lists
-    them. The row supplies the pool's rank, and is included in snapshots.
+    Calls arrive with their pools already listed, so the state machine only needs the pool's rank
+    from this row. The rest is stored so that snapshots include it.
     """
 
     # A pattern such as ``Agent/*``.
@@ -200,10 +200,10 @@ def memberships_in(rows: dict[str, RuleRow]) -> dict[str, Membership]:
 def ranks_in(
     rules: Iterable[tuple[str, Rule]], memberships: Iterable[Membership]
 ) -> dict[str, int]:
-    """Returns the ranks of the shared pools.
+    """Returns the ranks of the shared pools, keyed by root pool (such as ``@openai``).
 
-    An invocation acquires its slots in rank order. The result is keyed by root pool, such as
-    ``@openai``. Pools without a rank are omitted.
+    Invocations acquire their slots in rank order to avoid deadlocks. Pools without a rank are
+    omitted.
     """
     ranks = [(pattern, rule.rank) for pattern, rule in rules]
     ranks += [(each.pool, each.rank) for each in memberships]
