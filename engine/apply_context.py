@@ -128,10 +128,7 @@ class ApplyContext:
     def set_timer(
         self, fire_at_ms: int, kind: TimerKind, target: InvocationId, spec: Spec, number: int = 0
     ) -> None:
-        """Stores a timer that will start, wake or cancel the invocation ``target``.
-
-        A ``SetTimer`` action tells the leader about the new deadline.
-        """
+        """Sets a timer that will start, wake or cancel the invocation ``target``."""
         timers = self.store.timers
         key = timers.key_of(min(fire_at_ms, TIME_MS_MAX), kind, target, spec, number)
         timers.put(key, spec.accepted_lsn)
@@ -140,20 +137,19 @@ class ApplyContext:
     def set_shared_timer(
         self, fire_at_ms: int, kind: TimerKind, target: InvocationId, lsn: int, number: int = 0
     ) -> None:
-        """Stores a housekeeping timer, such as a retention expiry or a pool's wake-up time.
+        """Sets a housekeeping timer, such as a retention expiry or a pool's wake-up time.
 
-        A ``SetTimer`` action tells the leader about the new deadline. Unlike ``set_timer``, this
-        method never uses a per-handler timer queue.
+        Unlike ``set_timer``, this always uses a queue that is shared by all handlers.
         """
         key = timer_key(min(fire_at_ms, TIME_MS_MAX), kind, target, number)
         timers_of(self.store, kind).put(key, lsn)
         self.actions.append(SetTimer(key))
 
     def object(self, service: str, key: str) -> bytes:
-        """Returns an object's "group": the prefix of its rows in the state and lock tables.
+        """Returns an object's *group*, the prefix of its rows in the state and lock tables.
 
-        An overlong prefix is hashed. In that case, ``service`` and ``key`` are saved in the
-        ``names`` table for later lookup.
+        If the prefix is too long, it is hashed, and ``service`` and ``key`` are saved in the
+        ``names`` table so that they can still be recovered.
         """
         group = object_group(service, key)
         if is_hashed_group(group):
@@ -171,17 +167,17 @@ class ApplyContext:
         return self.object(filed_service(spec.target.service, spec.flow), spec.target.key)
 
     def take_lock(self, spec: Spec, holder: InvocationId) -> None:
-        """Gives an object's lock to the starting invocation ``holder``. The lock must be free."""
+        """Locks the target object on behalf of ``holder``. The lock must be free."""
         group = self.object_of(spec)
         lock = self.store.locks.get(group)
         head, tail = (lock.head, lock.tail) if lock is not None else (0, 0)
         self.store.locks.put(group, Lock(holder, self.now_ms, head, tail))
 
     def pool_tree(self) -> PoolTree:
-        """Returns the partition's pool scheduler, which is created on first use.
+        """Returns the partition's pool scheduler, creating it on first use.
 
-        Calling this method also triggers a scheduling pass: after the current record is applied,
-        the state machine starts any eligible queued invocations.
+        Calling this also makes the state machine start any eligible queued invocations at the end
+        of the current log record.
         """
         if self.pools is None:
             self.pools = PoolTree(self.store, self.now_ms)
@@ -206,11 +202,11 @@ class ApplyContext:
             self.send_by_key(home_key(pool), ReleaseSlot(target, ticket.number, pool))
 
     def forget_names(self) -> None:
-        """Deletes unused rows from the ``names`` table.
+        """Deletes unused rows from the ``names`` table, so that it doesn't grow forever.
 
-        The table maps each hashed prefix to an object's service name and key, and would otherwise
-        grow forever. A row is unused once its object has no lock, state or promises. Only objects
-        accessed by the current log record are checked.
+        Each row maps a hashed prefix to an object's service name and key, and is unused once the
+        object has no lock, state or promises. Only objects accessed by the current log record are
+        checked.
         """
         store = self.store
         for group in self.hashed_groups:

@@ -1,8 +1,10 @@
 """Calls hooks when an invocation ends, is paused or keeps failing.
 
-Applying a single log record produces both the event and the calls to its hooks. Each event
-therefore starts exactly one invocation per hook, even after a crash. Invocations caused by a hook
-emit no events, because a failing hook would otherwise call itself forever.
+The calls are created atomically with the event, by the same log record, so each event starts
+exactly one invocation per hook, even after a crash.
+
+Invocations caused by a hook emit no events, because a failing hook would otherwise call itself
+forever.
 """
 
 import hashlib
@@ -66,7 +68,10 @@ def on_ended(
     result: Result,
     outcome: InvocationOutcome,
 ) -> None:
-    """Calls hooks for an invocation that has ended. Its journal must still exist."""
+    """Calls hooks for an invocation that has ended.
+
+    Call this before deleting the journal, because an event can include the invocation's input.
+    """
     if isinstance(result, Success):
         _call_hooks(context, invocation, spec, COMPLETED, None, result.value)
     else:

@@ -92,10 +92,9 @@ def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Reje
 
 
 def _find_rejection(context: ApplyContext, command: Invoke) -> Rejected | None:
-    """Checks whether a client's call would have to wait in a full queue.
+    """Rejects a client's call if it would have to wait in a full queue. Returns None otherwise.
 
-    If so, emits a ``CallRejected`` action and returns the rejection. Otherwise, returns None. Calls
-    from handlers are never rejected, because a handler can't undo its earlier work.
+    Calls from handlers are never rejected, because a handler can't undo its earlier work.
     """
     flow = command.flow
     if (
@@ -178,10 +177,10 @@ def start(
     has_attachers: bool,
     before: Status | None,
 ) -> None:
-    """Starts an invocation once the key's lock and the scope's slots have been acquired.
+    """Starts an invocation that already holds any lock and scope slots that it needs.
 
-    A member of shared pools stays pending until each pool has granted a slot too. In that case,
-    this only sends the first slot request.
+    If the invocation uses shared pools, this only requests a slot from the first one. The
+    invocation then stays pending until every pool has granted a slot.
     """
     if spec.flow is not None and spec.flow.pools:
         context.store.invocations.put(target, Inboxed(spec, has_attachers, 0, context.now_ms))
@@ -214,9 +213,10 @@ def add_early_notification(
     entry: tuple[int, bytes],
     key: tuple[bytes, bool],
 ) -> None:
-    """Records a signal or a result for an invocation that hasn't started.
+    """Records a signal or a result in the journal of an invocation that hasn't started.
 
-    ``entry`` and ``key`` are passed to ``JournalWriter.notify``, which writes to the journal.
+    The notification is kept because its sender can't know when the invocation will start. See
+    ``JournalWriter.notify`` for ``entry`` and ``key``.
     """
     spec = row.spec
     journal = JournalWriter(
@@ -286,12 +286,10 @@ def _handle_existing(context: ApplyContext, command: Invoke, known: Invocation) 
 def _rerun_to_attach_to(
     store: PartitionStore, command: Invoke, known: Invocation
 ) -> InvocationId | None:
-    """Finds the rerun whose result a duplicate call should receive.
+    """Returns the rerun of ``known`` whose result a duplicate call should receive, or None.
 
-    Returns the latest rerun of ``known`` if ``known`` failed and the call also comes from a rerun.
-    Returns None otherwise, or if ``known`` has no rerun.
-
-    Without this, every rerun of a caller with a fixed idempotency key would get the same failure.
+    A caller with a fixed idempotency key would get the same failure each time it was rerun. To
+    avoid this, if ``known`` failed, a call from a rerun attaches to the latest rerun of ``known``.
     """
     latest, row = None, known
     while command.source.lineage and isinstance(row, Completed) and not row.is_success:

@@ -23,11 +23,7 @@ def record_in_history(
     journal: JournalWriter,
     effect: RecordAttempt | RecordRetry,
 ) -> None:
-    """Updates the attempt history of a step or handler.
-
-    ``effect`` holds either an attempt or a retry's start time. Nothing is recorded if the
-    partition's apply version predates attempt histories.
-    """
+    """Records an attempt, or the start time of a retry, in a step's or handler's history."""
     if context.store.apply_version < ATTEMPT_HISTORIES:
         return
     if isinstance(effect, RecordAttempt):
@@ -39,7 +35,10 @@ def record_in_history(
 def _record_attempt(
     context: ApplyContext, target: InvocationId, journal: JournalWriter, effect: RecordAttempt
 ) -> None:
-    """Appends an attempt to its history, evicting the second oldest if the history is full."""
+    """Appends an attempt to its history.
+
+    If the history is full, the first attempt and the most recent ones are kept.
+    """
     history = context.store.attempt_histories.get(target, index_suffix(effect.completion))
     attempts = list(history.attempts) if history is not None else []
     # The reporter may have skipped some attempts, or have started counting again.

@@ -26,7 +26,8 @@ def continue_as_new(
     """Starts the next run on the latest deployment, with ``value`` as the run's input.
 
     If the current run began with a cancel signal and never consumed it, the invocation ends as
-    cancelled instead.
+    cancelled instead. This stops a handler that never waits from looping forever without noticing
+    the cancellation.
     """
     spec = row.spec
     journal = [entry for _, entry in context.store.journal.scan(target)]

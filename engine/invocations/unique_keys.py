@@ -1,8 +1,7 @@
 """Admits calls that have a unique key.
 
-Only one invocation per key may run at a time, and is called the key's *holder*. If a key is taken,
-a new call either joins or replaces the holder. ``key_holders.py`` passes the key on when the holder
-ends.
+For each key, only one invocation, the key's *holder*, may run at a time. If a key is taken, a new
+call either joins or replaces the holder. ``key_holders.py`` passes the key on when the holder ends.
 
 As with debounced and batched calls, each caller attaches to the shared invocation and can detach
 again (see ``coalesced_callers.py``).
@@ -72,11 +71,14 @@ def accept_unique_call(
 def _resolve_conflict(
     context: ApplyContext, command: Invoke, options: CoalescingOptions, holder: KeyHolder
 ) -> InvocationId:
-    """Chooses the invocation for a call whose unique key is taken.
+    """Chooses or creates the invocation for a call whose unique key is taken, and returns its id.
 
-    If possible, the call joins the key's holder or its waiting successor. Otherwise, a new
-    invocation is created, to start when the holder ends. The ``replace`` conflict policy also
-    cancels the earlier invocations. Returns the chosen invocation's id.
+    A *successor* is an invocation that starts when the key's holder ends.
+
+    - With ``JOIN``, the call joins the successor if there is one, or else the holder. Rather than
+      join a holder that is being cancelled, it becomes the successor.
+    - With ``REPLACE``, the call cancels the holder and any successor, and becomes the successor.
+    - Under either policy, a call from the holder itself joins or becomes the successor.
     """
     store = context.store
     # A holder that sends its own successor doesn't join or cancel itself, or replace a newer call.

@@ -4,8 +4,8 @@ State and promises are stored for as long as the workflow itself. Before a rerun
 back to the rerun's starting point.
 
 A first run starts without state, so its writes can be undone from the journal alone. After
-``continue_as_new``, a run may overwrite values that aren't in the journal. Those values are saved
-before they change.
+``continue_as_new``, a run inherits state that can't be rebuilt from its journal, so each inherited
+value is saved before it first changes.
 
 Virtual objects are never rolled back, because later invocations have already seen the state.
 """
@@ -38,10 +38,10 @@ _PROMISE_COMMANDS = (T.GET_PROMISE_COMMAND, T.PEEK_PROMISE_COMMAND, T.COMPLETE_P
 def save_initial_values(
     store: PartitionStore, target: InvocationId, group: bytes, keys: Iterable[bytes]
 ) -> None:
-    """Saves the current values of state keys in case a rerun needs to roll back.
+    """Saves the state values that a run inherited, so that a rerun can restore them.
 
-    Call this before the workflow changes the keys. Each key is saved only once, so the saved value
-    dates from the last ``continue_as_new``.
+    Call this before the workflow changes ``keys``. A key is saved only on its first change since
+    the last ``continue_as_new``.
     """
     for key in keys:
         if store.initial_state.get(target, state_suffix(key)) is None:
@@ -73,10 +73,13 @@ def roll_back(rerun: RerunHandover) -> None:
 
 
 def drop_unless_retained(end: Termination) -> None:
-    """Deletes a workflow's state and promises when the workflow ends.
+    """Deletes a workflow's state and promises when it ends, unless the workflow is retained.
 
-    Does nothing if the workflow is retained, or was still awaiting admission to a pool. If a
-    non-reusable workflow is removed before starting, its promises are kept for the next start.
+    They are also kept in two other cases:
+
+    - A reusable workflow was still awaiting admission to a pool, so they belong to the previous
+      workflow with the same key.
+    - A non-reusable workflow was removed before it started. The next start inherits its promises.
     """
     context, target = end.context, end.spec.target
     if end.is_retained or target.kind != HandlerKind.WORKFLOW_RUN:
@@ -153,11 +156,12 @@ def roll_back_state(
 def roll_back_promises(
     context: ApplyContext, group: bytes, journal: list[Entry], cut: int, continued_lsn: int
 ) -> None:
-    """Resets the promises used in the discarded part of a journal.
+    """Resets the promises used in ``journal[cut:]``, the entries that a rerun discards.
 
-    A rerun discards ``journal[cut:]``. A promise keeps its result if an earlier entry also used the
-    promise. A peek that found no result doesn't count as a use. Promises completed before the last
-    ``continue_as_new`` belong to earlier runs, and are kept too.
+    A promise keeps its result if either of these is true:
+
+    - An entry before ``cut`` also used it. A peek that found no result doesn't count.
+    - It was completed before the last ``continue_as_new``, and so belongs to an earlier run.
     """
     is_kept: dict[str, bool] = {}
     for index, entry in enumerate(journal):

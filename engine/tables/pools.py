@@ -159,10 +159,10 @@ def path_of(pool: str) -> tuple[bytes, ...]:
 
 
 def innermost_pools(flow: FlowControl) -> tuple[str, ...]:
-    """Returns the names of the pools that an invocation belongs to directly.
+    """Returns the names of an invocation's pools, excluding their ancestors.
 
-    If the invocation has a scope, the first name is ``scope`` or ``scope/limit_key``. The shared
-    pools follow. Ancestor pools are left out.
+    If the invocation has a scope, ``scope`` or ``scope/limit_key`` comes first, followed by any
+    shared pools.
     """
     return (pools_of(flow)[-1].decode(), *flow.pools) if flow.scope else flow.pools
 
@@ -211,10 +211,10 @@ def queue_of(flow: FlowControl, target: Target) -> bytes:
 
 
 def line_of(flow: FlowControl, is_new: bool) -> int:
-    """Selects the FIFO (*line*) for a waiting invocation, and returns the FIFO's number.
+    """Returns the number of the FIFO (*line*) in which an invocation waits.
 
-    A queue has two FIFOs per priority: an even-numbered one for resuming invocations, and an
-    odd-numbered one for new invocations.
+    Rate limits don't apply to resuming invocations, so a queue has two FIFOs per priority: an
+    even-numbered one for resuming invocations, and an odd-numbered one for new ones.
     """
     return 2 * flow.priority + is_new
 
@@ -222,7 +222,8 @@ def line_of(flow: FlowControl, is_new: bool) -> int:
 def queue_and_line_of(row: Inboxed | Queued) -> tuple[bytes, int]:
     """Returns ``(queue key, FIFO number)`` for a scoped invocation that is waiting for a slot.
 
-    Rate-limited retries use the service's retry queue, where they count as new invocations.
+    Retries count towards a rate limit just as new calls do. Rate-limited retries wait in a separate
+    queue that takes turns with the others, so that neither retries nor new calls starve.
     """
     flow, target = row.spec.flow, row.spec.target
     assert flow is not None
@@ -272,10 +273,7 @@ def pool_of_queue(key: bytes) -> bytes:
 
 
 def lock_of_queue(key: bytes) -> bytes | None:
-    """Returns the key of the lock needed by a queue of exclusive calls.
-
-    Returns None for any other kind of queue.
-    """
+    """Returns the key of the lock that a queue's calls must acquire, or None if there is none."""
     name = key.partition(_QUEUE_MARK)[2]
     return name if b"\0" in name else None
 

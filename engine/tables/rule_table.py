@@ -41,7 +41,7 @@ class RuleTable:
         self._replace(rows, list(rows.values()))
 
     def clear(self) -> None:
-        """Clears the cache before the tables are replaced."""
+        """Clears the cache without changing the stored rules."""
         self.rows: dict[str, RuleRow] = {}
         # 0 if the partition hasn't adopted any rules.
         self.version = 0

@@ -151,10 +151,7 @@ SCHEDULE_COUNTER = b"schedules"
 
 
 def schedule_key(name: str) -> bytes:
-    """Returns a schedule's table key.
-
-    The ``schedule_runs`` table uses this key as a prefix.
-    """
+    """Returns a schedule's table key, which also prefixes its rows in ``schedule_runs``."""
     return name.encode() + b"\0"
 
 
@@ -192,8 +189,7 @@ def schedule_address(name: str) -> InvocationId:
 def is_schedule_address(address: InvocationId) -> bool:
     """Returns whether a call's return address refers to a schedule rather than an invocation.
 
-    Any address longer than an invocation id passes this check, including the address of a source
-    partition.
+    This only checks the length, so it also returns True for the address of a source partition.
     """
     return len(address) > INVOCATION_ID_BYTES
 
