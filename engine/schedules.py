@@ -124,8 +124,8 @@ def put_schedule(context: ApplyContext, command: PutSchedule) -> OperatorResult:
 def remove_schedule(context: ApplyContext, command: RemoveSchedule) -> OperatorResult:
     """Deletes a schedule, along with its queued runs and history.
 
-    Active runs continue. A removal that comes from code is ignored if an operator defined the
-    schedule.
+    Active runs continue. If an operator has defined the schedule, removing its declaration from the
+    code doesn't delete it.
     """
     store, key = context.store, schedule_key(command.name)
     row = store.schedules.get(key)
@@ -312,7 +312,7 @@ class Runs:
         self._set_times(until_ms, 0, 0 if row.paused_at_ms else max(now_ms, 1), "")
 
     def set_plan(self, plan: SchedulePlan) -> None:
-        """Stores a plan's next run time, and marks the plan's runs as having happened.
+        """Stores a plan's next run time, and records its runs so that they aren't repeated.
 
         If the schedule has been paused in the meantime, it gets no next run time.
         """
@@ -323,11 +323,10 @@ class Runs:
         self._row = msgspec.structs.replace(self._row, ran=ran)
 
     def _spans(self, plan: SchedulePlan) -> tuple[tuple[int, int], ...]:
-        """Returns the time ranges whose runs have already happened, including those in ``plan``.
+        """Returns ``Schedule.ran``, extended to cover the runs in ``plan``.
 
-        The result is the new value of ``Schedule.ran``. If there are too many ranges, the earliest
-        is dropped. Ranges never expire by age, because a fast clock would make recent ones look
-        old.
+        Only the latest ``SCHEDULE_SPANS_MAX`` spans are kept. They don't expire by age: a leader
+        with a fast clock would discard recent spans, and their runs could then be repeated.
         """
         spans, until_ms = list(self._row.ran), self._row.planned_until_ms
         times = [run.planned_ms for run in plan.runs if run.call is not None or run.reason]
@@ -506,10 +505,9 @@ class Runs:
         self._context.send(call.id, call)
 
     def _note_unique_key(self, planned_ms: int, call: Invoke) -> bytes:
-        """Returns the unique key of ``call``, or empty bytes if the call has none.
+        """Marks any runs that ``call`` will replace as ``CANCELING``, and returns its unique key.
 
-        Calls with the same unique key conflict. Under the ``REPLACE`` conflict policy, this also
-        marks the earlier active runs with that key as ``CANCELING``.
+        Returns empty bytes if the call has no unique key.
         """
         options, version = call.coalescing, self._context.store.apply_version
         if options is None or not options.on_conflict or version < TRIGGER_OPTIONS:

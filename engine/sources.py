@@ -45,9 +45,9 @@ def apply_command(context: ApplyContext, command: SourceCommand) -> Ingested | O
 def ingest(context: ApplyContext, command: Ingest) -> Ingested:
     """Starts invocations for a batch of source records, and advances the read position.
 
-    The batch's parked records are stored too. Returns whether the batch was accepted. A batch is
-    rejected if the subscription has been changed, removed, paused or stopped, or if the read
-    position has moved since the batch was read.
+    Returns whether the batch was accepted. To avoid ingesting a record twice, the batch is rejected
+    if the position has moved since it was read. It is also rejected if the subscription has been
+    changed, removed, paused or stopped.
     """
     key, store = source_partition_key(command.subscription, command.part), context.store
     subscription = store.ruleset.subscriptions.get(command.subscription)
@@ -86,8 +86,8 @@ def ingest(context: ApplyContext, command: Ingest) -> Ingested:
 def _count_samples(command: Ingest, era: int) -> int:
     """Counts the backpressure samples among a batch's calls.
 
-    ``era`` is a number that increases whenever ``forget_samples`` resets the count of unfinished
-    samples. Samples from an earlier era are ignored.
+    Samples from an earlier ``era`` are left out. ``end_sample`` ignores them, so they would never
+    be subtracted from the count.
     """
     return sum(call.sink is not None and call.sink.completion_id == era for call in command.calls)
 
@@ -95,8 +95,7 @@ def _count_samples(command: Ingest, era: int) -> int:
 def is_stopped(row: SourcePartition, subscription: Subscription) -> bool:
     """Returns whether reading from a source partition has been stopped.
 
-    A stop applies to only one version of the subscription. Changing the subscription lifts the
-    stop.
+    A stop lasts until the subscription is next changed.
     """
     return row.stop_version == subscription.version
 
@@ -127,10 +126,10 @@ def release_parked(context: ApplyContext, command: ReleaseParked) -> OperatorRes
 
 
 def on_subscriptions_changed(context: ApplyContext, before: dict[str, Subscription]) -> None:
-    """Cleans up after subscriptions that were removed or recreated.
+    """Deletes the read positions and parked records of removed or recreated subscriptions.
 
-    Their read positions and parked records are deleted. ``before`` holds the subscriptions from the
-    previous cluster rules. The leader is notified even if nothing is deleted.
+    ``before`` holds the previous subscriptions. The leader is notified of every change, even if
+    nothing is deleted.
     """
     now = context.store.ruleset.subscriptions
     for id, known in before.items():
@@ -168,11 +167,10 @@ def sample_sink(subscription: str, source_partition: str, created: int, era: int
 
 
 def end_sample(context: ApplyContext, sink: CallerSink) -> None:
-    """Records that a sampled invocation has ended.
+    """Records that a sampled invocation has ended, so that the leader can read more records.
 
-    Decrements the source partition's count of unfinished samples, and notifies the leader. Does
-    nothing if the count has been reset since the invocation started, or if the subscription has
-    been removed or recreated.
+    Does nothing if the sample is no longer counted, because the count has been reset or the
+    subscription has been removed or recreated.
     """
     key, store = split_source_partition_address(sink.caller), context.store
     row = store.sources.get(key)

@@ -1,8 +1,8 @@
 """Keeps awakeables working across reruns.
 
-An awakeable's ID names the invocation that created the awakeable. A rerun doesn't repeat the step
-that handed out this ID, so the result is still addressed to the original invocation. When the
-result arrives, the original may have failed, and a rerun may be running as a separate invocation.
+An awakeable's ID names the invocation that created it. A rerun doesn't repeat the step that handed
+out this ID, so the result is still addressed to the original invocation. This module forwards such
+results to existing reruns, and saves them for future ones if the original has ended.
 """
 
 import msgspec
@@ -27,10 +27,9 @@ from perdure.proto.runs import Run
 
 
 def reruns_awaiting(store: PartitionStore, signal: Signal) -> list[InvocationId]:
-    """Returns the reruns to which an awakeable's result must be forwarded.
+    """Returns the reruns that have inherited awakeables from the target of ``signal``.
 
-    These reruns have inherited awakeables from the signal's target. The list is empty if ``signal``
-    isn't the result of an awakeable.
+    An awakeable's result must be forwarded to them. For any other signal, the list is empty.
     """
     if signal.index is None or signal.index < FIRST_AWAKEABLE:
         return []
@@ -40,7 +39,8 @@ def reruns_awaiting(store: PartitionStore, signal: Signal) -> list[InvocationId]
 def keep_late(context: ApplyContext, target: InvocationId, row: Completed, signal: Signal) -> None:
     """Saves an awakeable's result for a future rerun of a completed invocation.
 
-    Only the first result for each awakeable is stored, and only if the journal still exists.
+    The first result for each awakeable wins. If the journal is gone, the invocation can't be rerun,
+    so nothing is saved.
     """
     store = context.store
     if signal.index is None or signal.index < FIRST_AWAKEABLE or store.apply_version < LIFECYCLE:

@@ -34,8 +34,8 @@ def encode_completion(sink: CallerSink, result: Result, outcome: int = 0) -> Com
 def send_result(end: Termination) -> None:
     """Sends an invocation's result to hooks and to all waiting handlers and clients.
 
-    Hooks aren't called for a rejected or erased invocation. This also deletes the invocation's rows
-    from the ``attachers`` table.
+    Hooks aren't called for a rejected or erased invocation, which is treated as if it had never
+    existed.
     """
     context, spec, result = end.context, end.spec, end.result
     # Rejected and erased invocations are hidden from hooks, history and traces.
@@ -55,10 +55,9 @@ def send_result(end: Termination) -> None:
 
 
 def keep_if_waiting(rerun: RerunHandover) -> None:
-    """Decides whether a rerun inherits the original caller and idempotency key.
+    """Clears a rerun's caller and idempotency key if the original invocation has completed.
 
-    Both are kept if the invocation is unfinished, because the caller is still waiting. Both are
-    cleared if the invocation has completed.
+    Otherwise, the caller is still waiting for a result, so the rerun inherits both.
     """
     if isinstance(rerun.row, Completed):
         rerun.set_spec(sink=None, idempotency_key=None)

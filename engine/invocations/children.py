@@ -58,10 +58,7 @@ def callees(entries: Iterable[Entry]) -> dict[int, InvocationId]:
 
 
 def unfinished_cancelled_calls(store: PartitionStore, target: InvocationId) -> tuple[int, ...]:
-    """Finds a run's cancelled calls that haven't finished yet.
-
-    Returns the completion ids under which their results will arrive.
-    """
+    """Returns the completion ids of a run's cancelled calls that are still awaiting results."""
     journal = [entry for _, entry in store.journal.scan(target)]
     signals = (
         pb.SendSignalCommandMessage.FromString(entry.payload)
@@ -88,10 +85,10 @@ def unfinished_cancelled_calls(store: PartitionStore, target: InvocationId) -> t
 
 
 def first_own_lsn(spec: Spec) -> int:
-    """Returns the starting LSN of the oldest run whose calls belong to the current run.
+    """Returns the LSN from which an invocation's calls belong to its current run.
 
-    This is normally the current run's own ``spec.accepted_lsn``. The LSN is lower for a rerun that
-    has inherited calls from earlier runs.
+    This is normally the LSN at which the run was accepted. A rerun that has inherited calls uses
+    the LSN of the oldest run that it inherited from.
     """
     adopted = spec.prefix.adopted if spec.prefix is not None else ()
     return adopted[0][0] if adopted else spec.accepted_lsn
@@ -121,12 +118,10 @@ def detach(handover: ContinueHandover) -> None:
 
 
 def keep_or_cancel(rerun: RerunHandover) -> None:
-    """Transfers an invocation's children to its rerun, or cancels them.
+    """Transfers an unfinished invocation's children to its rerun, or cancels them.
 
-    The rerun inherits the children of the retained calls. The discarded calls will be repeated, so
-    their children are cancelled where necessary to avoid duplicates.
-
-    The children of a completed invocation are left alone.
+    The rerun inherits the children of the retained calls. The child of a discarded call is
+    cancelled if repeating the call would start a duplicate.
     """
     old = rerun.row.spec
     if rerun.attaches_to_workflows:
@@ -150,9 +145,9 @@ def keep_or_cancel(rerun: RerunHandover) -> None:
 def _child_to_repeat(entry: Entry) -> InvocationId | None:
     """Returns the child to cancel when a rerun discards ``entry``, or None.
 
-    A child is cancelled only if repeating the call would start a duplicate. This doesn't apply to
-    workflows, shared invocations or calls with an idempotency key. In those cases, the repeated
-    call can attach to the existing child.
+    A child is cancelled only if repeating the call would start a duplicate. Workflows, shared
+    invocations and calls with an idempotency key are exempt, because the repeated call can
+    attach to them.
     """
     if entry.call is None or handler_kind(entry.call.kind) == HandlerKind.WORKFLOW_RUN:
         return None

@@ -86,10 +86,7 @@ def join_inputs(context: ApplyContext, shared: InvocationId) -> None:
 
 
 def forget_group(context: ApplyContext, shared: InvocationId, row: Scheduled) -> None:
-    """Closes a shared invocation to new calls when it starts or is cancelled.
-
-    This deletes the group's row and, for a batch, the inputs of the individual calls.
-    """
+    """Closes a shared invocation to new calls when it starts or is cancelled."""
     context.store.coalescing_groups.delete(row.group)
     context.store.coalesced_inputs.clear(shared)
 
@@ -216,14 +213,13 @@ def _merge_options(
 
 
 def add_caller(context: ApplyContext, shared: InvocationId, sink: CallerSink | None) -> bytes:
-    """Registers a caller with a shared invocation.
+    """Registers a caller with a shared invocation, and returns its key suffix in ``attachers``.
 
-    The caller gets a row in the ``attachers`` table, and the row's key suffix is returned. ``sink``
-    is the reply address, or None for a client. Calls from handlers get separate rows, because they
-    can be withdrawn. Calls from clients can't be withdrawn, and share one row.
+    ``sink`` is the reply address, or None for a client. Each call from a handler gets its own row
+    so that it can be withdrawn. Calls from clients can't be withdrawn, so they share one row.
 
-    A subscription uses one reply address for several calls, and expects one completion per call. If
-    the address is already registered, the new call is therefore reported as complete immediately.
+    A subscription reuses its reply address and expects one completion per call, but a row produces
+    only one. Its later calls are therefore reported as complete immediately.
     """
     if sink is None:
         sink = CallerSink(shared, 0, 0, MessageType.CALL_INVOCATION_ID_COMPLETION)
@@ -284,7 +280,10 @@ def _record_spans(
 
 
 def _item(command: Invoke, options: CoalescingOptions) -> bytes:
-    """Returns the JSON that a call adds to its batch. The leader has validated the input."""
+    """Returns the JSON that a call adds to its batch.
+
+    The input doesn't need to be parsed, because the leader has already validated it.
+    """
     body = pb.InputCommandMessage.FromString(command.input).value.content
     return body.strip()[1:-1].strip() if options.takes_lists else body or b"null"
 

@@ -309,10 +309,9 @@ def update_indexes(
     after: Status | None,
     session: int = 0,
 ) -> None:
-    """Updates the secondary indexes when an invocation is created, changes status or is deleted.
+    """Updates the secondary indexes when an invocation's status changes.
 
-    The indexes are ``statuses``, ``targets``, ``labels`` and ``invoked``. ``before`` is the old
-    status, or None on creation. ``after`` is the new status, or None on deletion.
+    ``before`` is None for a new invocation, and ``after`` is None for a deleted one.
     """
     # This must come first, because ``invoked.remove`` reads the old row in ``statuses``.
     if store.apply_version >= INVOKED_INDEX:

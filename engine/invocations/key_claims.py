@@ -53,11 +53,10 @@ def apply_claim(context: ApplyContext, command: ClaimKey) -> Accepted | Existing
 
 
 def on_call_timer(context: ApplyContext, id: InvocationId) -> None:
-    """Handles the expiry timer (``FORGET_CALL``) of a call's deduplication data.
+    """Handles the ``FORGET_CALL`` timer of a claim, or of a call that joined a shared invocation.
 
-    If ``id`` identifies a claim, this asks the call's partition whether the call still exists, and
-    sets the timer again. Otherwise, ``id`` identifies a call that joined a shared invocation. The
-    ``expire_call`` function handles that case.
+    A claim must last as long as its call, so it doesn't simply expire. Instead, the call's
+    partition is polled, and releases the claim once the call is gone.
     """
     claim = context.store.calls.get(id, CLAIM)
     if isinstance(claim, KeyClaim):

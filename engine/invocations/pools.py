@@ -61,10 +61,7 @@ def back_off(
     progress: Progress,
     effect: BackOff,
 ) -> None:
-    """Marks an invocation as queued until its next retry is due.
-
-    Sets a retry timer and releases the invocation's slots.
-    """
+    """Queues an invocation until its next retry is due, freeing its slots for others."""
     store, retry_at_ms = context.store, effect.retry_at_ms
     needs_start = (
         effect.needs_start
@@ -109,8 +106,8 @@ def resume_cancelled(context: ApplyContext, target: InvocationId, row: Queued) -
 def leave_queue(context: ApplyContext, target: InvocationId, row: Inboxed | Queued) -> bool:
     """Removes an invocation from its pool queue, or cancels its retry timer.
 
-    Releases any slots acquired so far, and returns True. If the invocation is only waiting in an
-    object's inbox, does nothing and returns False.
+    Any slots acquired so far are released. Returns False if there was nothing to do because the
+    invocation is only waiting in an object's inbox.
     """
     flow = row.spec.flow
     assert flow is not None
@@ -146,11 +143,7 @@ def plan_wakeups(context: ApplyContext, tree: PoolTree) -> None:
 def take_granted(
     context: ApplyContext, target: InvocationId, row: Inboxed | Queued, ticket: PoolTicket
 ) -> None:
-    """Handles a shared pool's grant of a slot to a waiting invocation.
-
-    If the invocation needs a slot in another shared pool, that slot is requested next. Otherwise,
-    the invocation runs.
-    """
+    """Runs an invocation that has been granted a shared pool's slot, or requests its next slot."""
     if request_next_slot(context, target, row.spec, ticket, is_new=isinstance(row, Inboxed)):
         return
     if isinstance(row, Inboxed):
@@ -173,16 +166,16 @@ def wake_rate_limited(context: ApplyContext, at_ms: int) -> None:
 def scan_later(context: ApplyContext) -> None:
     """Asks the leader to scan all pools for invocations that can now start.
 
-    The request is also stored in the ``sequences`` table until the scan finishes.
+    The request is stored until the scan finishes, so that it survives a change of leader.
     """
     context.store.sequences.put(POOLS_TO_SCAN, context.lsn)
     context.actions.append(ScanPools())
 
 
 def on_rules_changed(context: ApplyContext) -> None:
-    """Schedules a scan of all pools after the cluster rules change.
+    """Schedules a scan of all pools, since the new cluster rules may let more invocations start.
 
-    Running invocations are unaffected.
+    Running invocations are unaffected, even if a limit was lowered.
     """
     if context.store.pools.scan(b"", 1):
         scan_later(context)
@@ -202,7 +195,7 @@ def pools_with_waiting(store: PartitionStore, lower: bytes) -> tuple[tuple[bytes
 def refresh_pools(context: ApplyContext, command: RefreshPools) -> None:
     """Re-evaluates a batch of pools against the current cluster rules.
 
-    The last batch of a scan also deletes the stored scan request.
+    The last batch marks the scan as finished.
     """
     store, tree = context.store, context.pool_tree()
     for pool in command.pools:

@@ -62,7 +62,7 @@ def latest_key(key_id: InvocationId) -> bytes:
 def pending_key(key_id: InvocationId) -> bytes:
     """Returns the table key under which a reusable workflow's reservation is stored.
 
-    The reservation exists while the starting call is awaiting admission to a shared pool, because
-    the pool may reject the call.
+    Reusing a workflow key deletes the previous workflow's state. A call that a shared pool may
+    still reject therefore only reserves the key until it is admitted.
     """
     return key_id + b"p"
