@@ -36,9 +36,9 @@ def state_entries(store: PartitionStore, group: bytes) -> list[StateEntry]:
 def first_state_entries(
     store: PartitionStore, group: bytes, bytes_max: int
 ) -> tuple[list[StateEntry], bool]:
-    """Returns an object's state entries sorted by key, and whether the list is complete.
+    """Reads up to roughly ``bytes_max`` bytes of an object's state.
 
-    Reading stops after roughly ``bytes_max`` bytes.
+    Returns ``(entries, is_complete)``, with the entries sorted by key.
     """
     rows, is_complete = store.state.scan_first(group, bytes_max)
     return _by_key(rows), is_complete
@@ -67,8 +67,8 @@ def clear_state(context: ApplyContext, group: bytes, key: bytes) -> None:
 def patch_state(context: ApplyContext, command: PatchState) -> None:
     """Replaces an object's entire state at an operator's request.
 
-    If the object is locked, the change waits in the object's inbox. The change is dropped if it
-    expects a different version of the state.
+    If the object is locked, the change waits in its inbox. The expected version is checked only
+    when the change is applied, and a mismatch discards the change.
     """
     group = context.object(filed_service(command.service, command.flow), command.key)
     mutation = WaitingMutation(command.version, command.entries)
@@ -82,7 +82,7 @@ def patch_state(context: ApplyContext, command: PatchState) -> None:
 
 
 def apply_mutation(context: ApplyContext, group: bytes, mutation: WaitingMutation) -> None:
-    """Replaces an object's state, unless the mutation expects a different version of that state."""
+    """Replaces an object's state. Does nothing if ``mutation.version`` is set and doesn't match."""
     if mutation.version is not None:
         known = state_version([(e.key, e.value) for e in state_entries(context.store, group)])
         if known != mutation.version:
@@ -93,9 +93,9 @@ def apply_mutation(context: ApplyContext, group: bytes, mutation: WaitingMutatio
 
 
 def state_version(entries: list[tuple[bytes, bytes]]) -> str:
-    """Returns a hash that identifies one version of an object's state.
+    """Returns a hash of an object's state, which is used to detect concurrent changes.
 
-    The admin API and its clients compute the same hash.
+    Clients of the admin API compute the same hash, so the algorithm must not change.
     """
     digest = hashlib.sha256()
     for index, (key, value) in enumerate(sorted(entries)):
@@ -104,9 +104,9 @@ def state_version(entries: list[tuple[bytes, bytes]]) -> str:
 
 
 def get_promise(context: ApplyContext, group: bytes, name: str, sink: CallerSink) -> Result | None:
-    """Returns a promise's result, or None if the promise is pending.
+    """Returns a promise's result, creating the promise if it doesn't exist.
 
-    In that case, ``sink`` is registered to receive the result later. A missing promise is created.
+    If the promise is pending, returns None and registers ``sink`` to receive the result later.
     """
     suffix = text_suffix(name)
     promise = context.store.promises.get(group, suffix)

@@ -1,11 +1,11 @@
 """Delivers a snapshot's pending messages before its partitions are split.
 
-An outbox can't be split, because a message doesn't record the partition key of its sender. A
-message and its sender could end up in different partitions, and the sender's messages could then
-arrive out of order. For example, a slot could be released before it was requested.
+An outbox can't be split, because a message doesn't record the partition key of its sender. If a
+message and its sender ended up in different partitions, the sender's later messages could overtake
+it. For example, a slot could be released before it was requested.
 
-The outboxes are therefore drained first, by applying each message as an ordinary record. This
-always terminates, because no handlers are running.
+The outboxes are therefore drained first, by applying each message as an ordinary record. One
+message can trigger others, but the chain always ends, because no handlers are running.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -37,9 +37,9 @@ def deliver_messages(
 ) -> int:
     """Delivers messages between partitions until every outbox is empty.
 
-    First, all partitions are raised to the same apply version. A partition that is renewing its
-    slot requests (see ``pools/ticket_renewal.py``) also finishes doing so, because the renewal
-    timers contain partition numbers.
+    First, all partitions are raised to the same apply version, and any renewal of slot requests is
+    run to completion (see ``pools/ticket_renewal.py``). A renewal can't continue after the split,
+    because its timers refer to the old partition numbers.
 
     Returns the number of messages delivered, excluding duplicates. The outcome depends only on the
     tables and on ``now_ms``.
@@ -104,8 +104,8 @@ class _Partitions:
     def apply(self, number: int, command: Command, origin: Origin | None = None) -> None:
         """Applies a command to partition ``number`` as the next log record.
 
-        If the command sets a ``RENEW_TICKETS`` timer, the timer is fired immediately, because no
-        leader is running.
+        There is no leader to fire timers, so any ``RENEW_TICKETS`` timer that the command sets is
+        fired immediately.
         """
         store, machine = self._stores[number], self._machines[number]
         while True:

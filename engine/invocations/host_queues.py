@@ -18,8 +18,8 @@ _SCAN_COUNT = 1024
 def update_queue(context: ApplyContext, target: InvocationId, row: Invoked) -> None:
     """Moves a sticky invocation to the queue of its current host.
 
-    An invocation that was cancelled before doing any work goes to a separate queue,
-    ``CANCELLED_QUEUE``. The leader is notified if the queue has changed.
+    An invocation that was cancelled before doing any work can end without waiting for its host, so
+    it goes to ``CANCELLED_QUEUE`` instead.
     """
     store = context.store
     if store.apply_version < HOST_QUEUES:

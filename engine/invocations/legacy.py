@@ -55,8 +55,8 @@ def has_cancel_signal(store: PartitionStore, target: InvocationId) -> bool:
 def is_repeated_cancel(store: PartitionStore, target: InvocationId, reason: int) -> bool:
     """Returns whether to ignore a cancellation because the invocation was already cancelled.
 
-    A second signal would interrupt the handler's cleanup. Only cancellations with the reason
-    ``REPLACED`` or ``ABANDONED`` are ever ignored.
+    This keeps a ``REPLACED`` or ``ABANDONED`` cancellation from interrupting the handler's cleanup.
+    Other cancellations are never ignored.
     """
     is_guarded = reason in (CancelReason.REPLACED, CancelReason.ABANDONED)
     return is_guarded and has_cancel_signal(store, target)
@@ -65,8 +65,8 @@ def is_repeated_cancel(store: PartitionStore, target: InvocationId, reason: int)
 def adjust(end: Termination, reason: int | None) -> None:
     """Modifies a ``Termination`` to match the behaviour before apply version 7.
 
-    The outcome is inferred from the error message. A scheduled or pending invocation is retained
-    only if it missed its deadline.
+    Those versions infer the outcome from the error message, and discard an invocation that never
+    started unless it missed its deadline.
     """
     end.outcome = guess_outcome(end.result)
     end.is_removed = end.status in (Status.SCHEDULED, Status.INBOXED) and (
@@ -140,7 +140,7 @@ def rerun(
 
 
 def restart(context: ApplyContext, command: Restart, row: Completed, entries: list[Entry]) -> None:
-    """Restarts a completed invocation under a new id."""
+    """Restarts a completed invocation under a new id, for apply versions before 7."""
     store, old, is_resumed = context.store, row.spec, command.from_index > 0
     commands = sum(is_command(entry.type) for entry in entries)
     prefix = None

@@ -1,8 +1,8 @@
 """Reruns an invocation from a given command, retaining the earlier journal entries.
 
-An unfinished invocation is rerun under its own id, and keeps its callers, lock and unique key. A
-completed invocation is rerun under a new id. Workflows are the exception: the rerun keeps the id
-and replaces the original.
+- An unfinished invocation is rerun under its own id, and keeps its callers, lock and unique key.
+- A completed workflow is also rerun under its own id, and the rerun replaces the original.
+- Any other completed invocation is rerun under a new id.
 
 This module also implements ``Restart``, the equivalent operation in Restate's API. Unlike a rerun,
 a restart can retain only commands that have a result.
@@ -40,10 +40,10 @@ _WORKFLOWS = (HandlerKind.WORKFLOW_RUN, HandlerKind.WORKFLOW_SHARED)
 def rerun(context: ApplyContext, command: Rerun) -> Accepted | OperatorResult:
     """Starts a rerun, or returns the reason for rejecting the request.
 
-    Returns ``OperatorResult.COMPLETED`` for a request to interrupt a finished run, or to retry the
-    same invocation a second time.
+    The reason is ``OperatorResult.COMPLETED`` if the command tries to interrupt a finished run, or
+    to retry an invocation that has already been rerun.
 
-    If the rerun gets a new id, repeating the command doesn't start another rerun.
+    A command that gives the rerun a new id is safe to repeat.
     """
     row = context.store.invocations.get(command.id)
     if row is None:

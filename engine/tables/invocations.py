@@ -56,7 +56,8 @@ class Target(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class SourceKind(IntEnum):
     """What started an invocation.
 
-    ``SERVICE_OF_HOOK`` means that a hook triggered the calling handler, directly or indirectly.
+    ``SERVICE_OF_HOOK`` marks a call from a handler that a hook triggered, directly or indirectly.
+    To avoid loops, such calls don't fire hooks.
     """
 
     INGRESS = 0
@@ -103,10 +104,7 @@ class Lineage(msgspec.Struct, frozen=True, array_like=True, gc=False):
     ancestors: tuple["Lineage", ...] = ()
 
     def reruns(self) -> tuple["Lineage", ...]:
-        """Returns the reruns in this run's call chain, nearest first.
-
-        This run comes first if it is itself a rerun. At most ``_RERUNS_MAX`` are returned.
-        """
+        """Returns up to ``_RERUNS_MAX`` reruns among this run and its callers, nearest first."""
         own = (Lineage(self.origin, self.accepted_lsn),) if self.accepted_lsn else ()
         return (*own, *self.ancestors)[:_RERUNS_MAX]
 
@@ -138,9 +136,8 @@ class Source(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class SinkType(IntEnum):
     """Marks a ``CallerSink`` as belonging to a schedule or subscription, rather than a handler.
 
-    Schedules and subscriptions are told how a call ended, but don't receive the result. For other
-    callers, ``CallerSink.type`` holds a completion's type code. Those codes are all lower than this
-    enum's values.
+    Schedules and subscriptions are told how a call ended, but don't receive the result. The values
+    must not overlap with completion type codes, because ``CallerSink.type`` can hold either.
     """
 
     SCHEDULE = 0x10000
@@ -208,8 +205,8 @@ class Pin(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class Prefix(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Describes the journal entries that a run starts with.
 
-    The entries may have been copied from an earlier run. Otherwise, they consist of the input and
-    any signals that arrived before the start.
+    These are either entries copied from an earlier run, or the input and any signals that arrived
+    before the run started.
     """
 
     journal_length: int
@@ -227,9 +224,8 @@ class Prefix(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class Spec(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The target, caller and options with which an invocation was accepted.
 
-    Only two fields can change later: ``labels`` when the invocation is relabelled, and ``host``
-    when the invocation is moved. Timestamps are in milliseconds since the Unix epoch, or 0 if
-    unset.
+    Some fields can change later, for example when the invocation is relabelled or moved to another
+    host. Timestamps are in milliseconds since the Unix epoch, or 0 if unset.
     """
 
     # Identifies the invocation uniquely, whereas an ID that is derived from a key can be reused.
@@ -271,8 +267,9 @@ class Worker(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class RunningSteps(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The steps that an invocation has in progress.
 
-    ``report`` lists the steps as an encoded ``StepReport``. ``worker`` is the process running them,
-    if any.
+    Attributes:
+        worker: The process that is running the steps, if any.
+        report: The steps, as an encoded ``StepReport``.
     """
 
     worker: Worker | None
@@ -314,8 +311,9 @@ class Cancellation(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class CodeMove(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Records an invocation's move to another deployment.
 
-    ``after_index`` is the index of the last journal entry before the move. ``is_requested`` is true
-    if an operator resumed the invocation on the new deployment.
+    Attributes:
+        after_index: The index of the last journal entry before the move.
+        is_requested: Whether an operator resumed the invocation on the new deployment.
     """
 
     from_deployment: str
@@ -502,10 +500,7 @@ def modified_at_ms(row: Invocation) -> int:
 
 
 def result_bytes(result: Result) -> int:
-    """Estimates a result's size in bytes.
-
-    For a failure, only the message and stack trace are counted.
-    """
+    """Estimates a result's size in bytes."""
     if isinstance(result, Success):
         return len(result.value)
     return len(result.message) + len(result.stacktrace)
@@ -558,11 +553,10 @@ def object_of(spec: Spec) -> bytes:
 
 
 def lock_of(spec: Spec) -> bytes:
-    """Identifies the lock that an invocation needs in order to run.
+    """Returns the key of the lock that an invocation needs, or empty bytes if it needs none.
 
-    An exclusive handler locks its object, and a main handler locks its workflow. For both, returns
-    ``object_of(spec)``. For other handlers, returns the digest of the invocation's unique key, or
-    empty bytes if there is no unique key.
+    An exclusive handler locks its object, and a main handler locks its workflow. Any other handler
+    uses the digest of the invocation's unique key, if there is one.
     """
     has_key = spec.target.kind in (HandlerKind.EXCLUSIVE, HandlerKind.WORKFLOW_RUN)
     return object_of(spec) if has_key else spec.unique

@@ -80,8 +80,8 @@ class Flush:
         """Encodes and commits the rows. Runs on the storage thread.
 
         Raises:
-            MapFull: Grow the store on the event loop, then call this again.
-            OSError: The disk failed or is full. Call this again later.
+            MapFull: LMDB's map is full. Grow the store on the event loop, then retry.
+            OSError: The disk failed or is full. Retry later.
         """
         cleared: list[tuple[bytes, bytes]] = []
         deleted: list[bytes] = []
@@ -219,8 +219,8 @@ class PartitionStore(Layers):
     def next_scoped_object(self, lower: bytes, upper: bytes) -> bytes | None:
         """Finds the first object in ``[lower, upper)`` that has state, promises or a lock.
 
-        Returns the object's key prefix, or None if there is no such object. Use this method for
-        scoped objects. ``next_object`` relies on the ``targets`` index, which ignores scopes.
+        Returns the object's key prefix, or None if there is no such object. Use this instead of
+        ``next_object`` for scoped objects, because that method's ``targets`` index ignores scopes.
         """
         tables = (TableId.STATE, TableId.PROMISES, TableId.LOCKS)
         while (group := self._next_of(tables, lower, upper)) is not None:
@@ -234,18 +234,14 @@ class PartitionStore(Layers):
     def _next_of(self, tables: tuple[TableId, ...], lower: bytes, upper: bytes) -> bytes | None:
         """Finds the first object in ``[lower, upper)`` that appears in any of ``tables``.
 
-        Returns the object's key prefix, or None if there is no such object. Unflushed deletions are
-        ignored, so the caller must check that the object still has rows.
+        Returns the object's key prefix, or None if there is no such object. Its rows may have been
+        deleted since the last flush, so the caller must check that it still exists.
         """
         groups = (self._next_group(table, lower, upper) for table in tables)
         return min((each for each in groups if each is not None), default=None)
 
     def _next_group(self, table: TableId, lower: bytes, upper: bytes) -> bytes | None:
-        """Finds the first object in ``[lower, upper)`` that appears in ``table``.
-
-        Returns the object's key prefix, or None if there is no such object. Unflushed deletions are
-        ignored.
-        """
+        """Like ``_next_of``, but searches a single table."""
         prefix = bytes([table])
         stored = next(self.kv_store.scan(prefix + lower, prefix + upper), None)
         keys = [stored[0][1:]] if stored is not None else []
@@ -280,7 +276,7 @@ class PartitionStore(Layers):
         return Flush(self.kv_store, self.frozen, meta)
 
     def finish(self, flush: Flush) -> None:
-        """Drops the frozen memtable and advances ``durable_lsn`` once a flush has committed."""
+        """Completes a committed flush by dropping its memtable and advancing ``durable_lsn``."""
         invariant(
             flush.meta.applied_lsn >= self.durable_lsn,
             "the durable LSN only grows",

@@ -67,10 +67,7 @@ class Outgoing(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 def outbox_counter(target_partition: int) -> bytes:
-    """Returns the key of the counter that numbers messages to ``target_partition``.
-
-    The counter is stored in the ``sequences`` table.
-    """
+    """Returns the ``sequences`` key of the counter for messages sent to ``target_partition``."""
     return b"out" + target_partition.to_bytes(4)
 
 
@@ -100,10 +97,9 @@ RESULT_REQUESTS = b"ask"
 
 
 def result_request_key(partition: int) -> bytes:
-    """Returns the key that marks call results from ``partition`` as possibly lost.
+    """Returns the ``sequences`` key that marks call results from ``partition`` as possibly lost.
 
-    The marker is written to the ``sequences`` table when the local or remote partition has lost
-    data. The marker holds the LSN of that write, and is deleted once the results have been
-    requested again.
+    The marker is set when either that partition or the local one loses data, and is deleted once
+    the results have been requested again. Its value is the LSN at which it was set.
     """
     return RESULT_REQUESTS + partition.to_bytes(4)
