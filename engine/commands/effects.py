@@ -73,7 +73,7 @@ class AttemptFailed(msgspec.Struct, frozen=True, array_like=True, tag=6, gc=Fals
 class Yield(msgspec.Struct, frozen=True, array_like=True, tag=7, gc=False):
     """The attempt ended because an operator requested a pause.
 
-    The invocation isn't paused if the request has since been withdrawn.
+    If the request has since been withdrawn, the invocation continues instead of pausing.
     """
 
     # The failure that ended the attempt, or otherwise the most recent failure.
@@ -106,16 +106,15 @@ class Attempted(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):
 
 
 class ReportSteps(msgspec.Struct, frozen=True, array_like=True, tag=10, gc=False):
-    """The worker has reported its running steps. ``steps`` is None once all have finished."""
+    """Reports which steps a worker is running. ``steps`` is None once all have finished."""
 
     steps: RunningSteps | None
 
 
 class BindHost(msgspec.Struct, frozen=True, array_like=True, tag=11, gc=False):
-    """Binds an invocation to the host where the current attempt started.
+    """Binds a sticky invocation to the current attempt's host, so that later attempts run there.
 
-    This is for sticky invocations, which must stay on one host. The effect is ignored if an
-    operator has since moved the invocation to another host.
+    Ignored if an operator has since moved the invocation to another host.
     """
 
     host: str
@@ -159,10 +158,9 @@ class RecordAttempt(msgspec.Struct, frozen=True, array_like=True, tag=17, gc=Fal
 
 
 class RecordRetry(msgspec.Struct, frozen=True, array_like=True, tag=18, gc=False):
-    """Records when a retry of the handler started.
+    """Records a retry's start time in the handler's latest attempt history entry.
 
-    The time is added to the handler's latest entry in the attempt history. An existing retry time
-    is never overwritten.
+    Ignored if that entry already has a retry time.
     """
 
     started_at_ms: int

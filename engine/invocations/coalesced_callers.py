@@ -1,8 +1,8 @@
 """Detaches individual callers from a shared invocation.
 
-When a handler is cancelled, its SDK sends the cancel signal to every callee. A debounced, batched
-or unique callee may have other callers too. The cancelled handler therefore only leaves the shared
-invocation, which ends when its last caller has left.
+When a handler is cancelled, its SDK sends the cancel signal to every callee. However, other callers
+may still need a debounced, batched or unique callee, so the handler leaves the shared invocation
+instead of cancelling it. The invocation ends when its last caller has left.
 """
 
 from perdure.core.ids import InvocationId, parse_invocation_id
@@ -29,9 +29,9 @@ _CALL = MessageType.CALL_COMPLETION
 
 
 def note_joined(context: ApplyContext, command: Complete) -> None:
-    """Records which shared invocation a handler's call has joined.
+    """Records that a handler's call has joined a shared invocation.
 
-    If the handler later cancels that invocation, only the handler's own calls are removed from it.
+    This lets a later cancellation withdraw the handler's calls without affecting other callers.
     """
     message = pb.NotificationMessage.FromString(command.payload)
     shared = parse_invocation_id(message.invocation_id)
@@ -103,13 +103,13 @@ def _select_leaving(
 ) -> dict[bytes, CallerSink]:
     """Returns the subset of ``calls`` that ``command`` withdraws from a shared invocation.
 
-    A handler can call the same invocation several times, but a cancellation doesn't identify a
-    particular call. The calls are therefore withdrawn together, once the handler has sent one
-    cancellation per call.
+    A handler can call the same invocation several times, but a cancellation doesn't say which call
+    it is for. The calls are therefore withdrawn together, once the handler has sent one
+    cancellation per call. There are two exceptions:
 
-    A cancelled handler cancels only the calls that it awaits. Cancellation therefore withdraws
-    one-way calls only if the handler made no other kind. Calls made before ``continue_as_new`` are
-    never withdrawn.
+    - If the handler made both awaited and one-way calls, cancellation leaves the one-way calls,
+      because a cancelled handler only cancels the calls that it awaits.
+    - Calls made before ``continue_as_new`` always remain.
     """
     own = {suffix: sink for suffix, sink in calls.items() if sink.caller == command.caller}
     since_lsn = command.since_lsn if store.apply_version >= LIFECYCLE else 0

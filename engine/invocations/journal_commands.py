@@ -133,8 +133,8 @@ def make_child(
 ) -> Invoke:
     """Builds the ``Invoke`` command for a call between handlers.
 
-    The same call always produces the same command, except for the labels. The child inherits the
-    caller's current labels, which may have changed.
+    Recovery from data loss also uses this to rebuild the command from the journal. Only the labels
+    can differ from the original, because the child inherits the caller's current ones.
     """
     headers = [(header.key, header.value) for header in message.headers]
     if call.traceparent is not None and all(name != "traceparent" for name, _ in headers):
@@ -177,8 +177,8 @@ def _coalesce(
 ) -> CoalescingOptions | None:
     """Returns the options for a debounced, batched or unique call, or None for any other call.
 
-    The options include a reply address in the ``notified`` field. The caller receives the shared
-    invocation's id at this address.
+    The caller doesn't yet know which invocation will handle such a call, so the options include a
+    reply address for that invocation's id.
     """
     if call.coalescing is None:
         return None
@@ -237,8 +237,8 @@ def _save_for_rollback(invocation: CommandContext, key: bytes | None) -> None:
 
     Call this before changing the value. If ``key`` is None, all values are saved.
 
-    This only affects a workflow that has continued as new, because its journal lacks the writes of
-    earlier runs.
+    Does nothing unless the invocation is a workflow that has continued as new. Such a workflow
+    inherits state from earlier runs, which a rerun can't rebuild from the current journal.
     """
     store, group, run = invocation.context.store, invocation.group, invocation.spec.run
     is_workflow = invocation.spec.target.kind == HandlerKind.WORKFLOW_RUN
@@ -363,12 +363,10 @@ def _send_signal(invocation: CommandContext, command: Append) -> None:
 
 
 def _cancel(invocation: CommandContext, target: InvocationId, is_propagated: bool) -> bool:
-    """Cancels ``target`` on behalf of a handler.
+    """Cancels ``target`` on behalf of a handler, and returns whether the request was handled.
 
-    If other calls may share the target, only the handler's own calls are withdrawn.
-
-    Returns False if nothing was done and an ordinary cancel signal must be sent instead. This
-    happens only for an unshared target before apply version 7.
+    If the target may be shared, only the handler's own calls are withdrawn. Before apply version 7,
+    an unshared target isn't handled here, and must be sent an ordinary cancel signal instead.
     """
     context, suffix = invocation.context, joined_suffix(target)
     cancel_count = context.store.notifications.get(invocation.id, suffix)

@@ -147,11 +147,10 @@ class KeptMessages:
         }
 
     def _estimate_settled(self) -> int:
-        """Estimates where the current run's output starts in a legacy stream.
+        """Estimates where the current run's output starts in a stream.
 
-        Legacy streams didn't record this position on ``continue_as_new``. The estimate is the
-        position of the first item known to come from the current run. If there is no such item, the
-        estimate is the end of the stream.
+        Before apply version 7, ``continue_as_new`` didn't record this position. Everything before
+        the first item known to come from the current run is attributed to earlier runs.
         """
         commands, stream = self._commands, self.stream
         if not commands.run_number or stream.spec.created_at_ms > commands.started_at_ms:
@@ -166,9 +165,9 @@ class KeptMessages:
 
 
 def is_plain_piece(chunk: str) -> bool:
-    """Returns whether a chunk name stays the same in every run.
+    """Returns whether a chunk has a name that stays the same in every run.
 
-    The result is False if the name is empty, or if it identifies a step or a call.
+    Names that identify a step or a call don't qualify.
     """
     return bool(chunk) and not chunk.startswith(CALL_CHUNK) and step_of_chunk(chunk) is None
 

@@ -42,10 +42,10 @@ def result(completion_id: int, outcome: Result) -> bytes:
 
 
 def result_for(sink: CallerSink, outcome: Result) -> bytes:
-    """Encodes a result as a completion for a waiting caller.
+    """Encodes a result as a completion for the caller whose return address is ``sink``.
 
-    ``sink`` is the caller's return address. Returns empty bytes if the caller is a schedule or a
-    subscription.
+    Returns empty bytes for a schedule or a subscription, which only needs to know how the call
+    ended.
     """
     return b"" if sink.type >= SinkType.SCHEDULE else result(sink.completion_id, outcome)
 
@@ -57,10 +57,7 @@ def invocation_id(completion_id: int, text: str) -> bytes:
 
 
 def state_keys(completion_id: int, keys: list[bytes]) -> bytes:
-    """Encodes a completion that lists an object's state keys.
-
-    The message's ``state_keys`` field is present even if there are no keys.
-    """
+    """Encodes a completion that lists an object's state keys."""
     message = pb.NotificationMessage(
         completion_id=completion_id, state_keys=pb.StateKeys(keys=keys)
     )
@@ -142,9 +139,9 @@ def output_ending(payload: bytes) -> Ending | None:
 def find_value(payload: bytes) -> int:
     """Returns the byte offset at which an Output entry's value starts.
 
-    This is a fast path that avoids the protobuf parser. The entry must be very short or very large,
-    and must contain only a value. Returns 0 for all other entries, including failures and invalid
-    ones.
+    This fast path bypasses protobuf for entries that are either short enough to be trivial to
+    parse, or large enough to be costly to copy. Returns 0 if the entry is neither, is invalid, or
+    contains anything other than a value.
     """
     size = len(payload)
     if size <= _SHORT_OUTPUT_BYTES:

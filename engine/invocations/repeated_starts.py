@@ -4,9 +4,9 @@ Starting a workflow twice is normally an error. However, an invocation may start
 rerun, and then make the same call again. The repeated call attaches to the workflow and receives
 the result.
 
-Either call may have been made indirectly, through other handlers. The repeated call is easy to
-trace, because its ``Lineage`` identifies the rerun. Calls from a first run lack this information,
-so ``TraceStart`` messages walk up the workflow's chain of callers.
+Either call may have been made through other handlers, so both must be traced back to the invocation
+that was rerun. The repeated call names that invocation in its ``Lineage``. Calls from a first run
+don't, so ``TraceStart`` messages look for it along the workflow's chain of callers.
 """
 
 from perdure.core.ids import InvocationId
@@ -39,10 +39,10 @@ def attach_or_refuse(
 
 
 def trace_start(context: ApplyContext, command: TraceStart) -> None:
-    """Continues the search for the run that started a workflow.
+    """Continues the search up the call chain for the run that started a workflow.
 
-    ``attach_or_refuse`` begins the search, which moves up the call chain. Each message examines one
-    caller, because the callers may be in different partitions.
+    ``attach_or_refuse`` begins the search. The callers may be in different partitions, so each one
+    is visited with a separate ``TraceStart`` message.
     """
     row = context.store.invocations.get(command.id)
     caller = row.spec.source.caller_lineage() if row is not None else None

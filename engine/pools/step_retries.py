@@ -40,10 +40,10 @@ def request_permit(context: ApplyContext, target: InvocationId, spec: Spec, pool
 
 
 def queue_request(context: ApplyContext, request: AcquirePermit) -> None:
-    """Queues a request for a permit to retry a step.
+    """Queues a request for a permit to retry a step, ignoring duplicates.
 
-    This runs in the partition that stores the pool. Unless a limit delays the permit, the current
-    log record also grants it. Duplicate requests are ignored.
+    This runs in the partition that stores the pool. Unless a rate limit or a hold delays it, the
+    permit is granted immediately.
     """
     queue = shared_queue(request.pool, request.service + STEPS_SUFFIX)
     key, members = permit_key(root_of(queue), request.id), context.store.pool_members

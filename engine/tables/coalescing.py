@@ -22,11 +22,11 @@ class CoalescingOptions(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The settings for combining a group of calls into one invocation.
 
     Attributes:
-        group: Identifies the group. A digest of the handler and the value that the calls share.
-        quiet_ms: The invocation starts after this long without another call. 0 for batches.
-        wait_ms: The longest that the invocation's start may be delayed after the first call.
-        count: The number of calls in a full batch. A batch receives every call's input. 0 for
-            debouncing, which keeps only the last input.
+        group: The group's id, a digest of the handler and the value that the calls share.
+        quiet_ms: How long to wait for another call before starting, or 0 for a batch.
+        wait_ms: The maximum delay between the first call and the start of the invocation.
+        count: The number of calls in a full batch, or 0 for debouncing. A batch receives every
+            call's input, whereas debouncing keeps only the last.
         notified: Where to send the shared invocation's id, if the caller is a handler.
         repeatable_ms: The minimum time to remember the call, in case a duplicate arrives.
         takes_lists: Whether the inputs are arrays to be concatenated into one batch.

@@ -117,17 +117,17 @@ def named_signal_suffix(name: str) -> bytes:
 def joined_suffix(shared: InvocationId) -> bytes:
     """Returns the key suffix for recording that a caller has joined the invocation ``shared``.
 
-    A shared invocation, such as a batch, serves several calls. Each caller has a row in the
-    ``notifications`` table. The row counts the caller's cancelled calls to ``shared``.
+    The row is in the ``notifications`` table. It counts the caller's cancellations, because its
+    calls to a shared invocation (such as a batch) are only withdrawn once all are cancelled.
     """
     return _JOINED + shared
 
 
 def start_count_suffix(digest: bytes) -> bytes:
-    """Returns the key suffix for counting how often a caller has started a reusable workflow.
+    """Returns the key suffix of a workflow start counter in the ``notifications`` table.
 
-    The count is stored in the ``notifications`` table, and covers one run of the caller. ``digest``
-    is a hash that identifies the workflow and its key.
+    Each run counts how many times it has started a reusable workflow, in order to give each start a
+    deterministic id. ``digest`` identifies the workflow and its key.
     """
     return b"w" + digest
 

@@ -44,10 +44,9 @@ class Scrub(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return self.lsn if now_ms >= self.due_ms else self.overdue_lsn
 
     def is_urgent(self, now_ms: int) -> bool:
-        """Returns whether an immediate erasure was requested recently.
+        """Returns whether an immediate erasure was requested within the last ``SCRUB_URGENT_MS``.
 
-        A request stays urgent for ``SCRUB_URGENT_MS`` milliseconds. During that time, nodes replace
-        snapshots and trim the log sooner than usual.
+        If so, nodes replace snapshots and trim the log early, to remove the erased data sooner.
         """
         return bool(self.forced_lsn) and now_ms < self.forced_ms + SCRUB_URGENT_MS
 

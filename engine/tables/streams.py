@@ -159,11 +159,12 @@ class StreamItem(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class StreamWriter(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A row in the ``stream_writers`` table, used to reject duplicate and stale appends.
+    """A row in the ``stream_writers`` table, which describes one of the following:
 
-    For a producer (a writer that numbers its appends), the row holds the last sequence number. For
-    a chunk, the row identifies the owning attempt. Other rows only mark a fork, or a call discarded
-    by a rerun.
+    - The last sequence number of a producer (a writer that numbers its appends), to detect
+      duplicates.
+    - The attempt that owns a chunk, to reject appends from older attempts.
+    - A fork, or a call that a rerun discarded. These rows are only markers.
     """
 
     # A producer's epoch, or the latest invocation attempt that wrote a chunk.
@@ -177,10 +178,7 @@ class StreamWriter(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 def media_type(content_type: str) -> str:
-    """Strips parameters such as ``charset`` from a content type.
-
-    The parameters may differ between appends to the same stream.
-    """
+    """Normalizes a content type for comparison by stripping parameters such as ``charset``."""
     return content_type.partition(";")[0].rstrip()
 
 
@@ -288,11 +286,9 @@ def discarded_call_suffix(call: str) -> bytes:
 
 
 def is_attempt_producer(suffix: bytes) -> bool:
-    """Returns whether a key suffix identifies a producer that writes directly to the stream.
+    """Returns whether a ``stream_writers`` key suffix belongs to a producer that appends directly.
 
-    ``suffix`` comes from the ``stream_writers`` table. A producer is a writer that numbers its
-    appends, such as a handler's attempt. Returns False for calls to the ``perdure.Streams``
-    service, and for rows that aren't producers.
+    A handler's attempt is one such producer. A call to the ``perdure.Streams`` service is not.
     """
     return suffix.startswith(b"p") and not suffix.startswith(producer_suffix(0, "inv_"))
 
