@@ -121,7 +121,7 @@ def completed_promises(store: PartitionStore, target: InvocationId) -> list[str]
 def has_workflow_started(store: PartitionStore, spec: Spec) -> bool:
     """Returns whether the main handler has started in the workflow that ``spec`` targets.
 
-    If so, the handler may already have read the workflow's promises.
+    If so, the handler may depend on the workflow's promises, so an erasure must keep them.
     """
     group = object_of(spec)
     return any(
@@ -159,13 +159,13 @@ def _is_child_in_version_6(store: PartitionStore, command: Erase, spec: Spec) ->
 
 
 def _erase_calls(context: ApplyContext, command: Erase, row: Invocation) -> bool:
-    """Removes erased calls from a possibly shared invocation.
+    """Removes erased calls from an invocation that several calls may share.
 
-    Returns True, without changing anything, if the erasure covers every call. The whole invocation
-    should then be deleted.
+    When erasing by label, a call whose label has a different value, such as another customer's ID,
+    is kept even if the handler that made it is being erased.
 
-    When erasing by label, a call is kept if its label has a different value, such as another
-    customer's ID. This applies even if the caller is being erased.
+    If the erasure covers every call, this changes nothing and returns True. The whole invocation
+    should then be deleted instead.
     """
     store, parent = context.store, command.parent
     if isinstance(row, Scheduled) and (inputs := store.coalesced_inputs.scan(command.id)):
@@ -190,10 +190,11 @@ def _erase_inputs(
 ) -> bool:
     """Removes erased inputs from a batch that hasn't started.
 
-    Handlers waiting on those inputs receive a failure, except for the erased ``command.parent``.
+    Handlers waiting on those inputs receive a failure, except for ``command.parent``, which is
+    itself being erased.
 
-    Returns True, without changing anything, if the erasure covers every input. The whole batch
-    should then be deleted.
+    If the erasure covers every input, this changes nothing and returns True. The whole batch should
+    then be deleted instead.
     """
     store, batch = context.store, command.id
     calls = calls_of(store, batch)
@@ -239,7 +240,8 @@ def _fail_call(context: ApplyContext, command: Erase, sink: CallerSink) -> None:
 def _clear_first_input(store: PartitionStore, batch: InvocationId) -> None:
     """Blanks the Input entry in a scheduled batch's journal.
 
-    Until the batch starts, this entry holds a copy of the first call's input.
+    Until the batch starts, this entry holds a copy of the first call's input, which would otherwise
+    survive the erasure.
     """
     entry = store.journal.get(batch, index_suffix(0))
     assert entry is not None
@@ -336,10 +338,7 @@ def _erase_workflow(context: ApplyContext, command: Erase, row: Invocation) -> N
 def _invocations_with_key(
     store: PartitionStore, spec: Spec
 ) -> Iterator[tuple[InvocationId, Invocation]]:
-    """Yields the invocations that have the same service and key as ``spec``.
-
-    All scopes are included. The newest invocation comes first.
-    """
+    """Yields the invocations with ``spec``'s service and key in any scope, newest first."""
     prefix = object_group(spec.target.service, spec.target.key or "")
     for key in store.targets.keys_back(prefix, after_prefix(prefix)):
         other = split_target_key(key)[2]

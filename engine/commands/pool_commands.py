@@ -48,8 +48,9 @@ class ReleaseSlot(msgspec.Struct, frozen=True, array_like=True, tag=27, gc=False
 class SlotDecision(msgspec.Struct, frozen=True, array_like=True, tag=28, gc=False):
     """A shared pool's reply to an ``AcquireSlot`` request.
 
-    The pool replies when it grants the slot. If the request has ``may_reject`` set, the pool also
-    replies on queuing or rejecting the request.
+    Normally the pool replies only when it grants the slot. If ``may_reject`` is set, a client is
+    waiting to learn whether its call was accepted, so the pool also replies when it queues or
+    rejects the request.
     """
 
     id: InvocationId
@@ -62,10 +63,11 @@ class SlotDecision(msgspec.Struct, frozen=True, array_like=True, tag=28, gc=Fals
 
 
 class ForgetMembers(msgspec.Struct, frozen=True, array_like=True, tag=29, gc=False):
-    """Removes one partition's invocations from shared pools.
+    """Discards all of one partition's slots and queued requests in shared pools.
 
-    Both held slots and queued requests are discarded. ``partition`` sends this message after losing
-    data, and then registers its running and waiting invocations again.
+    After data loss on either side, ``partition`` and the pools may disagree about who holds a slot.
+    The partition sends this to start afresh, and then registers its running and waiting invocations
+    again.
     """
 
     partition: int
@@ -97,8 +99,8 @@ class AcquirePermit(msgspec.Struct, frozen=True, array_like=True, tag=72, gc=Fal
 class GrantPermit(msgspec.Struct, frozen=True, array_like=True, tag=73, gc=False):
     """Allows an invocation to retry a step, in reply to an ``AcquirePermit`` request.
 
-    The pool replies once its rate limit allows the retry. Any hold set by a ``HoldPool`` command
-    must also have expired.
+    The pool sends this once it is no longer on hold (see ``HoldPool``) and its rate limit allows
+    the retry.
     """
 
     id: InvocationId

@@ -235,10 +235,8 @@ def _end_run(
 ) -> bool:
     """Finishes a run whose handler has returned.
 
-    The invocation normally completes with the result in its last Output entry. The invocation may
-    instead start a new run (``continue_as_new``), or suspend until its cancelled children finish.
-
-    Returns False if the journal contains no result.
+    The invocation completes with the result in its last Output entry, unless it continues as new or
+    must first wait for its cancelled children. Returns False if the journal contains no result.
     """
     store, progress = context.store, journal.progress()
     for index in range(progress.journal_length - 1, -1, -1):
@@ -277,8 +275,8 @@ def _awaited_cleanup(
 ) -> Future | None:
     """Builds an await tree that waits for an invocation's cancelled children to finish.
 
-    Another cancel signal ends the wait early. Only a cancellation with ``is_awaited`` set requires
-    this wait, as when a newer call replaces the invocation. Returns None if no wait is needed.
+    Returns None unless some are unfinished and the cancellation has ``is_awaited`` set, as it does
+    when a newer call replaces the invocation. Another cancel signal ends the wait early.
     """
     if progress.cancellation is None or not progress.cancellation.is_awaited:
         return None

@@ -54,13 +54,11 @@ def write_record(end: Termination) -> None:
 
 
 def supersede_record(rerun: RerunHandover) -> None:
-    """Makes a rerun supersede a completed invocation.
+    """Makes a rerun supersede the original invocation, if the original has completed.
 
-    If both have the same id, the original row and result are deleted. Otherwise, the new id is
-    stored in the original row's ``rerun_as`` field. The rerun gets its own source, creation time
-    and retention periods.
-
-    Does nothing if the original invocation is unfinished.
+    A rerun that reuses the id replaces the original, whose row and result are deleted. Otherwise,
+    the original is kept and linked to the rerun. Either way, the rerun gets its own source,
+    creation time and retention periods.
     """
     context, row, command = rerun.context, rerun.row, rerun.command
     if not isinstance(row, Completed):
@@ -88,10 +86,10 @@ def delete_record(removal: Removal) -> None:
 
 
 def trim_journal(end: Termination) -> None:
-    """Cleans up the journal when an invocation ends.
+    """Deletes an invocation's journal when the invocation ends, unless the journal is retained.
 
-    The notification index is always deleted. The journal, events and attempt histories are kept
-    only if both the invocation and the journal are retained.
+    Events and attempt histories are kept or deleted with the journal. The notification index is
+    always deleted.
     """
     store, progress = end.context.store, end.progress
     if progress.journal_length != progress.command_count:  # any other entry is a notification
@@ -130,9 +128,9 @@ def delete_journal(removal: Removal) -> None:
 def begin_outcome_index(store: PartitionStore) -> None:
     """Records the time from which the newly enabled ``outcomes`` index is complete.
 
-    Existing completed invocations aren't indexed, because there may be too many to read while
-    applying one log record. Instead, this function stores their latest creation time. The index
-    covers invocations created after that time.
+    The index isn't backfilled, because there may be too many completed invocations to read while
+    applying one log record. It can only be relied on for invocations created after the newest of
+    those.
     """
     # The current time isn't a safe upper bound, because the clock may have been set back.
     completed = store.statuses.keys_back(bytes((Status.COMPLETED,)), bytes((Status.COMPLETED + 1,)))

@@ -59,8 +59,8 @@ def inherited(
 def begin_run(handover: ContinueHandover | RerunHandover) -> None:
     """Starts or queues an invocation's next run, for a rerun or ``continue_as_new``.
 
-    First hands over the old run's resources, such as streams (see ``transitions.py``), and writes
-    the new journal.
+    The new run gets a journal of its own, and takes over resources such as streams from the old run
+    (see ``transitions.py``).
     """
     context, target, row = handover.context, handover.new_id, handover.row
     if isinstance(handover, ContinueHandover):

@@ -26,10 +26,10 @@ class ClosedPool(NamedTuple):
 def find_closed(
     pool: str, rules: Mapping[str, Rule], row_of: Callable[[bytes], Pool | None], now_ms: int
 ) -> ClosedPool | None:
-    """Finds out whether ``pool`` or an ancestor is blocking new invocations.
+    """Returns the outermost pool that blocks new invocations in ``pool``, or None.
 
-    Returns the outermost pool that is full, rate-limited or on hold, or None if nothing is blocked.
-    For example, ``a`` is checked before ``a/b``. ``row_of`` looks up a pool's current state.
+    This is either ``pool`` itself or an ancestor, and it is full, rate-limited or on hold.
+    ``row_of(name)`` returns a pool's current state.
     """
     parts = pool.split("/")
     for length in range(1, len(parts) + 1):

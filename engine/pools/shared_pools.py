@@ -47,10 +47,9 @@ from perdure.engine.tables.timers import POOL_TICKET_COUNTER
 def request_first_slot(
     context: ApplyContext, target: InvocationId, spec: Spec, is_new: bool
 ) -> None:
-    """Starts acquiring the slots that an invocation needs in shared pools.
+    """Starts acquiring the slots that an invocation needs in shared pools, one pool at a time.
 
-    This creates a ticket and sends a request to the first pool. ``is_new`` is true if the
-    invocation hasn't started yet.
+    ``is_new`` is true if the invocation hasn't started yet.
     """
     store, flow = context.store, spec.flow
     assert flow is not None
@@ -73,10 +72,10 @@ def request_first_slot(
 def request_next_slot(
     context: ApplyContext, target: InvocationId, spec: Spec, ticket: PoolTicket, is_new: bool
 ) -> bool:
-    """Records a granted slot and requests the next one.
+    """Records a granted slot and requests one from the invocation's next pool.
 
-    ``ticket`` must not count the granted slot yet. Returns False if no pools remain. In that case,
-    a call awaiting admission is reported as accepted.
+    ``ticket`` must not count the granted slot yet. If there are no more pools, this returns False
+    and tells any waiting client that its call was accepted.
     """
     assert spec.flow is not None
     granted = ticket.granted + 1
@@ -103,9 +102,9 @@ def confirm_call(context: ApplyContext, target: InvocationId, spec: Spec) -> Non
 def prevent_rejection(context: ApplyContext, target: InvocationId) -> None:
     """Accepts an invocation that is awaiting admission to a shared pool.
 
-    A pool may reject a client's call, but must never reject certain others, such as a handler's.
-    Use this when one of those calls joins a client's invocation. The client's call is then reported
-    as accepted.
+    Use this when a call that must not be rejected, such as a handler's, joins a client's
+    invocation. Rejecting the invocation would now fail both calls, so the client's call is reported
+    as accepted too.
 
     A rejection may already be on its way. The slots are therefore requested again under a new
     ticket number, so that responses to the earlier requests are ignored.
@@ -139,12 +138,11 @@ def last_number(store: PartitionStore) -> int:
 
 
 def entry_order(ruleset: RuleTable, pools: tuple[str, ...]) -> tuple[str, ...]:
-    """Sorts shared pools into the order for acquiring slots.
+    """Sorts shared pools into the order in which their slots must be acquired.
 
     To prevent deadlock, all invocations use the same order: by ``Rule.rank``, and then by name.
-
-    Sorting is skipped if no pool has a rank. Every rule for a shared pool sets a rank, so unranked
-    pools have no limits and can't block.
+    Every shared pool with a limit has a rank, so if there are no ranks, no pool can block and any
+    order is safe.
     """
     ranks = ruleset.ranks
     if len(pools) < 2 or not ranks:
@@ -174,8 +172,8 @@ def request_slot(
 def request_hold(context: ApplyContext, spec: Spec, effect: HoldBack) -> None:
     """Asks a shared pool to stop granting slots temporarily.
 
-    ``spec`` describes the running invocation that wants the hold. Nothing is sent unless the
-    invocation belongs to the pool.
+    Only a pool's members may put it on hold, so this does nothing unless the invocation that
+    ``spec`` describes belongs to the pool.
     """
     pools = spec.flow.pools if spec.flow is not None else ()
     if any(effect.pool.encode() in path_of(pool) for pool in pools):
@@ -226,10 +224,7 @@ def release_slot(context: ApplyContext, command: ReleaseSlot) -> None:
 
 
 def remove_member(context: ApplyContext, key: bytes, member: PoolMember) -> None:
-    """Releases an invocation's slot or queue position in a shared pool.
-
-    This also deletes ``key`` from the ``pool_members`` table.
-    """
+    """Removes an invocation from a shared pool, releasing its slot or its place in the queue."""
     context.store.pool_members.delete(key)
     tree = context.pool_tree()
     if member.is_running:

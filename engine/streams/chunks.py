@@ -35,9 +35,10 @@ def next_break(
 ) -> StreamRewrite:
     """Creates a break to tell readers that the content has changed from ``position`` on.
 
-    ``breaks`` holds the stream's existing breaks. The new break's number is never reused, even by a
-    later stream with the same name. The number is based on the time, so it stays unique across
-    partitions and after data loss. The LSN distinguishes records within the same millisecond.
+    ``breaks`` holds the stream's existing breaks. Offsets identify a break by its number, so a
+    number must never be reused, even by a later stream with the same name. Deriving it from the
+    time keeps it unique across partitions and after data loss. The LSN distinguishes records within
+    the same millisecond.
     """
     number = context.now_ms * 1000 + context.lsn % 1000
     return StreamRewrite(max(number, breaks[-1].number + 1) if breaks else number, position)
@@ -46,9 +47,9 @@ def next_break(
 def note_loss(context: ApplyContext, stream: Stream) -> Stream:
     """Marks possible data loss by adding a break at the end of a stream.
 
-    Call this before the first write after data loss. Readers may have seen the lost content, and
-    new content will reuse the same positions. Returns the updated stream row for the caller to
-    store.
+    Call this before the first write after data loss. New content will reuse the positions of the
+    lost content, so readers that saw it need the break to detect that their offsets are stale.
+    Returns the updated stream row for the caller to store.
     """
     stream_break = next_break(context, stream.breaks, stream.tail)
     breaks = (*stream.breaks, stream_break)[-STREAM_BREAKS_MAX:]
@@ -93,11 +94,10 @@ def knows_writers(store: PartitionStore) -> bool:
 
 
 def claim_chunk(context: ApplyContext, stream: Stream, append: StreamAppend) -> Stream:
-    """Makes the appending attempt the owner of ``append.chunk``.
+    """Makes the appending attempt the owner of ``append.chunk``, and returns the updated stream.
 
-    The chunk's items from earlier attempts are normally removed. An attempt can keep them by
-    reusing the previous attempt's *edition*, a non-empty string that identifies a version of the
-    chunk. Returns the updated stream row.
+    Items that earlier attempts wrote to the chunk are removed, unless this attempt continues the
+    same *edition*. An edition is a non-empty string that identifies a version of the chunk.
     """
     writers = context.store.stream_writers
     group, suffix = stream_group(stream.spec.number), chunk_suffix(append.chunk)
@@ -121,20 +121,17 @@ def claim_chunk(context: ApplyContext, stream: Stream, append: StreamAppend) -> 
 
 
 def _take_back(context: ApplyContext, stream: Stream, chunk: str, begin: int) -> Stream:
-    """Removes a chunk's items, and returns the updated stream row.
-
-    ``begin`` is the chunk's start position.
-    """
+    """Removes the items of a chunk that starts at ``begin``, and returns the updated stream row."""
     return remove_items(context, stream, begin, lambda _, item: item.chunk == chunk)
 
 
 def remove_items(
     context: ApplyContext, stream: Stream, begin: int, is_removed: Callable[[int, StreamItem], bool]
 ) -> Stream:
-    """Removes the items that ``is_removed`` selects, starting at position ``begin``.
+    """Removes the items from position ``begin`` on for which ``is_removed(position, item)`` holds.
 
-    ``is_removed`` receives each start position and item in order. Items written before the handler
-    last called ``continue_as_new`` are skipped.
+    Items are tested in order. Those written before the handler last called ``continue_as_new`` are
+    always kept.
 
     If anything is removed, later items move up to close the gaps, and a break is added. Returns the
     updated stream row for the caller to store.

@@ -42,8 +42,9 @@ from perdure.engine.tables.streams import (
 def fork(context: ApplyContext, command: ForkStream) -> None:
     """Handles a fork request in the source stream's partition.
 
-    A valid request increments the source's fork count. The fork's partition is sent a
-    ``ForkDecision`` message with either the inherited ranges or the reason for rejection.
+    Replies with a ``ForkDecision`` that holds either the inherited ranges or the reason for
+    rejection. An accepted fork holds a reference to the source, so that the inherited items survive
+    if the source is deleted.
     """
     key = stream_key(command.origin.source)
     source = context.store.streams.get(key)
@@ -109,7 +110,7 @@ def _parts(source: Stream, end: int) -> tuple[StreamPart, ...]:
 def release(context: ApplyContext, command: ReleaseFork) -> None:
     """Drops a deleted fork's reference to its source stream.
 
-    If this was the last fork and the source is already marked as deleted, the source is removed.
+    A deleted source is kept only for its forks, so it is removed along with the last reference.
     """
     key = stream_key(command.source)
     source = context.store.streams.get(key)

@@ -113,7 +113,8 @@ def scoped_prefix(service: str) -> bytes:
 def key_range(service: str, prefix: str) -> tuple[bytes, bytes]:
     """Returns the ``(lower, upper)`` bounds for scanning a service's objects by key prefix.
 
-    A long ``prefix`` is truncated, so the range may include objects that don't match.
+    Long keys are stored truncated, so a long ``prefix`` is truncated too. The range may then
+    include objects that don't match.
     """
     lower = _escape(service) + _escape(prefix)[: -len(_TERMINATOR)]
     capacity = GROUP_BYTES_MAX - len(_HASHED) - _HASH_BYTES
@@ -141,11 +142,10 @@ def sequence_suffix(sequence: int) -> bytes:
 
 
 def invocation_key(invocation_id: InvocationId | bytes) -> bytes:
-    """Converts an invocation id to a table key.
+    """Converts an invocation id to a table key by moving the UUID in front of the partition key.
 
-    An id is a partition key followed by a UUID, and this swaps the two parts. The UUIDs of new
-    invocations start with a timestamp. New rows are therefore adjacent, so a flush changes fewer
-    pages (see DESIGN.md).
+    The UUIDs of new invocations start with a timestamp, so this keeps new rows together and a flush
+    changes fewer pages (see DESIGN.md).
     """
     return invocation_id[PARTITION_KEY_BYTES:] + invocation_id[:PARTITION_KEY_BYTES]
 

@@ -285,11 +285,10 @@ class Groups(Generic[V]):
         return None if raw is None else self._decode(raw)
 
     def peek(self, group: bytes, suffix: bytes, read: Callable[[V | memoryview], T]) -> T | None:
-        """Passes a row to ``read`` without copying the row.
+        """Returns ``read(row)`` without copying the row, or None if the row doesn't exist.
 
-        Returns the result of ``read``, or None if the row doesn't exist. A row from a memtable is
-        passed as an object. A row from LMDB is passed as a view of the encoded bytes. The view is
-        valid only until ``read`` returns.
+        A row from a memtable is passed as an object. A row from LMDB is passed as a view of the
+        encoded bytes, which is valid only until ``read`` returns.
         """
         for memtable in (self._store.active, self._store.frozen):
             rows = None if memtable is None else memtable.groups[self._table].get(group)
@@ -342,7 +341,7 @@ class Groups(Generic[V]):
         return self._merge(group, self._scan_stored(group))
 
     def scan_first(self, group: bytes, bytes_max: int) -> tuple[list[tuple[bytes, V]], bool]:
-        """Returns a group's first rows, reading roughly ``bytes_max`` bytes from LMDB at most.
+        """Returns a group's first rows, reading up to about ``bytes_max`` bytes from LMDB.
 
         The result is ``(rows, is_complete)``, with the rows sorted by suffix. Unflushed rows are
         always included, so an incomplete result may have gaps.
