@@ -88,15 +88,8 @@ _SINCE: dict[type[Command], int] = {
 
 def needed_version(command: Command) -> int:
     """Returns the minimum apply version for ``command``, given its type and field values."""
-    for call in _calls_in(command):
-        if call.host:
-            return HOST_QUEUES
-        if call.target.kind >= ReusableKind.START:
-            return REUSABLE_WORKFLOWS
-        if call.labels or call.deadline_ms:
-            return LABELS
-        if call.coalescing is not None and call.coalescing.on_conflict:
-            return UNIQUE_KEYS
+    if version := max(map(_version_of_call, _calls_in(command)), default=0):
+        return version
     if isinstance(command, Invoke) and command.coalescing is not None:
         return COALESCING
     if isinstance(command, Rerun) and command.interrupts:
@@ -108,6 +101,19 @@ def needed_version(command: Command) -> int:
     if isinstance(command, Invoke | PatchState) and command.flow is not None:
         return SHARED_POOLS if command.flow.pools or command.flow.lateness else FLOW_CONTROL
     return _SINCE.get(type(command), 1)
+
+
+def _version_of_call(call: Invoke) -> int:
+    """Returns the apply version that a call's options require, or 0 if it is below 6."""
+    if call.host:
+        return HOST_QUEUES
+    if call.target.kind >= ReusableKind.START:
+        return REUSABLE_WORKFLOWS
+    if call.labels or call.deadline_ms:
+        return LABELS
+    if call.coalescing is not None and call.coalescing.on_conflict:
+        return UNIQUE_KEYS
+    return 0
 
 
 def _calls_in(command: Command) -> Iterable[Invoke]:

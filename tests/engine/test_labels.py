@@ -106,6 +106,12 @@ def test_batch_has_shared_labels_and_debounced_run_has_the_last() -> None:
     harness.check()
 
 
+def test_batch_needs_the_highest_apply_version_of_its_calls():
+    plain = make(EngineHarness(), b"1", LAST)
+    calls = replace(plain, labels=(ACME,)), replace(plain, host="gpu-1")
+    assert needed_version(Ingest("sub_1", "0", 1, b"", b"1", calls)) == 7
+
+
 def test_labels_need_the_apply_version() -> None:
     plain = make(EngineHarness(), b"1", LAST)
     for call in (replace(plain, labels=(ACME,)), replace(plain, deadline_ms=1)):
