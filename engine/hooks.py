@@ -180,9 +180,9 @@ def _call_hooks(
 
 
 def _attempts_of(attempt: Effects | None) -> int:
-    """Returns the attempt count reported in ``attempt``, or 0 if ``attempt`` is None.
+    """Returns the number of attempts made so far, or 0 if ``attempt`` is None.
 
-    The leader reports no count for a first attempt, so the default is 1.
+    The leader omits the count on a first attempt, so a missing count means 1.
     """
     if attempt is None:
         return 0

@@ -286,7 +286,7 @@ class Existing(msgspec.Struct, frozen=True):
 
 
 class Rejected(msgspec.Struct, frozen=True):
-    """The outcome of a call rejected because a pool's queue is full. Nothing was stored."""
+    """The outcome of a call that was rejected because a pool's queue is full. It never runs."""
 
     pool: str
     # The pattern of the rule that limits the queue.

@@ -221,10 +221,10 @@ def _expire_after(context: ApplyContext, call: InvocationId, delay_ms: int) -> N
 def _set_latest(
     context: ApplyContext, invocation: InvocationId, unique_key: bytes, is_replacing: bool
 ) -> InvocationId | None:
-    """Updates the latest invocation for a unique key, and returns the previous one, if any.
+    """Sets or clears a unique key's latest invocation, and returns the previous one, if any.
 
-    ``is_superseded`` needs this information only for the ``replace`` conflict policy. If
-    ``is_replacing`` is false, the key's entry is simply deleted.
+    Stores ``invocation`` if ``is_replacing`` is true. Otherwise, deletes the entry, because
+    ``is_superseded`` only reads it under the ``replace`` conflict policy.
     """
     joined, key = context.store.joined, _latest_key(invocation, unique_key)
     previous = joined.get(key)

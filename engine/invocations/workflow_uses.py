@@ -184,8 +184,8 @@ def keep_binding(rerun: RerunHandover) -> None:
 def close(end: Termination) -> None:
     """Cleans up when a reusable workflow or one of its shared handlers ends.
 
-    An invocation that isn't retained is no longer tracked. When a retained workflow ends, handlers
-    waiting for its unresolved promises receive a failure, so they don't wait forever.
+    Stops tracking the invocation unless it leaves a completed record. If the workflow itself ends
+    and leaves a record, rejects its pending promises so that handlers don't wait for them forever.
     """
     context, kind = end.context, end.spec.target.kind
     if kind < HandlerKind.WORKFLOW_RUN or context.store.workflow_uses.get(end.id) is None:

@@ -168,8 +168,8 @@ class FlowControl(msgspec.Struct, frozen=True, array_like=True, gc=False):
     Attributes:
         scope: The scope, or "" if there is none.
         limit_key: One or two segments, such as ``a/b``, or "" if there is none.
-        lateness: The priority minus the default priority, so usually 0. Rows from apply version 3
-            lack this field, and therefore get the default priority.
+        lateness: The offset from the default priority. Positive values are less urgent. Rows from
+            apply version 3 lack this field, and so get the default priority.
         pools: Shared pools, such as ``@openai/acme``. Their slots are acquired in the order given
             by ``shared_pools.entry_order``. Rows from apply version 3 lack this field too.
     """
