@@ -104,7 +104,7 @@ def needed_version(command: Command) -> int:
 
 
 def _version_of_call(call: Invoke) -> int:
-    """Returns the apply version that a call's options require, or 0 if it is below 6."""
+    """Returns the apply version that a call's options require, or 0 if they predate version 6."""
     if call.host:
         return HOST_QUEUES
     if call.target.kind >= ReusableKind.START:

@@ -169,12 +169,12 @@ class AttachWorkflow(msgspec.Struct, frozen=True, array_like=True, tag=69, gc=Fa
 class TraceStart(msgspec.Struct, frozen=True, array_like=True, tag=70, gc=False):
     """Continues the search for the invocation that started a workflow.
 
-    A rerun may attach to an existing workflow that one of its earlier runs started, directly or
-    indirectly. The engine checks this by walking up the workflow's call chain. ``id`` is the
-    next caller to examine, ``depth`` levels above the workflow.
+    A rerun's call to an existing workflow may attach to it if one of the earlier runs started
+    that workflow, directly or indirectly. The engine checks this by walking up the workflow's call
+    chain. ``id`` is the next caller to examine, ``depth`` levels above the workflow.
 
-    ``reruns`` lists the reruns that led to the new call. If the search reaches an earlier run of
-    any of them, the workflow's result is sent to ``sink``. Otherwise, the new call fails.
+    ``reruns`` lists the reruns that led to the call. If the search reaches an earlier run of any of
+    them, the workflow's result is sent to ``sink``. Otherwise, the call fails.
     """
 
     id: InvocationId
@@ -185,7 +185,7 @@ class TraceStart(msgspec.Struct, frozen=True, array_like=True, tag=70, gc=False)
 
 
 class Cancel(msgspec.Struct, frozen=True, array_like=True, tag=7, gc=False):
-    """Asks an invocation to clean up and end. The ``Cancellation`` struct explains the fields."""
+    """Asks an invocation to clean up and end. See ``Cancellation`` for the fields."""
 
     id: InvocationId
     reason: int = CancelReason.REQUESTED
@@ -211,7 +211,10 @@ class PurgeJournal(msgspec.Struct, frozen=True, array_like=True, tag=10, gc=Fals
 
 
 class PatchState(msgspec.Struct, frozen=True, array_like=True, tag=11, gc=False):
-    """Replaces an object's entire state."""
+    """Replaces an object's entire state.
+
+    If the object is locked, the change waits in its inbox.
+    """
 
     service: str
     key: str
@@ -223,7 +226,7 @@ class PatchState(msgspec.Struct, frozen=True, array_like=True, tag=11, gc=False)
 
 
 class TrimOutbox(msgspec.Struct, frozen=True, array_like=True, tag=12, gc=False):
-    """Deletes the outbox messages up to ``sequence``, once ``partition`` has applied them."""
+    """Deletes the outbox messages that ``partition`` has applied, up to ``sequence``."""
 
     partition: int
     sequence: int
@@ -241,10 +244,9 @@ class Resume(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False):
 
 
 class Move(msgspec.Struct, frozen=True, array_like=True, tag=55, gc=False):
-    """Moves a sticky invocation to ``host``.
+    """Moves a sticky invocation (one that is bound to a host) to another host.
 
-    A sticky invocation must run on one particular host. If ``host`` is empty, the next attempt
-    chooses the host.
+    If ``host`` is empty, the next attempt determines the host.
     """
 
     id: InvocationId
@@ -268,13 +270,11 @@ class CurrentOptions(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Restart(msgspec.Struct, frozen=True, array_like=True, tag=15, gc=False):
-    """Restarts a completed invocation under the ID ``new_id``.
+    """Restarts a completed invocation under ``new_id``, which must be in the same partition.
 
-    Both IDs belong to the same partition. The journal is copied up to and including ``from_index``.
-
-    ``pin`` selects the deployment to run on. By default, the new invocation stays on the original
-    deployment, or starts unpinned if only the input is copied. The ``Rerun`` command explains the
-    other fields.
+    Copies the journal up to and including ``from_index``. ``pin`` selects the deployment to run on.
+    By default, the new invocation stays on the original deployment, or starts unpinned if only the
+    input is copied. See ``Rerun`` for the other fields.
     """
 
     id: InvocationId
@@ -320,15 +320,15 @@ class DataLoss(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):
     The records were lost when the log segment of ``epoch`` was closed. Until this command has been
     applied, every new segment repeats it directly after the ``Announce`` record.
 
-    Using a separate command makes older releases halt here. They would silently ignore a new field
-    in ``Announce``.
+    This is a separate command so that older releases halt when they reach it. They would silently
+    ignore a new field in ``Announce``.
     """
 
     epoch: int
 
 
 class PeerDataLoss(msgspec.Struct, frozen=True, array_like=True, tag=17, gc=False):
-    """Tells another partition that the sender, ``partition``, has lost log records."""
+    """Tells a peer that ``partition`` has lost log records, or acknowledges the peer's own loss."""
 
     partition: int
     # If true, the message instead acknowledges the receiver's own loss.
@@ -343,7 +343,7 @@ class SkipMessages(msgspec.Struct, frozen=True, array_like=True, tag=18, gc=Fals
 
 
 class RequestResults(msgspec.Struct, frozen=True, array_like=True, tag=19, gc=False):
-    """Asks again, after data loss, for the results that the given invocations are awaiting."""
+    """Repeats the given invocations' outstanding requests for results after data loss."""
 
     ids: tuple[InvocationId, ...]
     # In the final batch, the LSN since which all invocations have been processed. Otherwise 0.
@@ -353,9 +353,8 @@ class RequestResults(msgspec.Struct, frozen=True, array_like=True, tag=19, gc=Fa
 class RequestResult(msgspec.Struct, frozen=True, array_like=True, tag=20, gc=False):
     """Asks again for an invocation's result after data loss.
 
-    This works like the ``Attach`` command, unless the invocation no longer exists. A missing
-    invocation is recreated from ``call``. If ``call`` is None, the caller gets a ``CallLost``
-    failure instead.
+    If the invocation still exists, this works like ``Attach``. Otherwise, it recreates the
+    invocation from ``call``, or replies with a ``CallLost`` failure if ``call`` is None.
     """
 
     id: InvocationId
@@ -411,7 +410,7 @@ class PlannedRun(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class SchedulePlan(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A schedule's due runs and next run time. The ``Schedule`` struct explains the time fields."""
+    """A schedule's due runs and next run time. See ``Schedule`` for the time fields."""
 
     name: str
     # The schedule's ``plan_lsn`` when the leader made this plan.
@@ -424,10 +423,7 @@ class SchedulePlan(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class PlanSchedules(msgspec.Struct, frozen=True, array_like=True, tag=36, gc=False):
-    """Advances a batch of schedules.
-
-    For each schedule, this starts the due runs and stores the time of the next run.
-    """
+    """Starts the due runs of a batch of schedules, and stores each schedule's next run time."""
 
     plans: tuple[SchedulePlan, ...]
 
@@ -510,8 +506,8 @@ class LeaveInvocation(msgspec.Struct, frozen=True, array_like=True, tag=54, gc=F
 class ReleaseParked(msgspec.Struct, frozen=True, array_like=True, tag=53, gc=False):
     """Retries or discards parked source records.
 
-    ``records`` contains ``(record number, call)`` pairs. ``call`` is the call that retries the
-    record, or None to discard it. Either way, the parked record is deleted.
+    ``records`` pairs each record number with the call to make, or with None to discard the record.
+    Either way, the parked record is deleted.
     """
 
     subscription: str

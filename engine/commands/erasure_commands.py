@@ -8,7 +8,7 @@ from perdure.core.ids import InvocationId
 class Erase(msgspec.Struct, frozen=True, array_like=True, tag=61, gc=False):
     """Kills and deletes an invocation if it matches ``selector`` or was caused by ``parent``.
 
-    ``is_joined`` and ``object`` refine this rule.
+    See ``is_joined`` and ``object`` for the exceptions.
     """
 
     id: InvocationId
@@ -37,8 +37,8 @@ class EraseState(msgspec.Struct, frozen=True, array_like=True, tag=62, gc=False)
 class ScheduleScrub(msgspec.Struct, frozen=True, array_like=True, tag=63, gc=False):
     """Asks all nodes to remove deleted rows from their files within ``delay_ms``.
 
-    If ``delay_ms`` is None, no removal is requested. The command then serves only to add a record
-    to the log, so that an idle partition becomes eligible for another snapshot.
+    If ``delay_ms`` is None, the command only adds a record to the log, which makes an idle
+    partition eligible for another snapshot.
     """
 
     delay_ms: int | None

@@ -63,7 +63,7 @@ def _admit(context: ApplyContext, command: Invoke) -> Accepted | Existing | Reje
 
 
 def start_scheduled(context: ApplyContext, target: InvocationId, accepted_lsn: int) -> None:
-    """Starts a scheduled invocation when its timer has fired."""
+    """Starts or queues a scheduled invocation when its timer fires. Ignores stale timers."""
     row = context.store.invocations.get(target)
     if not isinstance(row, Scheduled) or row.spec.accepted_lsn != accepted_lsn:
         return

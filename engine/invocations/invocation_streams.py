@@ -1,10 +1,8 @@
-"""Manages the streams that belong to an invocation.
+"""Manages an invocation's streams, which its attempts write to.
 
-Attempts write to these streams, which are closed when the invocation ends.
-
-An invocation that publishes nothing pays nothing for streams. A stream is created only on the first
-append, which also sets the invocation's ``has_attachers`` flag. When an invocation ends, the engine
-looks for streams to close only if that flag is set.
+Streams are created on demand and closed when the invocation ends. Creating one sets the
+invocation's ``has_attachers`` flag, so that invocations without the flag can end without a scan
+for streams.
 """
 
 import msgspec
@@ -129,11 +127,9 @@ def hand_over(handover: ContinueHandover) -> None:
 def keep_retained(rerun: RerunHandover) -> None:
     """Carries an invocation's streams over to its rerun.
 
-    A message is kept only if the rerun retains the step or call that published it. As an exception,
-    messages from before the last ``continue_as_new`` are always kept.
-
-    A rerun with the same id reuses the streams, and the discarded messages are removed. A rerun
-    with a new id gets copies of the kept messages.
+    Keeps the messages published by retained steps and calls, and all messages from before the last
+    ``continue_as_new``. If the rerun has the same id, removes the other messages in place. If it
+    has a new id, copies the kept messages to new streams.
     """
     is_in_place = rerun.new_id == rerun.id
     if not is_in_place and not rerun.row.progress.has_attachers:
@@ -251,7 +247,7 @@ def drop_streams(context: ApplyContext, target: InvocationId) -> None:
 def _streams_of_run(handover: Handover) -> list[tuple[bytes, Stream]]:
     """Returns the old run's streams as (key, stream) pairs.
 
-    An earlier invocation with the same id may have left streams behind. Those are skipped.
+    Skips streams left behind by an earlier invocation with the same id.
     """
     row = handover.row
     streams = _streams_of(handover.context, handover.id) if row.progress.has_attachers else []

@@ -38,9 +38,9 @@ def retain(
 ) -> tuple[list[Entry], list[Entry]]:
     """Builds a rerun's initial journal from the old journal.
 
-    The entries before ``command.cut`` are retained, along with any results that they received
-    later. However, a sleep that ended or a step that failed after the cut runs again. Otherwise,
-    the old timeout or failure would end the new run immediately.
+    Retains the entries before ``command.cut``, along with any results that they received later.
+    However, a sleep that ended or a step that failed after the cut runs again, so that the old
+    timeout or failure doesn't end the new run immediately.
 
     Returns the new journal, and the retained commands that still have no result.
     """
@@ -88,8 +88,8 @@ def retain_completed(
 ) -> list[Entry] | None:
     """Builds the initial journal for restarting a completed invocation.
 
-    The first ``length`` entries of ``journal`` are retained, along with any results that they
-    received later. Returns None if a retained command never received its result.
+    Retains the first ``length`` entries of ``journal``, along with any results that they received
+    later. Returns None if a retained command never received its result.
     """
     prefix, suffix = journal[:length], journal[length:]
     pending_ids: set[int] = set()

@@ -62,7 +62,7 @@ class ContinueHandover(Handover, kw_only=True):
 
 
 class RerunHandover(Handover, kw_only=True):
-    """A ``Handover`` for a rerun, which also describes the retained commands."""
+    """A ``Handover`` for a rerun, with details of the commands that it keeps from the old run."""
 
     command: Rerun
     # The number of the last retained command. The input is number 0.

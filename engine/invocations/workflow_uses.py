@@ -40,10 +40,7 @@ NO_OBJECT = object_group("", "")
 
 
 def resolve_key(store: PartitionStore, key_id: InvocationId) -> InvocationId | None:
-    """Returns the id of a key's latest workflow, or None if there is no such workflow.
-
-    Compute ``key_id`` with the ``key_id_of`` function.
-    """
+    """Returns the id of a key's latest workflow, or None. ``key_id`` comes from ``key_id_of``."""
     if (latest := store.workflow_uses.get(latest_key(key_id))) is not None:
         return latest.id
     is_earlier_use = store.workflow_uses.get(key_id) is not None
@@ -96,10 +93,7 @@ def is_reserved(store: PartitionStore, spec: Spec) -> bool:
 
 
 def adopt(store: PartitionStore, key_id: InvocationId) -> None:
-    """Starts tracking a key's completed workflow, if it was started before reuse was enabled.
-
-    The workflow becomes the key's latest use.
-    """
+    """Records a completed workflow as its key's latest use, if it was started without key reuse."""
     latest = resolve_key(store, key_id)
     if latest == key_id and isinstance(store.invocations.get(key_id), Completed):
         use = Use(key_id, 0)
@@ -110,8 +104,8 @@ def adopt(store: PartitionStore, key_id: InvocationId) -> None:
 def begin_use(context: ApplyContext, use: Use, spec: Spec) -> None:
     """Makes a newly accepted workflow the latest use of its key.
 
-    The previous workflow's state and promises are deleted. Handlers waiting for those promises
-    receive a failure.
+    Deletes the previous workflow's state and promises, and sends an error to any handlers that are
+    waiting for those promises.
     """
     store, key_id, group = context.store, key_id_of(spec.target, spec.flow), context.object_of(spec)
     adopt(store, key_id)
@@ -121,10 +115,10 @@ def begin_use(context: ApplyContext, use: Use, spec: Spec) -> None:
 
 
 def begin_if_pending(context: ApplyContext, id: InvocationId, spec: Spec) -> None:
-    """Makes a workflow the latest use of its key, if it has reserved the key.
+    """Makes a pending workflow the latest use of its key. Does nothing for other invocations.
 
-    Call this once the workflow is no longer awaiting admission to a shared pool. The previous
-    workflow's state and promises are deleted.
+    This deletes the previous workflow's state and promises. Call it once the new workflow has
+    stopped waiting for admission to a shared pool.
     """
     uses = context.store.workflow_uses
     if spec.target.kind != HandlerKind.WORKFLOW_RUN or (use := uses.get(id)) is None:
@@ -148,8 +142,8 @@ def group_of(context: ApplyContext, id: InvocationId, spec: Spec) -> bytes:
 def has_use_ended(store: PartitionStore, id: InvocationId, spec: Spec) -> bool:
     """Returns whether a shared handler has outlived its reusable workflow.
 
-    This is the case if the workflow has completed, or if a newer one has taken over the key.
-    Returns False for other kinds of handler.
+    A workflow ends when it completes or a newer one takes over its key. Returns False for other
+    kinds of handler.
     """
     if spec.target.kind != HandlerKind.WORKFLOW_SHARED:
         return False
@@ -160,10 +154,7 @@ def has_use_ended(store: PartitionStore, id: InvocationId, spec: Spec) -> bool:
 
 
 def reject_pending_promises(context: ApplyContext, group: bytes) -> None:
-    """Deletes a workflow's unresolved promises.
-
-    Handlers waiting for these promises receive a ``NOT_RUNNING`` error.
-    """
+    """Deletes a workflow's unresolved promises and sends their waiters a ``NOT_RUNNING`` error."""
     store = context.store
     for suffix, promise in store.promises.scan(group):
         if promise.result is None:
@@ -184,8 +175,8 @@ def keep_binding(rerun: RerunHandover) -> None:
 def close(end: Termination) -> None:
     """Cleans up when a reusable workflow or one of its shared handlers ends.
 
-    Stops tracking the invocation unless it leaves a completed record. If the workflow itself ends
-    and leaves a record, rejects its pending promises so that handlers don't wait for them forever.
+    If the invocation isn't retained after completion, stops tracking it. If it is a retained
+    workflow, rejects its pending promises so that shared handlers don't wait for them forever.
     """
     context, kind = end.context, end.spec.target.kind
     if kind < HandlerKind.WORKFLOW_RUN or context.store.workflow_uses.get(end.id) is None:
@@ -199,9 +190,9 @@ def close(end: Termination) -> None:
 
 
 def forget(removal: Removal) -> None:
-    """Deletes the row that binds an invocation to a reusable workflow.
+    """Stops tracking which reusable workflow an invocation belongs to.
 
-    If the invocation is the latest or pending use of a key, the key is freed too.
+    Also frees the key if the invocation is its latest or pending use.
     """
     uses, spec = removal.context.store.workflow_uses, removal.spec
     if spec.target.kind < HandlerKind.WORKFLOW_RUN or (use := uses.get(removal.id)) is None:

@@ -28,8 +28,8 @@ def find_closed(
 ) -> ClosedPool | None:
     """Returns the outermost pool that blocks new invocations in ``pool``, or None.
 
-    This is either ``pool`` itself or an ancestor, and it is full, rate-limited or on hold.
-    ``row_of(name)`` returns a pool's current state.
+    Checks whether ``pool`` or one of its ancestors is full, at its rate limit or on hold.
+    ``row_of(name)`` must return a pool's current state.
     """
     parts = pool.split("/")
     for length in range(1, len(parts) + 1):

@@ -69,7 +69,7 @@ class InvokedIndex:
         self._store.active.unindexed[id] = spec, session, host
 
     def host_of(self, id: InvocationId) -> str:
-        """Returns the host that a runnable invocation must run on, or ``""`` if there is none."""
+        """Returns the host that a runnable invocation is bound to, or ``""`` if it has none."""
         if (noted := self._store.active.unindexed.get(id)) is not None:
             return noted[2]
         return self._hosts.get(id) or ""
@@ -105,18 +105,18 @@ class InvokedIndex:
         return self._counts.get(_group_of(queue)) or 0
 
     def read(self, queue: str, first: Position, limit: int) -> list[Position]:
-        """Returns up to ``limit`` positions from a queue, starting at the position ``first``."""
+        """Returns up to ``limit`` positions from a queue, starting at ``first``."""
         self.write_rows()
         group = _group_of(queue)
         rows = self._order.scan(group + first[0].to_bytes(_SESSION_BYTES) + first[1], limit)
         return [_position_of(key) for key, _ in rows if key.startswith(group)]
 
     def first(self, queue: str) -> InvocationId:
-        """Returns the oldest invocation in a non-empty queue."""
+        """Returns the invocation that has waited longest in a queue, which must not be empty."""
         return self.read(queue, (0, InvocationId(b"")), 1)[0][1]
 
     def oldest(self) -> list[Position]:
-        """Returns the position of the oldest invocation in each queue."""
+        """Returns the position at the head of each non-empty queue."""
         self.write_rows()
         positions: list[Position] = []
         lower = b""

@@ -91,10 +91,10 @@ class JournalTable:
         ]
 
     def put(self, invocation: bytes, suffix: bytes, entry: Entry) -> None:
-        """Writes a journal entry. A large state value is split into chunks for deduplication.
+        """Writes a journal entry, splitting a large state value into shared chunks.
 
-        Don't overwrite an existing entry, because its chunks would leak. Only the input entry is
-        safe to overwrite, since it is never chunked.
+        Don't overwrite an entry that may be chunked, because its chunks would leak. The input entry
+        is never chunked, so it is safe to overwrite.
         """
         size = len(entry.payload)
         if (
@@ -124,7 +124,7 @@ class JournalTable:
     def _retain(self, prefix: bytes, id: bytes, chunks: dict[bytes, bytes]) -> None:
         """Increments a chunk's reference count.
 
-        The first reference also stores the chunk and retains its children recursively.
+        If the chunk is new, also stores it and adds a reference to each of its children.
         """
         key = prefix + id
         count = self._counts.get(key) or 0
