@@ -17,7 +17,7 @@ from perdure.engine.tables.ruleset import Rule
 def adopt(context: ApplyContext, command: AdoptRules) -> None:
     """Applies a newer version of the cluster's rules to this partition.
 
-    Affected pools and subscriptions are updated too. Stale or duplicate commands are ignored.
+    Also updates the affected pools and subscriptions. Ignores stale or duplicate commands.
     """
     ruleset = context.store.ruleset
     if command.version > ruleset.version:

@@ -93,7 +93,7 @@ class Split(msgspec.Struct, frozen=True, kw_only=True):
     def child_of(self, partition_key: int, key: bytes) -> int:
         """Returns the number of the child partition that owns ``partition_key``.
 
-        ``key`` is the table key of the row being assigned, and is only used in the error message.
+        If no child owns it, raises ``SnapshotDamaged`` with the row's ``key`` in the message.
         """
         child = partition_of(partition_key, self.partition_count)
         if child // self.factor != self.partition:
@@ -114,7 +114,7 @@ Division = Callable[[Split, TableId], Iterator[ChildRow]]
 def divide_rows(split: Split) -> Iterator[ChildRow]:
     """Yields the rows of the child partitions as ``(child number, key, value)`` tuples.
 
-    The parent's tables are streamed, so memory use doesn't depend on their size.
+    Streams the parent's tables instead of loading them into memory.
 
     Raises:
         SnapshotDamaged: The parent has an unexpected row, such as one from another partition.
@@ -128,9 +128,9 @@ def divide_rows(split: Split) -> Iterator[ChildRow]:
 
 
 def _by(find_partition_key: Callable[[bytes], int]) -> Division:
-    """Returns a function that divides a table's rows by ``find_partition_key(row_key)``.
+    """Returns a function that assigns each row to the child that owns its partition key.
 
-    ``row_key`` excludes the leading table ID.
+    ``find_partition_key`` receives the row's key without the leading table ID.
     """
 
     def divide(split: Split, table: TableId) -> Iterator[ChildRow]:

@@ -73,12 +73,11 @@ def evaluate(future: Future, lookup: Lookup) -> Future | None:
 
 
 def evaluate_notification(pending_tree: Future, arrival: Arrival) -> Future | None:
-    """Updates a pending await tree with one new notification.
+    """Checks a pending await tree against one new notification.
 
     Returns the part that is still pending, or None if the invocation should resume.
 
-    This is the incremental form of ``evaluate``, which would need O(n²) lookups if it were called
-    for each of n results.
+    This avoids calling ``evaluate`` for each of n results, which would take O(n²) lookups.
     """
     return _evaluate_root(pending_tree, partial(_remove_arrived, arrival))
 

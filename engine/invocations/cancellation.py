@@ -1,8 +1,8 @@
 """Cancels and kills invocations.
 
-All cancellations go through ``cancel``, which stores the request and signals the handler. A second
-signal would interrupt the handler's cleanup, so the signal is repeated only for an explicit
-cancellation (``CancelReason.REQUESTED``).
+All cancellations go through ``cancel``, which stores the request and signals the handler. It
+repeats the signal only for an explicit cancellation (``CancelReason.REQUESTED``), because a second
+signal interrupts the handler's cleanup.
 """
 
 import msgspec
@@ -41,13 +41,13 @@ from perdure.proto.frames import MessageType
 def cancel(
     context: ApplyContext, target: InvocationId, reason: int, is_awaited: bool = False
 ) -> OperatorResult:
-    """Asks an invocation to clean up and end.
+    """Asks an invocation to clean up and end, or ends it immediately if it hasn't started.
 
-    An invocation that hasn't started ends immediately. So does a paused or queued one that missed
-    its deadline before doing any work.
+    A paused or queued invocation also ends immediately if it missed its deadline before doing any
+    work.
 
-    ``reason`` is a ``CancelReason``. If ``is_awaited`` is true, the invocation doesn't end until
-    its cancelled children have finished their own cleanup.
+    ``reason`` is a ``CancelReason``. If ``is_awaited`` is true, the invocation waits for its
+    cancelled children to finish their own cleanup before it ends.
     """
     store, row = context.store, context.store.invocations.get(target)
     if row is None or isinstance(row, Completed):
@@ -118,8 +118,8 @@ def _has_expired_unused(
 ) -> bool:
     """Returns whether a paused or queued invocation missed its deadline before doing any work.
 
-    Always returns False for an ``Invoked`` row. The leader handles that case, because no other
-    replica knows whether an attempt is running.
+    Leaves ``Invoked`` rows to the leader, because no other replica knows whether an attempt is
+    running.
     """
     is_idle = isinstance(row, Paused | Queued)
     return reason == CancelReason.DEADLINE and is_idle and not has_begun(store, target, row)
@@ -128,7 +128,7 @@ def _has_expired_unused(
 def _deliver(context: ApplyContext, target: InvocationId, row: Started) -> None:
     """Appends the cancel signal to the journal.
 
-    The invocation has to run in order to clean up, so this overrides any current or pending pause.
+    Overrides any current or pending pause, because the invocation has to run in order to clean up.
     """
     if isinstance(row, Invoked) and row.is_pausing:
         row = Invoked(row.spec, row.progress, row.session)

@@ -42,9 +42,9 @@ def take_key(rerun: RerunHandover) -> None:
 
 
 def release_key(end: Termination) -> None:
-    """Releases an ending invocation's unique key, so that its successor, if any, can start.
+    """Gives up an ending invocation's claim to its unique key, whether it holds or awaits it.
 
-    If the invocation was still waiting for the key, it only gives up its place as the successor.
+    If it holds the key and has a successor, hands the key over and schedules the successor's start.
     """
     context, store, key = end.context, end.context.store, end.spec.unique
     holder = store.unique.get(key)

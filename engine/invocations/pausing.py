@@ -39,7 +39,7 @@ from perdure.proto.step_reports import without_delays
 def pause(context: ApplyContext, target: InvocationId) -> OperatorResult:
     """Pauses an invocation until an operator resumes it.
 
-    A running attempt is allowed to finish first, so that its step results are recorded.
+    Lets a running attempt finish first, so that its step results are recorded.
     """
     row = _find_started(context, target)
     match row:
@@ -68,9 +68,9 @@ def set_paused(
     failure: AttemptFailure | None,
     before: Status = Status.INVOKED,
 ) -> None:
-    """Marks an invocation as paused, and records the reason as an event.
+    """Marks an invocation as paused and, if it was running, releases its pool slots.
 
-    If the invocation was running, its pool slots are released.
+    Also records a pause event, which includes ``failure`` if there is one.
     """
     journal.add_event(EventKind.PAUSED, failure)
     context.store.invocations.put(target, Paused(spec, journal.progress()))
@@ -82,10 +82,10 @@ def set_paused(
 def resume(context: ApplyContext, target: InvocationId, pin: Pin | None = None) -> OperatorResult:
     """Resumes an invocation at an operator's request.
 
-    Any retry delays are skipped, and a pause that hasn't taken effect is cancelled.
+    Also skips any retry delays and cancels a pause that hasn't taken effect yet.
 
-    If a paused or suspended invocation is pinned to a deployment, ``pin`` can move it to another
-    one. Otherwise, ``pin`` is ignored.
+    ``pin`` moves the invocation to another deployment. It applies only to a paused or suspended
+    invocation that is already pinned.
     """
     row = _find_started(context, target)
     if not isinstance(row, OperatorResult):
@@ -145,11 +145,7 @@ def _skip_step_delays(context: ApplyContext, target: InvocationId, row: Started)
 
 
 def _find_started(context: ApplyContext, target: InvocationId) -> Started | OperatorResult:
-    """Returns the row of an invocation in progress.
-
-    If the invocation is unknown, hasn't started or has completed, returns the corresponding
-    ``OperatorResult`` instead.
-    """
+    """Returns the invocation's row if it is in progress, or else the reason to reject a request."""
     row = context.store.invocations.get(target)
     match row:
         case None | Completed():

@@ -47,8 +47,8 @@ def record_call(
 ) -> None:
     """Records that a call has created or joined a shared invocation.
 
-    Duplicate detection and bulk retries rely on this information. ``input_number`` is the key
-    suffix of the call's row in the ``coalesced_inputs`` table, if it has one.
+    Duplicate detection and bulk retries need to know which calls an invocation serves.
+    ``input_number`` is the key suffix of the call's row in ``coalesced_inputs``, if it has one.
     """
     store, is_first = context.store, invocation == command.id
     if store.apply_version < ACCOUNTED_CALLS:
@@ -92,10 +92,10 @@ def find_joined(store: PartitionStore, call: InvocationId) -> InvocationId | Non
 
 
 def expire_call(context: ApplyContext, call: InvocationId) -> None:
-    """Deletes a call's link to a shared invocation, if that invocation no longer exists.
+    """Deletes a call's link to a shared invocation, or postpones the link's expiry.
 
-    Called when the link's expiry timer fires. The link must last as long as the invocation, so the
-    timer is set again if the invocation still exists.
+    Called when the expiry timer fires. Sets a new timer if the invocation still exists, because the
+    link must last as long as the invocation.
     """
     store = context.store
     invocation = find_joined(store, call) if store.apply_version >= ACCOUNTED_CALLS else None
@@ -113,7 +113,7 @@ def expire_call(context: ApplyContext, call: InvocationId) -> None:
 
 
 def forget_unless_retained(end: Termination) -> None:
-    """Deletes the list of calls to a shared invocation that ends without being retained."""
+    """Deletes the list of calls to an ending invocation, unless the invocation is retained."""
     if not end.is_retained:
         _forget(end.context, end.id, end.spec)
 
@@ -155,7 +155,7 @@ def find_summary(store: PartitionStore, invocation: InvocationId) -> CallSummary
 def is_superseded(store: PartitionStore, invocation: InvocationId, spec: Spec) -> bool:
     """Returns whether a newer invocation has been accepted with the same unique key.
 
-    Always returns False unless the invocation uses the ``replace`` conflict policy.
+    Only an invocation with the ``replace`` conflict policy can be superseded.
     """
     summary = find_summary(store, invocation)
     if summary is None or not summary.is_replacing:
@@ -180,9 +180,8 @@ def _record_repeated_calls(
 ) -> None:
     """Records that a rerun will repeat the calls in the ``discarded`` journal entries.
 
-    Bulk retries need to know whether a call will be made again, and the journal can't tell them.
-    Both a rerun under the same ID and ``continue_as_new`` remove calls from the journal, but only a
-    rerun repeats them.
+    Bulk retries need to know whether a call will be made again. Its absence from the journal isn't
+    enough to tell, because ``continue_as_new`` also removes calls but doesn't repeat them.
     """
     store.calls.put(invocation, REPEATED, Mark())
     for entry in discarded:
@@ -191,11 +190,7 @@ def _record_repeated_calls(
 
 
 def call_in(entry: Entry) -> InvocationId | None:
-    """Extracts the callee's invocation ID from a journal entry.
-
-    The ID appears in a call command, and in the completion that reports the ID. Returns None for
-    all other entries.
-    """
+    """Returns the callee's invocation ID if a journal entry contains one, or else None."""
     if entry.call is not None:
         return entry.call.child
     if entry.type != MessageType.CALL_INVOCATION_ID_COMPLETION:
@@ -223,8 +218,8 @@ def _set_latest(
 ) -> InvocationId | None:
     """Sets or clears a unique key's latest invocation, and returns the previous one, if any.
 
-    Stores ``invocation`` if ``is_replacing`` is true. Otherwise, deletes the entry, because
-    ``is_superseded`` only reads it under the ``replace`` conflict policy.
+    Clears it if ``is_replacing`` is false, because ``is_superseded`` needs it only under the
+    ``replace`` conflict policy.
     """
     joined, key = context.store.joined, _latest_key(invocation, unique_key)
     previous = joined.get(key)

@@ -2,15 +2,15 @@
 
 Pools form a tree whose leaves are queues of invocations (see ``engine/tables/pools.py``). A node's
 children are its *branches*. Each node has numbered FIFOs, or *lines*, for the different priorities.
-A branch waits in its parent's FIFOs only while the branch has a free slot and work ready to start.
-Such a FIFO entry is called a *turn*.
+A branch waits in its parent's FIFOs while it has work that its limits allow to start. Such a FIFO
+entry is called a *turn*.
 
-To choose an invocation, the scheduler descends from the root. At each level, the first branch is
-picked and moved to the back of its FIFO. Full branches are never visited, so each operation takes a
-few lookups regardless of how many invocations are waiting.
+To choose an invocation, the scheduler descends from the root. At each level, it picks the first
+branch and moves it to the back of its FIFO. Blocked branches aren't in the FIFOs, so each operation
+takes a few lookups regardless of how many invocations are waiting.
 
-Rule changes and rate limits can make the FIFOs stale. Entries are therefore validated on use, and
-``PoolTree.refresh`` adds the missing ones.
+Rule changes and rate limits can make the FIFOs stale. The scheduler therefore checks each turn
+before using it, and ``PoolTree.refresh`` adds the missing ones.
 """
 
 from msgspec.structs import replace
@@ -65,7 +65,7 @@ _NO_RULE = Rule()
 
 
 class PoolTree:
-    """The scheduler for a partition's pools. An instance is used for a single log record."""
+    """The scheduler for a partition's pools. Each instance lasts for one log record."""
 
     __slots__ = ("_now_ms", "_rated", "_store", "freed_locks", "open", "starts")
 
@@ -179,10 +179,9 @@ class PoolTree:
     # --- Queues -----------------------------------------------------------------------------------
 
     def enqueue(self, queue: bytes, line: int, value: bytes) -> int:
-        """Appends an invocation to a queue.
+        """Appends an invocation to a queue and returns the position to pass to ``dequeue``.
 
-        A queue consists of several FIFOs, and ``line`` selects one (see the ``line_of`` function).
-        Returns the position to pass to ``dequeue``.
+        ``line`` selects one of the queue's FIFOs (see ``line_of``).
         """
         row, position = self._append(queue, self._store.pools.get(queue) or EMPTY, line, value)
         self._store.pools.put(queue, replace(row, waiting=row.waiting + 1))
@@ -242,9 +241,8 @@ class PoolTree:
     def refresh(self, key: bytes) -> None:
         """Updates the scheduler after a change to the pool or queue ``key``.
 
-        The scheduler only finds branches that are listed in their parent's FIFOs. This method
-        ensures that ``key`` is listed in exactly those FIFOs for which it has work ready, and
-        propagates any change up the tree.
+        Lists ``key`` in the parent's FIFOs for which it has work ready, so that the scheduler can
+        find it, and removes it from the others. Propagates any change up the tree.
         """
         while (parent := parent_of(key)) is not None:
             row = self._store.pools.get(key) or EMPTY
@@ -274,7 +272,7 @@ class PoolTree:
         self.refresh(pool)
 
     def forget(self, pool: bytes) -> None:
-        """Resets an idle pool's rate limiter and lifts any hold. Busy pools are left unchanged."""
+        """Resets a pool's rate limiter and lifts any hold, provided that the pool is idle."""
         row = self._store.pools.get(pool)
         if row is None or row.usage or row.waiting:
             return
@@ -283,10 +281,10 @@ class PoolTree:
         self._put(pool, replace(row, look_at_ms=0, held_until_ms=0))
 
     def wake_rate_limited(self, at_ms: int) -> bool:
-        """Wakes a batch of pools whose rate limit delay or hold has ended.
+        """Wakes a batch of rate-limited or held pools, and returns True if more may be due.
 
-        ``at_ms`` is the due time of the timer that fired. If the clock has since moved backwards,
-        pools that are still rate-limited get a new timer. Returns True if more pools may be due.
+        Treats the time as at least ``at_ms``, the timer's due time, in case the clock has moved
+        backwards. A pool that wakes too early for its rate limit gets a new timer.
         """
         store = self._store
         until_ms = max(self._now_ms, at_ms)
@@ -317,10 +315,10 @@ class PoolTree:
         self.open[root_of(pool)] = None
 
     def plan_wakeups(self) -> list[int]:
-        """Schedules wake-ups for pools that are rate-limited or on hold.
+        """Schedules, moves or cancels the wake-ups of pools that this log record has affected.
 
-        Only pools affected by the current log record are considered. Returns the new wake-up times,
-        so that the caller can set timers.
+        A pool needs a wake-up if it is rate-limited or on hold. Returns the new wake-up times, so
+        that the caller can set timers.
         """
         store = self._store
         times = []
@@ -352,11 +350,10 @@ class PoolTree:
     def _walk(self, root: bytes) -> tuple[list[bytes], FifoRange] | None:
         """Finds the next queue to serve by descending the pool tree.
 
-        Returns ``(path, fifo)``, or None if nothing can start. ``path`` lists the keys from the
-        root to the queue. ``fifo`` holds the queue's next invocation.
+        Returns the keys from the root to that queue, and the FIFO that holds its next invocation.
+        Returns None if nothing can start.
 
-        A rule change or rate limit may have blocked a branch along the way. In that case, the
-        branch is refreshed and the search starts over.
+        Along the way, unschedules any work that a rule change or rate limit has blocked.
         """
         store = self._store
         while (row := store.pools.get(root)) is not None:
@@ -382,10 +379,10 @@ class PoolTree:
         return None
 
     def _startable(self, key: bytes, row: Pool) -> tuple[int, ...]:
-        """Returns the numbers of the parent's FIFOs for which ``key`` could start work now.
+        """Returns the kinds of work that a pool or queue could start now, as FIFO numbers.
 
-        Each number encodes a priority and a kind of work. If a rate limit is blocking ``key``, a
-        wake-up is requested as a side effect.
+        The numbers refer to its parent's FIFOs, and also encode the priority. Requests a wake-up if
+        a rate limit is blocking the pool.
         """
         if not row.lines or row.held_until_ms:
             return ()
@@ -445,10 +442,10 @@ class PoolTree:
     # --- Turns and lines --------------------------------------------------------------------------
 
     def _rotate_branch(self, key: bytes, priority: int) -> None:
-        """Lets a branch's siblings go next, after the branch has started an invocation.
+        """Updates a branch's place among its siblings after it has started an invocation.
 
-        Once the branch has had as many starts as its weight allows, it moves to the back of its
-        parent's FIFOs for ``priority``. It also leaves any FIFO for which it has no work ready.
+        Moves it to the back of its parent's FIFOs for ``priority`` once it has had as many starts
+        as its weight allows. Also removes it from any FIFO for which it has no work ready.
         """
         parent = parent_of(key)
         row = self._store.pools.get(key) or EMPTY
@@ -586,10 +583,7 @@ def _held(row: Pool) -> tuple[int, ...]:
 
 
 def _next_line(row: Pool, priority: int, numbers: tuple[int, ...]) -> FifoRange:
-    """Returns the FIFO whose first entry has waited longest.
-
-    Only FIFOs that have the given priority and are listed in ``numbers`` are considered.
-    """
+    """Of the FIFOs in ``numbers`` with this priority, returns the one with the oldest entry."""
     lines = [
         line
         for line in row.lines
@@ -599,10 +593,7 @@ def _next_line(row: Pool, priority: int, numbers: tuple[int, ...]) -> FifoRange:
 
 
 def _with_line(row: Pool, line: FifoRange) -> Pool:
-    """Returns a copy of ``row`` in which ``line`` replaces the FIFO of the same number.
-
-    If ``line`` is empty, the FIFO is removed instead.
-    """
+    """Returns a copy of ``row`` with the FIFO ``line`` added, updated or, if empty, removed."""
     others = [each for each in row.lines if each.number != line.number]
     lines = [*others, line] if line.count else others
     return replace(row, lines=tuple(sorted(lines, key=_number) if len(lines) > 1 else lines))

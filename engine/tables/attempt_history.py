@@ -75,8 +75,7 @@ class AttemptHistory(msgspec.Struct, frozen=True, array_like=True, gc=False):
     def stacktrace_at(self, position: int) -> str:
         """Returns the stack trace of ``self.attempts[position]``.
 
-        If consecutive attempts have the same stack trace, the trace is stored only with the last of
-        those attempts.
+        It may come from a later attempt, because consecutive identical traces are stored once.
         """
         stored = (each for each in self.attempts[position:] if not each.has_next_stacktrace)
         return next(stored).stacktrace

@@ -200,10 +200,9 @@ def memberships_in(rows: dict[str, RuleRow]) -> dict[str, Membership]:
 def ranks_in(
     rules: Iterable[tuple[str, Rule]], memberships: Iterable[Membership]
 ) -> dict[str, int]:
-    """Returns the ranks of the shared pools, keyed by root pool (such as ``@openai``).
+    """Returns the rank of each shared pool that has one, keyed by root (such as ``@openai``).
 
-    Invocations acquire their slots in rank order to avoid deadlocks. Pools without a rank are
-    omitted.
+    Invocations acquire their slots in rank order to avoid deadlocks.
     """
     ranks = [(pattern, rule.rank) for pattern, rule in rules]
     ranks += [(each.pool, each.rank) for each in memberships]

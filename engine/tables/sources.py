@@ -85,11 +85,11 @@ def partition_key_of_source(subscription: str, source_partition: str) -> int:
 
 
 def source_partition_address(subscription: str, source_partition: str) -> InvocationId:
-    """Returns the address that sampled invocations report to when they end.
+    """Returns the address at which a source partition learns that an invocation has ended.
 
-    The source partition uses these reports for backpressure (see ``engine/sources.py``). The
-    address consists of a placeholder invocation ID for routing, followed by the source partition's
-    table key.
+    A sample of its invocations report there, to provide backpressure (see ``engine/sources.py``).
+    The address is a placeholder invocation ID for routing, followed by the source partition's table
+    key.
     """
     home = make_invocation_id(partition_key_of_source(subscription, source_partition), 0)
     return InvocationId(home + source_partition_key(subscription, source_partition))
