@@ -160,9 +160,10 @@ def pause_schedule(context: ApplyContext, command: PauseSchedule) -> OperatorRes
 
 
 def apply_plans(context: ApplyContext, command: PlanSchedules) -> None:
-    """Starts the runs that are due, and stores each schedule's next run time.
+    """Applies the leader's plans to their schedules, ignoring any outdated plans.
 
-    The overlap policy may queue or skip a run instead. Outdated plans are ignored.
+    Starts, queues or skips each due run according to the overlap policy, and stores each schedule's
+    next run time.
     """
     for plan in command.plans:
         key = schedule_key(plan.name)
@@ -207,7 +208,7 @@ def start_runs(context: ApplyContext, command: StartRuns) -> RunsAccepted | Oper
 
 
 def end_run(context: ApplyContext, command: Complete) -> None:
-    """Records a run's outcome, and starts the next queued run."""
+    """Records a run's outcome, and starts the next queued run if possible."""
     key = schedule_key(split_schedule_address(command.sink.caller))
     row = context.store.schedules.get(key)
     if row is None or row.created_lsn != command.sink.accepted_lsn:
@@ -312,9 +313,9 @@ class Runs:
         self._set_times(until_ms, 0, 0 if row.paused_at_ms else max(now_ms, 1), "")
 
     def set_plan(self, plan: SchedulePlan) -> None:
-        """Stores a plan's next run time, and records its runs so that they aren't repeated.
+        """Stores a plan's next run time, and records the plan's runs so that they aren't repeated.
 
-        If the schedule has been paused in the meantime, it gets no next run time.
+        A paused schedule gets no next run time.
         """
         is_paused = self._row.paused_at_ms > 0
         next_ms, look_at_ms = (0, 0) if is_paused else (plan.next_ms, plan.look_at_ms)
@@ -379,9 +380,10 @@ class Runs:
     # --- Single runs ------------------------------------------------------------------------------
 
     def add(self, run: PlannedRun, cause: int, overlap: int) -> RunStatus:
-        """Starts, queues or skips a run according to the overlap policy.
+        """Adds a run to the schedule, and returns the run's status.
 
-        Returns the run's status. Adding a run that was already accepted has no effect.
+        The overlap policy decides whether the run is started, queued or skipped. A run without a
+        call is recorded as failed or missed. Adding a run that was already accepted has no effect.
         """
         known = self._table.get(self._key, run_suffix(run.planned_ms))
         if known is not None and RunStatus(known.status).was_accepted:

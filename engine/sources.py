@@ -84,10 +84,10 @@ def ingest(context: ApplyContext, command: Ingest) -> Ingested:
 
 
 def _count_samples(command: Ingest, era: int) -> int:
-    """Counts the backpressure samples among a batch's calls.
+    """Counts the calls in a batch that were sampled for backpressure in the given ``era``.
 
-    Samples from an earlier ``era`` are left out. ``end_sample`` ignores them, so they would never
-    be subtracted from the count.
+    Samples from an earlier era must not be counted, because ``end_sample`` would never subtract
+    them.
     """
     return sum(call.sink is not None and call.sink.completion_id == era for call in command.calls)
 
@@ -128,8 +128,7 @@ def release_parked(context: ApplyContext, command: ReleaseParked) -> OperatorRes
 def on_subscriptions_changed(context: ApplyContext, before: dict[str, Subscription]) -> None:
     """Deletes the read positions and parked records of removed or recreated subscriptions.
 
-    ``before`` holds the previous subscriptions. The leader is notified of every change, even if
-    nothing is deleted.
+    Also tells the leader that the subscriptions have changed. ``before`` holds the previous ones.
     """
     now = context.store.ruleset.subscriptions
     for id, known in before.items():
@@ -155,8 +154,8 @@ def _forget(store: PartitionStore, subscription: str) -> None:
 def sample_sink(subscription: str, source_partition: str, created: int, era: int) -> CallerSink:
     """Returns the address that a sampled invocation notifies on completion.
 
-    ``created`` is the version of the cluster rules that added the subscription. ``era`` is the
-    current value of ``SourcePartition.era``. Both are used to recognize outdated notifications.
+    ``created`` is the version of the cluster rules that added the subscription, and ``era`` is the
+    current ``SourcePartition.era``. They let ``end_sample`` recognize outdated notifications.
     """
     return CallerSink(
         source_partition_address(subscription, source_partition),

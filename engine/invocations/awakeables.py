@@ -27,9 +27,10 @@ from perdure.proto.runs import Run
 
 
 def reruns_awaiting(store: PartitionStore, signal: Signal) -> list[InvocationId]:
-    """Returns the reruns that have inherited awakeables from the target of ``signal``.
+    """Returns the reruns to which an awakeable's result must be forwarded.
 
-    An awakeable's result must be forwarded to them. For any other signal, the list is empty.
+    These are the reruns that inherited awakeables from the target of ``signal``. The list is empty
+    if the signal isn't an awakeable's result.
     """
     if signal.index is None or signal.index < FIRST_AWAKEABLE:
         return []
@@ -62,10 +63,10 @@ def drop_all(handover: ContinueHandover) -> None:
 
 
 def keep_retained(rerun: RerunHandover) -> None:
-    """Lets a rerun inherit the awakeables in its retained journal entries.
+    """Lets a rerun inherit the awakeables in its retained journal entries, if the SDK supports it.
 
-    Results that arrived after the original run ended are added to the new journal. If the rerun has
-    a new ID, future results are forwarded there.
+    The rerun receives any results that arrived after the original run ended. If it has a new ID,
+    future results are forwarded to it.
     """
     store = rerun.context.store
     # Other SDKs restart their numbering, so an old result could complete a new awakeable.
@@ -95,10 +96,7 @@ def drop_with_journal(end: Termination) -> None:
 
 
 def delete(removal: Removal) -> None:
-    """Cleans up the awakeables of an invocation that is being deleted.
-
-    This deletes any results saved by ``keep_late``, and stops forwarding results to the invocation.
-    """
+    """Discards a deleted invocation's saved awakeable results, and stops forwarding to it."""
     store = removal.context.store
     if not store.late_awakeables.is_empty(removal.id):
         store.late_awakeables.clear(removal.id)

@@ -85,20 +85,19 @@ def unfinished_cancelled_calls(store: PartitionStore, target: InvocationId) -> t
 
 
 def first_own_lsn(spec: Spec) -> int:
-    """Returns the LSN from which an invocation's calls belong to its current run.
+    """Returns the LSN of the oldest run whose calls belong to the current run.
 
-    This is normally the LSN at which the run was accepted. A rerun that has inherited calls uses
-    the LSN of the oldest run that it inherited from.
+    This is the current run's own ``accepted_lsn``, unless it is a rerun that has inherited calls.
     """
     adopted = spec.prefix.adopted if spec.prefix is not None else ()
     return adopted[0][0] if adopted else spec.accepted_lsn
 
 
 def kill_all(end: Termination) -> None:
-    """Propagates a kill from an invocation to its children.
+    """Kills the children of a killed invocation, and withdraws its calls to shared invocations.
 
-    A shared invocation may have other callers, so it is only asked to drop the parent's calls.
-    Cancellations are propagated by the SDK instead, and erasures by ``erasure.py``.
+    Shared invocations aren't killed outright, because they may have other callers. The SDK is
+    responsible for propagating cancellations, and ``erasure.py`` for propagating erasures.
     """
     context, is_erased = end.context, end.result is ERASED
     if end.progress.pin is None or (is_erased and context.store.apply_version >= COMPLETE_ERASURE):
@@ -120,8 +119,8 @@ def detach(handover: ContinueHandover) -> None:
 def keep_or_cancel(rerun: RerunHandover) -> None:
     """Transfers an unfinished invocation's children to its rerun, or cancels them.
 
-    The rerun inherits the children of the retained calls. The child of a discarded call is
-    cancelled if repeating the call would start a duplicate.
+    The rerun inherits the children of the calls that it retains. It may make the other calls again,
+    so their children are cancelled unless a repeated call could attach to them.
     """
     old = rerun.row.spec
     if rerun.attaches_to_workflows:

@@ -86,7 +86,7 @@ def join_inputs(context: ApplyContext, shared: InvocationId) -> None:
 
 
 def forget_group(context: ApplyContext, shared: InvocationId, row: Scheduled) -> None:
-    """Closes a shared invocation to new calls when it starts or is cancelled."""
+    """Deletes a shared invocation's group and collected inputs, so no more calls can join it."""
     context.store.coalescing_groups.delete(row.group)
     context.store.coalesced_inputs.clear(shared)
 
@@ -218,8 +218,8 @@ def add_caller(context: ApplyContext, shared: InvocationId, sink: CallerSink | N
     ``sink`` is the reply address, or None for a client. Each call from a handler gets its own row
     so that it can be withdrawn. Calls from clients can't be withdrawn, so they share one row.
 
-    A subscription reuses its reply address and expects one completion per call, but a row produces
-    only one. Its later calls are therefore reported as complete immediately.
+    If a subscription is already registered, its new call is reported as complete immediately. The
+    subscription expects a completion for every call, but its row will produce only one.
     """
     if sink is None:
         sink = CallerSink(shared, 0, 0, MessageType.CALL_INVOCATION_ID_COMPLETION)
@@ -264,10 +264,9 @@ def take_out(context: ApplyContext, shared: InvocationId, group: bytes, calls: s
 def _record_spans(
     context: ApplyContext, shared: InvocationId, inputs: list[tuple[bytes, CoalescedInput]]
 ) -> None:
-    """Records the byte range of each input within a batch's JSON array.
+    """Records where each input from a handler's call lies in a batch's JSON array.
 
-    A retry of the batch uses the ranges to leave out individual calls. Ranges are recorded only for
-    calls from handlers.
+    A retry of the batch uses these byte ranges to leave out individual calls.
     """
     calls, start = dict(context.store.calls.scan(shared)), len(b"[")
     for number, item in inputs:

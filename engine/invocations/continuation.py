@@ -47,10 +47,9 @@ def continue_as_new(
 def _pending_signals(
     journal: list[Entry], continuation: Continuation, earlier_cancels: int
 ) -> tuple[list[Entry], int | None]:
-    """Collects the unconsumed signals, which carry over to the next run.
+    """Collects the unconsumed named signals and cancel signals, which carry over to the next run.
 
-    Returns ``(signals, cancel_index)``. The index locates the first unconsumed cancel signal in
-    ``journal``, and is None if there is no such signal.
+    Returns those signals and the journal index of the first cancel signal among them, if any.
     """
     received = Counter[str | int]({**continuation.signals})
     received[notifications.CANCEL_SIGNAL] = max(continuation.cancels, earlier_cancels)

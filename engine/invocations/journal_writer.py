@@ -111,10 +111,7 @@ class JournalWriter:
     def complete(
         self, type_code: int, completion_id: int, payload: bytes, failed: bool = False
     ) -> int:
-        """Appends a completion, and returns its journal index.
-
-        The completion is also recorded in the ``notifications`` table, for lookups by id.
-        """
+        """Appends a completion, indexes it by id, and returns its position in the journal."""
         index = self.append(type_code, payload)
         row = pack_notification(index, failed)
         self._context.store.notifications.put(self._id, completion_suffix(completion_id), row)
@@ -237,10 +234,10 @@ def start_session(
     counters: tuple[int, int] = (0, 0),
     needs_start: bool = False,
 ) -> None:
-    """Resumes an invocation as soon as its pools have free slots.
+    """Resumes an invocation, or queues it until its pools have free slots.
 
-    Until then, the invocation is queued. ``before`` is its previous status, and ``counters`` holds
-    its retry and failure counts. If ``needs_start`` is true, resuming counts towards rate limits.
+    ``before`` is its previous status, and ``counters`` holds its retry and failure counts. If
+    ``needs_start`` is true, resuming counts towards rate limits.
     """
     spec, store = row.spec, context.store
     flow = spec.flow
@@ -267,10 +264,10 @@ def enter_shared_pools(
     counters: tuple[int, int] = (0, 0),
     needs_start: bool = False,
 ) -> None:
-    """Requests the slots in shared pools that an invocation needs to resume.
+    """Requests an invocation's slots in shared pools, or resumes it at once if it needs none.
 
-    The invocation is queued until the slots are granted. If it uses no shared pools, it resumes
-    immediately. It must already hold any slots that its scope requires.
+    The invocation is queued until the slots are granted. It must already hold any slots that its
+    scope requires.
     """
     flow = row.spec.flow
     if flow is None or not flow.pools:

@@ -143,7 +143,7 @@ def plan_wakeups(context: ApplyContext, tree: PoolTree) -> None:
 def take_granted(
     context: ApplyContext, target: InvocationId, row: Inboxed | Queued, ticket: PoolTicket
 ) -> None:
-    """Runs an invocation that has been granted a shared pool's slot, or requests its next slot."""
+    """Requests an invocation's next slot in a shared pool, or runs it if it now has them all."""
     if request_next_slot(context, target, row.spec, ticket, is_new=isinstance(row, Inboxed)):
         return
     if isinstance(row, Inboxed):
@@ -182,10 +182,10 @@ def on_rules_changed(context: ApplyContext) -> None:
 
 
 def pools_with_waiting(store: PartitionStore, lower: bytes) -> tuple[tuple[bytes, ...], bytes]:
-    """Lists one page of the pools that a rule change may affect.
+    """Lists one page of the pools that a rule change may affect, starting at the key ``lower``.
 
-    The page starts at the key ``lower``. Returns the pool keys for a ``RefreshPools`` command, and
-    a cursor for the next page. The cursor is empty after the last page.
+    Returns the pool keys for a ``RefreshPools`` command, and the key at which the next page starts,
+    or ``b""`` if this is the last page.
     """
     rows = store.pools.scan(lower, POOLS_PER_RECORD_MAX)
     pools = tuple(key for key, row in rows if (row.waiting or row.arrival_us) and is_pool(key))
@@ -195,7 +195,8 @@ def pools_with_waiting(store: PartitionStore, lower: bytes) -> tuple[tuple[bytes
 def refresh_pools(context: ApplyContext, command: RefreshPools) -> None:
     """Re-evaluates a batch of pools against the current cluster rules.
 
-    The last batch marks the scan as finished.
+    The last batch of a scan clears the request that ``scan_later`` stored, unless another scan has
+    been requested in the meantime.
     """
     store, tree = context.store, context.pool_tree()
     for pool in command.pools:
@@ -209,7 +210,7 @@ def _start_in(context: ApplyContext, tree: PoolTree, root: bytes) -> None:
     """Starts waiting invocations until a pool's limits are reached.
 
     ``root`` is a top-level pool, and its subpools are included. One log record can start at most
-    ``POOL_STARTS_PER_RECORD_MAX`` invocations. A scan is scheduled for the rest.
+    ``POOL_STARTS_PER_RECORD_MAX`` invocations. The rest are left for later records to start.
     """
     while tree.starts < POOL_STARTS_PER_RECORD_MAX:
         taken = tree.take_next(root)

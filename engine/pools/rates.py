@@ -20,10 +20,10 @@ def after_start(arrival_us: int, rule: Rule, now_ms: int) -> int:
 
 
 def latest_arrival_us(arrival_us: int, rule: Rule, now_ms: int) -> int:
-    """Returns ``arrival_us`` adjusted for a changed rate limit.
+    """Caps ``arrival_us`` so that the next start is at most one interval away.
 
-    A slower previous rate may have pushed ``arrival_us`` far into the future. The result is capped
-    so that the next start waits for at most one interval of the new rate.
+    This is needed when a rate limit changes, because a slower previous rate may have pushed
+    ``arrival_us`` far into the future.
     """
     return min(arrival_us, now_ms * 1000 + rule.burst * _interval_us(rule))
 

@@ -62,7 +62,7 @@ def latest_key(key_id: InvocationId) -> bytes:
 def pending_key(key_id: InvocationId) -> bytes:
     """Returns the table key under which a reusable workflow's reservation is stored.
 
-    Reusing a workflow key deletes the previous workflow's state. A call that a shared pool may
-    still reject therefore only reserves the key until it is admitted.
+    A call reserves the workflow key while it awaits admission to a shared pool. Taking over the key
+    at once would delete the previous workflow's state, even if the pool then rejected the call.
     """
     return key_id + b"p"
