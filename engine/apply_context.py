@@ -114,10 +114,7 @@ class ApplyContext:
         self.send_to_partition(partition, key, message)
 
     def send_to_partition(self, partition: int, key: int, message: Message | PeerDataLoss) -> None:
-        """Queues a message for delivery to another partition.
-
-        The message is stored in the outbox, and a ``SendMessage`` action notifies the leader.
-        """
+        """Adds a message for another partition to the outbox, and asks the leader to deliver it."""
         counter = outbox_counter(partition)
         sequence = (self.store.sequences.get(counter) or 0) + 1
         payload = encode_stored_command(message, self.store.apply_version)
@@ -148,8 +145,8 @@ class ApplyContext:
     def object(self, service: str, key: str) -> bytes:
         """Returns an object's *group*, the prefix of its rows in the state and lock tables.
 
-        If the prefix is too long, it is hashed, and ``service`` and ``key`` are saved in the
-        ``names`` table so that they can still be recovered.
+        A long prefix is hashed. In that case, this also saves ``service`` and ``key`` in the
+        ``names`` table so that they can be recovered.
         """
         group = object_group(service, key)
         if is_hashed_group(group):
@@ -202,11 +199,10 @@ class ApplyContext:
             self.send_by_key(home_key(pool), ReleaseSlot(target, ticket.number, pool))
 
     def forget_names(self) -> None:
-        """Deletes unused rows from the ``names`` table, so that it doesn't grow forever.
+        """Deletes the ``names`` rows of objects that this log record accessed and left empty.
 
-        Each row maps a hashed prefix to an object's service name and key, and is unused once the
-        object has no lock, state or promises. Only objects accessed by the current log record are
-        checked.
+        Each row maps a hashed prefix to an object's service name and key. Deleting it once the
+        object has no lock, state or promises keeps the table from growing forever.
         """
         store = self.store
         for group in self.hashed_groups:

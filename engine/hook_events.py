@@ -29,7 +29,7 @@ class EventFailure(msgspec.Struct, frozen=True):
 class EventDetails(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """The body of an event, which describes the invocation and what happened to it.
 
-    Payloads are included as text if they are valid UTF-8, and as base64 otherwise.
+    Any payloads are sent as text if they are valid UTF-8, and as base64 otherwise.
     """
 
     invocation: str
@@ -84,7 +84,7 @@ def describe(
     deployment: str,
     failure: tuple[int, str] | None,
 ) -> EventDetails:
-    """Returns the event details that every hook receives, without payloads."""
+    """Returns the event details that are common to all hooks. Payloads aren't included."""
     target = spec.target
     return EventDetails(
         invocation=format_invocation_id(invocation),
@@ -102,9 +102,9 @@ def describe(
 
 
 def with_payload(details: EventDetails, name: str, payload: bytes) -> EventDetails:
-    """Returns a copy of ``details`` with the ``input`` or ``result`` payload added.
+    """Returns a copy of ``details`` that includes a payload, unless the payload is too large.
 
-    An oversized payload is omitted, and its name is listed in ``left_out``.
+    ``name`` is ``"input"`` or ``"result"``. It is added to ``left_out`` if the payload is omitted.
     """
     if len(payload) > HOOK_PAYLOAD_BYTES_MAX:
         return msgspec.structs.replace(details, left_out=(*details.left_out, name))

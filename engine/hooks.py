@@ -1,7 +1,7 @@
 """Calls hooks when an invocation ends, is paused or keeps failing.
 
-The calls are created atomically with the event, by the same log record, so each event starts
-exactly one invocation per hook, even after a crash.
+The log record that causes an event also creates the calls, so each event starts exactly one
+invocation per hook, even after a crash.
 
 Invocations caused by a hook emit no events, because a failing hook would otherwise call itself
 forever.

@@ -1,4 +1,4 @@
-"""Accepts new invocations, and then starts, schedules or queues each one."""
+"""Admission of new invocations: whether to accept them, and when to start them."""
 
 import msgspec
 
@@ -41,11 +41,11 @@ from perdure.proto.frames import MessageType
 
 
 def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Rejected:
-    """Creates an invocation for a call.
+    """Creates an invocation for a call, unless one already exists or the call is rejected.
 
-    Returns ``Existing`` if the ID is already in use. A calling handler then normally receives the
-    existing invocation's result. Returns ``Rejected`` if a client's call would have to wait in a
-    full queue.
+    Returns ``Existing`` if the id is already in use. If the caller is a handler, it normally
+    receives the existing invocation's result. Returns ``Rejected`` if a client's call would have to
+    wait in a full queue.
     """
     known = context.store.invocations.get(command.id)
     if known is not None:
@@ -92,9 +92,10 @@ def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Reje
 
 
 def _find_rejection(context: ApplyContext, command: Invoke) -> Rejected | None:
-    """Rejects a client's call if it would have to wait in a full queue. Returns None otherwise.
+    """Returns a rejection if a client's call would have to wait in a full queue, or else None.
 
-    Calls from handlers are never rejected, because a handler can't undo its earlier work.
+    Calls from handlers are exempt, because a handler can't undo its earlier work. Delayed calls are
+    exempt too.
     """
     flow = command.flow
     if (
@@ -152,10 +153,10 @@ def _start_or_queue_in_scope(
     has_attachers: bool,
     before: Status | None,
 ) -> None:
-    """Implements ``start_or_queue`` for an invocation in a scope.
+    """Starts a scoped invocation, or adds it to its scope's queue.
 
-    The key's lock and the scope's slots are acquired together. If either is unavailable, the
-    invocation waits in the scope's queue and holds neither.
+    The invocation acquires the scope's slots and, if needed, its key's lock together. If either is
+    unavailable, it holds neither while it waits.
     """
     flow, store = spec.flow, context.store
     assert flow is not None
@@ -177,10 +178,10 @@ def start(
     has_attachers: bool,
     before: Status | None,
 ) -> None:
-    """Starts an invocation that already holds any lock and scope slots that it needs.
+    """Starts an invocation, or begins requesting its slots if it uses shared pools.
 
-    If the invocation uses shared pools, this only requests a slot from the first one. The
-    invocation then stays pending until every pool has granted a slot.
+    The invocation must already hold any lock and scope slots that it needs. It stays pending until
+    each of its shared pools has granted a slot.
     """
     if spec.flow is not None and spec.flow.pools:
         context.store.invocations.put(target, Inboxed(spec, has_attachers, 0, context.now_ms))
@@ -288,8 +289,9 @@ def _rerun_to_attach_to(
 ) -> InvocationId | None:
     """Returns the rerun of ``known`` whose result a duplicate call should receive, or None.
 
-    A caller with a fixed idempotency key would get the same failure each time it was rerun. To
-    avoid this, if ``known`` failed, a call from a rerun attaches to the latest rerun of ``known``.
+    If ``known`` failed and the caller is itself a rerun, the call attaches to the latest rerun of
+    ``known``. Without this, a caller with a fixed idempotency key would get the same failure each
+    time it was rerun.
     """
     latest, row = None, known
     while command.source.lineage and isinstance(row, Completed) and not row.is_success:

@@ -1,6 +1,6 @@
 """Records the attempts of each step and handler, so that retries can be inspected.
 
-Each history has a maximum length. A full history keeps the first attempt and the latest ones.
+Once a history reaches its maximum length, it keeps only the first attempt and the latest ones.
 """
 
 from msgspec.structs import replace
@@ -35,10 +35,7 @@ def record_in_history(
 def _record_attempt(
     context: ApplyContext, target: InvocationId, journal: JournalWriter, effect: RecordAttempt
 ) -> None:
-    """Appends an attempt to its history.
-
-    If the history is full, the first attempt and the most recent ones are kept.
-    """
+    """Appends an attempt to its history, evicting the second-oldest one if the history is full."""
     history = context.store.attempt_histories.get(target, index_suffix(effect.completion))
     attempts = list(history.attempts) if history is not None else []
     # The reporter may have skipped some attempts, or have started counting again.
@@ -63,10 +60,7 @@ def _record_attempt(
 
 
 def _record_retry(store: PartitionStore, target: InvocationId, effect: RecordRetry) -> None:
-    """Records when the handler's latest attempt was retried.
-
-    An existing retry time is never overwritten.
-    """
+    """Records when the handler's latest attempt was retried, unless a time is already recorded."""
     history = store.attempt_histories.get(target, index_suffix(HANDLER))
     if history is not None and not history.latest.retried_at_ms:
         latest = replace(history.latest, retried_at_ms=effect.started_at_ms)

@@ -47,10 +47,10 @@ def identify_start(
 
 
 def _count_kept_starts(store: PartitionStore, caller: InvocationId, start: _Call) -> None:
-    """Counts the workflow starts in a rerun's retained journal, so their ids aren't reused.
+    """Adds the workflow starts in a rerun's retained journal to the counters.
 
-    Only calls to the same service and handler as ``start`` are counted. A marker row ensures that
-    the journal is scanned only once per service.
+    This keeps their ids from being reused. It covers calls to the same service and handler as
+    ``start``, and scans the journal only once per service.
     """
     marker = _suffix(start.service_name)
     if store.notifications.get(caller, marker) is not None:

@@ -33,10 +33,10 @@ CALLS_ITSELF = Failure(409, "an invocation can't wait for a call with its own un
 def accept_unique_call(
     context: ApplyContext, command: Invoke, options: CoalescingOptions
 ) -> Accepted | Existing | Rejected:
-    """Accepts a call with a unique key.
+    """Handles a call that has a unique key.
 
-    If the key is free, the call acquires it. Otherwise, the call joins or replaces the key's
-    holder.
+    If the key is free, the call acquires it, unless the call is rejected. If the key is taken, the
+    call joins or replaces the holder. A holder that awaits a call with its own key gets an error.
     """
     store = context.store
     known = find_joined(store, command.id)
@@ -75,10 +75,10 @@ def _resolve_conflict(
 
     A *successor* is an invocation that starts when the key's holder ends.
 
-    - With ``JOIN``, the call joins the successor if there is one, or else the holder. Rather than
-      join a holder that is being cancelled, it becomes the successor.
+    - With ``JOIN``, the call joins the successor if there is one. Otherwise, it joins the holder,
+      or becomes the successor if the holder is being cancelled.
     - With ``REPLACE``, the call cancels the holder and any successor, and becomes the successor.
-    - Under either policy, a call from the holder itself joins or becomes the successor.
+    - A call from the holder itself ignores the policy, and joins or becomes the successor.
     """
     store = context.store
     # A holder that sends its own successor doesn't join or cancel itself, or replace a newer call.
@@ -105,10 +105,10 @@ def _resolve_conflict(
 def _repeat(
     context: ApplyContext, command: Invoke, options: CoalescingOptions, shared: InvocationId
 ) -> Existing:
-    """Handles a duplicate of an earlier call.
+    """Attaches a duplicate call to ``shared``, the invocation that the original created or joined.
 
-    ``shared`` is the invocation that the earlier call created or joined. The caller receives the
-    result of ``shared`` as soon as one is available. A duplicate never replaces the key's holder.
+    If ``shared`` already has a result, the caller receives it immediately. A duplicate never
+    replaces the key's holder.
     """
     row = context.store.invocations.get(shared)
     # Before apply version 7, an invocation that is replaced before it starts leaves no row.

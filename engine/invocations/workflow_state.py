@@ -53,7 +53,7 @@ def save_initial_values(
 def commit(handover: ContinueHandover) -> None:
     """Makes a workflow's state changes permanent when it continues as new.
 
-    The values saved for rollback are discarded, so a rerun can't roll back past this point.
+    A rerun can't roll the state back past this point.
     """
     if handover.spec.target.kind == HandlerKind.WORKFLOW_RUN and handover.run.continued_lsn:
         handover.context.store.initial_state.clear(handover.id)
@@ -73,13 +73,14 @@ def roll_back(rerun: RerunHandover) -> None:
 
 
 def drop_unless_retained(end: Termination) -> None:
-    """Deletes a workflow's state and promises when it ends, unless the workflow is retained.
+    """Deletes the state and promises of a workflow that has ended, unless they're still needed.
 
-    They are also kept in two other cases:
+    They're still needed if the workflow:
 
-    - A reusable workflow was still awaiting admission to a pool, so they belong to the previous
+    - is retained after completion.
+    - is reusable and was still awaiting admission to a pool. They then belong to the previous
       workflow with the same key.
-    - A non-reusable workflow was removed before it started. The next start inherits its promises.
+    - isn't reusable and was removed before it started. The next start inherits its promises.
     """
     context, target = end.context, end.spec.target
     if end.is_retained or target.kind != HandlerKind.WORKFLOW_RUN:
@@ -106,8 +107,8 @@ def delete(removal: Removal) -> None:
 def drop_workflow(context: ApplyContext, target: InvocationId, spec: Spec) -> None:
     """Deletes a workflow's state and promises, unless a newer workflow has taken over the key.
 
-    Values saved for rollback are deleted in either case. Does nothing if the invocation isn't a
-    workflow.
+    In either case, this deletes the values saved for rollback. It does nothing if the invocation
+    isn't a workflow.
     """
     if spec.target.kind == HandlerKind.WORKFLOW_RUN:
         if not is_superseded(context.store, target, spec):

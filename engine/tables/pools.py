@@ -161,8 +161,7 @@ def path_of(pool: str) -> tuple[bytes, ...]:
 def innermost_pools(flow: FlowControl) -> tuple[str, ...]:
     """Returns the names of an invocation's pools, excluding their ancestors.
 
-    If the invocation has a scope, ``scope`` or ``scope/limit_key`` comes first, followed by any
-    shared pools.
+    The scope's pool (``scope`` or ``scope/limit_key``), if any, comes before the shared pools.
     """
     return (pools_of(flow)[-1].decode(), *flow.pools) if flow.scope else flow.pools
 
@@ -213,8 +212,8 @@ def queue_of(flow: FlowControl, target: Target) -> bytes:
 def line_of(flow: FlowControl, is_new: bool) -> int:
     """Returns the number of the FIFO (*line*) in which an invocation waits.
 
-    Rate limits don't apply to resuming invocations, so a queue has two FIFOs per priority: an
-    even-numbered one for resuming invocations, and an odd-numbered one for new ones.
+    A queue has two FIFOs per priority: an even-numbered one for resuming invocations and an
+    odd-numbered one for new ones. They're separate because rate limits don't apply to resuming.
     """
     return 2 * flow.priority + is_new
 

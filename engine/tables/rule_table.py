@@ -1,6 +1,6 @@
-"""A partition's copy of the cluster's rules (the ``book`` table), cached in memory.
+"""A partition's copy of the cluster's rules (the ``book`` table).
 
-The rules are held in dictionaries because they are few and are consulted for every invocation.
+The rules are cached in memory because there are few of them and every invocation consults them.
 """
 
 from perdure.engine.tables.ruleset import (
@@ -75,10 +75,9 @@ class RuleTable:
         self._replace(dict(sorted(rows.items())), changed)
 
     def _replace(self, rows: dict[str, RuleRow], changed: list[RuleRow]) -> None:
-        """Replaces the cached rows, and updates the lookup dictionaries.
+        """Replaces the cached rows and rebuilds the affected lookup dictionaries.
 
-        ``changed`` holds the old and new versions of the modified rows. Only the affected
-        dictionaries are rebuilt.
+        ``changed`` holds the old and new versions of the modified rows.
         """
         self.rows = rows
         version = rows.get(VERSION_KEY)

@@ -55,7 +55,7 @@ class RunStatus(IntEnum):
 
 
 class RunCause(IntEnum):
-    """Why a run was created: on schedule, by a manual trigger, or by a backfill."""
+    """What created a run: the schedule itself, a manual trigger or a backfill."""
 
     PLAN = 0
     TRIGGER = 1
@@ -189,7 +189,7 @@ def schedule_address(name: str) -> InvocationId:
 def is_schedule_address(address: InvocationId) -> bool:
     """Returns whether a call's return address refers to a schedule rather than an invocation.
 
-    This only checks the length, so it also returns True for the address of a source partition.
+    The address of a source partition also matches, because only the length is checked.
     """
     return len(address) > INVOCATION_ID_BYTES
 
