@@ -82,9 +82,9 @@ LOST = Failure(_LOST.http_status, str(_LOST))
 def renumber_messages(context: ApplyContext, command: DataLoss) -> None:
     """Starts recovery after this partition has lost log records.
 
-    Outgoing message numbers jump ahead to an unused range. Otherwise, receivers could mistake new
-    messages for duplicates of lost ones. This also notifies the other partitions, and asks the
-    leader to scan for missing results.
+    Advances the outgoing message numbers to an unused range, so that receivers don't mistake new
+    messages for duplicates of lost ones. Also notifies the other partitions, and asks the leader
+    to scan for missing results.
     """
     store = context.store
     if command.epoch <= store.lost_epoch:
@@ -144,10 +144,10 @@ def skip_messages(context: ApplyContext, command: SkipMessages) -> None:
 
 
 def trim_eras(context: ApplyContext, partition: int, below: int) -> None:
-    """Deletes the outbox messages for ``partition`` that are numbered less than ``below``.
+    """Deletes the outbox messages for ``partition`` with numbers less than ``below``.
 
-    Message numbers jump ahead after a data loss. Normal trimming works backwards and stops at
-    that gap, so it never reaches the messages from before the loss.
+    Unlike normal trimming, this also reaches messages from before a data loss. A loss leaves a gap
+    in the numbers, and normal trimming works backwards and stops at the first gap.
     """
     outbox, upper = context.store.outbox, outbox_key(partition, below)
     lower = outbox_key(partition, 0)
@@ -165,7 +165,7 @@ def trim_eras(context: ApplyContext, partition: int, below: int) -> None:
 def partitions_to_query(store: PartitionStore, partition_count: int) -> dict[int, int]:
     """Returns the partitions that must be asked to resend results after data loss.
 
-    Each one is mapped to the LSN at which this partition learned of the loss.
+    The result maps each of them to the LSN at which the local partition learned of the loss.
     """
     rows = store.sequences.scan(RESULT_REQUESTS, partition_count)
     size = len(RESULT_REQUESTS)
@@ -173,10 +173,10 @@ def partitions_to_query(store: PartitionStore, partition_count: int) -> dict[int
 
 
 def request_results(context: ApplyContext, command: RequestResults) -> None:
-    """Requests missing results again on behalf of the callers in ``command.ids``.
+    """Requests any results that the callers in ``command.ids`` may have missed due to data loss.
 
-    Only results that may have been lost are requested (see ``partitions_to_query``). Losses that
-    were known as of ``command.done_lsn`` are then marked as handled.
+    Then marks the losses that were known at ``command.done_lsn`` as handled, which removes them
+    from ``partitions_to_query``.
     """
     partitions = partitions_to_query(context.store, context.partition_count)
     for caller in command.ids:
@@ -200,8 +200,8 @@ def _requests_of(context: ApplyContext, caller: InvocationId) -> Iterable[Reques
 def handle_result_request(context: ApplyContext, command: RequestResult) -> None:
     """Answers a repeated request for a result after data loss.
 
-    If the invocation itself was lost, it is recreated from ``command.call``. If the request
-    doesn't include the call, the caller receives a failure instead.
+    If the invocation itself was lost, recreates it from ``command.call``, or sends the caller a
+    failure if that field is None.
     """
     row, sink = context.store.invocations.get(command.id), command.sink
     if sink.type == MessageType.CALL_INVOCATION_ID_COMPLETION:
@@ -254,7 +254,7 @@ def _has_input(context: ApplyContext, call: Invoke, callee: InvocationId) -> boo
 
 
 def _is_run_of_another(spec: Spec, request: RequestResult) -> bool:
-    """Returns whether ``spec`` is a workflow started by someone other than the requester."""
+    """Returns whether ``spec`` describes a workflow that was started by a different call."""
     if spec.target.kind != HandlerKind.WORKFLOW_RUN or spec.sink == request.sink:
         return False
     return request.call is None or request.call.target.kind != ReusableKind.START
@@ -310,8 +310,8 @@ def _result_request(
 def _id_request(caller: InvocationId, spec: Spec, entry: Entry) -> RequestResult | None:
     """Builds a request that unblocks a caller waiting for a shared invocation's ID.
 
-    The message with the real ID may have been lost, so the receiver replies with the call's own ID
-    as a fallback. If the original message survived, the real ID arrives first and takes precedence.
+    The receiver replies with the call's own ID, in case the message with the real ID was lost. If
+    that message survived, it arrives first and takes precedence.
 
     Returns None unless ``entry`` records a call with debouncing, batching or a unique key.
     """

@@ -186,7 +186,7 @@ class StateMachine:
         return outcome, context.actions
 
     def _is_next(self, context: ApplyContext, origin: Origin) -> bool:
-        """Records the receipt of another partition's message. Returns false if it is a duplicate.
+        """Records and acknowledges another partition's message, and returns whether it is new.
 
         Raises:
             InvariantViolation: An earlier message from the same sender is missing.
@@ -216,8 +216,8 @@ def _reject_order(store: PartitionStore, lsn: int, epoch: int) -> None:
 def _start_waiting(context: ApplyContext, tree: PoolTree) -> None:
     """Starts waiting invocations that can now get a slot, and schedules the pools' next wake-ups.
 
-    Assigning slots can send messages within this partition, which may in turn allow more
-    invocations to start. This repeats until no messages are left.
+    Also applies any messages that this sends within the partition, since they may allow more
+    invocations to start.
     """
     messages = context.local_messages
     applied = len(messages)

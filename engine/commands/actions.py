@@ -56,7 +56,7 @@ class AbortAttempt(msgspec.Struct, frozen=True):
 
 
 class FinishAttempt(msgspec.Struct, frozen=True):
-    """Tells the leader to let the current attempt finish, and then pause the invocation."""
+    """Tells the leader to end the current attempt gracefully, and then pause the invocation."""
 
     id: InvocationId
     session: int
@@ -70,10 +70,7 @@ class PermitGranted(msgspec.Struct, frozen=True):
 
 
 class NotificationsAppended(msgspec.Struct, frozen=True):
-    """Tells the leader that new completions or signals were added to an invocation's journal.
-
-    The leader forwards them to the running attempt, if there is one.
-    """
+    """Tells the leader to forward new completions or signals to the running attempt, if any."""
 
     id: InvocationId
     journal_length: int
@@ -89,7 +86,6 @@ class InvocationEnded(msgspec.Struct, frozen=True, eq=False):
     outcome: InvocationOutcome = InvocationOutcome.SUCCEEDED
 
     def __eq__(self, other: object) -> bool:
-        """Compares only ``id`` and ``result``."""
         if not isinstance(other, InvocationEnded):
             return NotImplemented
         return (self.id, self.result) == (other.id, other.result)
@@ -126,10 +122,7 @@ class ScanLostCalls(msgspec.Struct, frozen=True):
 
 
 class ScanPools(msgspec.Struct, frozen=True):
-    """Tells the leader to scan the pools for queued invocations that can start.
-
-    The leader does so by proposing ``RefreshPools`` commands.
-    """
+    """Tells the leader to propose ``RefreshPools``, which starts eligible queued invocations."""
 
 
 class LeaderAnnounced(msgspec.Struct, frozen=True):
@@ -144,8 +137,8 @@ class LeaderAnnounced(msgspec.Struct, frozen=True):
 class WorkflowDropped(msgspec.Struct, frozen=True):
     """Tells the leader that a completed workflow's state was deleted.
 
-    Replicas on an older release may have kept the state, so the leader proposes a command that
-    clears it explicitly. From apply version ``ALL_DROP_WORKFLOWS`` on, this action isn't emitted.
+    The leader then proposes a command to clear the state, because replicas on an older release may
+    have kept it. This action is emitted only before apply version ``ALL_DROP_WORKFLOWS``.
     """
 
     service: str
@@ -162,33 +155,33 @@ class ScheduleDue(msgspec.Struct, frozen=True):
 
 
 class ScheduleChanged(msgspec.Struct, frozen=True):
-    """A schedule was changed or removed, or one of its runs ended. Used only for statistics."""
+    """Reports, for statistics, that a schedule was changed or removed, or that a run ended."""
 
     key: bytes
 
 
 class RunCounted(msgspec.Struct, frozen=True):
-    """A run of a schedule has reached ``status``. Used only for statistics."""
+    """Reports, for statistics, that a schedule's run has reached ``status``."""
 
     status: RunStatus
 
 
 class HookCalled(msgspec.Struct, frozen=True):
-    """A hook was called. Used only for statistics."""
+    """Reports, for statistics, that a hook was called."""
 
     hook: str
     event: str
 
 
 class CallsCoalesced(msgspec.Struct, frozen=True):
-    """An invocation shared by ``count`` calls has started. Used only for statistics."""
+    """Reports, for statistics, that an invocation shared by ``count`` calls has started."""
 
     target: Target
     count: int
 
 
 class CallRejected(msgspec.Struct, frozen=True):
-    """A client's call was rejected because a queue was full. Used only for statistics."""
+    """Reports, for statistics, that a client's call was rejected because a queue was full."""
 
     # The pattern of the rule that limits the queue.
     pattern: str
@@ -286,7 +279,7 @@ class Existing(msgspec.Struct, frozen=True):
 
 
 class Rejected(msgspec.Struct, frozen=True):
-    """The outcome of a call that was rejected because a pool's queue is full. It never runs."""
+    """The outcome of a call that will never run because a pool's queue was full."""
 
     pool: str
     # The pattern of the rule that limits the queue.
@@ -308,7 +301,7 @@ class Recorded(msgspec.Struct, frozen=True, gc=False):
 
 
 class Stale(msgspec.Struct, frozen=True):
-    """The outcome of an ``Effects`` command from an outdated attempt. The command was ignored."""
+    """The outcome of an ``Effects`` command that was ignored because its attempt is outdated."""
 
 
 class NoOutput(msgspec.Struct, frozen=True):

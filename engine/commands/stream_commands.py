@@ -195,7 +195,7 @@ class Published(msgspec.Struct, frozen=True):
 
 
 class StreamChanged(msgspec.Struct, frozen=True):
-    """Wakes the readers of streams that were created, appended to, closed or deleted."""
+    """Tells the leader to wake the readers of streams that have changed or been deleted."""
 
     streams: tuple[bytes, ...]
 

@@ -43,7 +43,7 @@ NOT_FOUND = Failure(404, "not found")
 def complete(context: ApplyContext, command: Complete) -> None:
     """Delivers a result to the waiting invocation, schedule or subscription.
 
-    The result is dropped if the invocation has already ended.
+    Drops the result if it is a duplicate or the invocation no longer expects it.
     """
     sink = command.sink
     if sink.type == SinkType.SCHEDULE:
@@ -137,7 +137,7 @@ def attach_workflow(context: ApplyContext, command: AttachWorkflow) -> None:
 
 
 def fire_timers(context: ApplyContext, keys: list[bytes]) -> None:
-    """Applies timers that are due. Timers that no longer exist are ignored."""
+    """Fires and deletes the given timers, skipping any that no longer exist."""
     for key in keys:
         at_ms, number_of_kind, target, number = split_timer_key(key)
         kind = TimerKind(number_of_kind)
@@ -187,8 +187,8 @@ def _wake(
 def is_adopted(spec: Spec, sink: CallerSink) -> bool:
     """Returns whether the current run should accept a result addressed to an earlier run.
 
-    A rerun can keep the beginning of the earlier run's journal. It accepts the result only if the
-    command that requested it, identified by ``sink``, is in that part.
+    A rerun can keep a prefix of the earlier run's journal, and accepts the results of the commands
+    in that prefix.
     """
     adopted = spec.prefix.adopted if spec.prefix is not None else ()
     return any(sink.accepted_lsn == lsn and sink.completion_id <= last for lsn, last in adopted)

@@ -63,7 +63,7 @@ def release_lock(context: ApplyContext, spec: Spec, holder: InvocationId) -> Non
 def withdraw(context: ApplyContext, target: InvocationId, row: Invocation) -> None:
     """Removes a waiting invocation from its queue, or deletes its start or retry timer.
 
-    Does nothing unless the invocation is scheduled, pending or queued.
+    This affects only scheduled, pending and queued invocations.
     """
     match row:
         case Scheduled():
@@ -79,10 +79,7 @@ def withdraw(context: ApplyContext, target: InvocationId, row: Invocation) -> No
 
 
 def _leave_inbox(context: ApplyContext, target: InvocationId, row: Inboxed) -> None:
-    """Removes a pending invocation from its inbox or pool queue.
-
-    If the invocation already holds an object lock, the lock is released.
-    """
+    """Removes a pending invocation from its inbox or pool queue, and releases its lock, if any."""
     spec, store = row.spec, context.store
     # An invocation that is waiting for a shared pool already holds its lock.
     has_lock = (

@@ -88,11 +88,10 @@ def _partitions_to_inform(context: ApplyContext, lost: int) -> list[int]:
 
 
 def _renew(context: ApplyContext, lower: bytes, reason: int, last: int) -> None:
-    """Renews one batch of tickets, starting at the key ``lower``.
+    """Renews a batch of tickets from the key ``lower``, and schedules the next batch if needed.
 
-    ``reason`` is the partition that lost data, or the constant ``_NEW_ORDER`` if the pools were
-    reordered. Tickets numbered above ``last`` are skipped, because they were issued after the
-    renewal began. If more tickets may remain, a timer is set for the next batch.
+    ``reason`` is the partition that lost data, or ``_NEW_ORDER`` if the pools were reordered.
+    Skips tickets numbered above ``last``, because they were issued after the renewal began.
     """
     store = context.store
     rows = store.pool_tickets.scan(lower, POOLS_PER_RECORD_MAX)

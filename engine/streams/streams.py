@@ -61,7 +61,7 @@ OpenStream = Callable[[ApplyContext, StreamAppend], Stream | StreamResult]
 def create(context: ApplyContext, command: CreateStream) -> StreamOutcome:
     """Creates a stream, unless it already exists.
 
-    A stream left over from an earlier invocation with the same id is replaced.
+    Replaces a stream left over from an earlier invocation with the same id.
 
     A fork stays in the ``FORKING`` state until its source stream, which may be in another
     partition, has responded.
@@ -130,7 +130,7 @@ def _compare(known: Stream, command: CreateStream) -> StreamOutcome:
 
 
 def publish(context: ApplyContext, command: Publish, open_stream: OpenStream) -> Published:
-    """Applies a batch of appends, each of which succeeds or fails independently.
+    """Applies a batch of appends and extensions, each of which succeeds or fails independently.
 
     ``open_stream`` is passed in to avoid a circular import of ``invocation_streams``.
     """
@@ -268,9 +268,10 @@ def _check_producer(
 ) -> StreamOutcome | None:
     """Checks that an append is the next one expected from its producer.
 
+    Returns None if it is, or else the outcome to report: a duplicate, a gap or a stale epoch.
+
     A producer is a writer that tags each append with an epoch and a sequence number, so that
-    retries are idempotent. Returns None if the append may proceed. For a duplicate, a gap or a
-    stale epoch, returns the outcome to report instead.
+    retries are idempotent.
     """
     suffix = producer_suffix(0 if append.edition else append.attempt, producer.name)
     known = context.store.stream_writers.get(stream_group(stream.spec.number), suffix)
@@ -296,7 +297,7 @@ def extend(
 ) -> Stream:
     """Appends an item, and returns the updated stream row for the caller to store.
 
-    If ``written_at_ms`` is 0, the stream's write time is left unchanged.
+    If given, ``written_at_ms`` becomes the time of the stream's last write.
     """
     tail, size = stream.tail + item.count, len(item.payload)
     group = stream_group(stream.spec.number)
@@ -338,10 +339,7 @@ def delete(context: ApplyContext, command: DeleteStream) -> StreamOutcome:
 
 
 def remove(context: ApplyContext, key: bytes, stream: Stream) -> None:
-    """Deletes a stream's rows.
-
-    If the stream is an accepted fork, its reference to the source stream is also released.
-    """
+    """Deletes a stream's rows and, for an accepted fork, releases its reference to the source."""
     store, spec = context.store, stream.spec
     group = stream_group(spec.number)
     store.streams.delete(key)

@@ -33,8 +33,8 @@ class CallSummary(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False)
         has_other_calls: Whether any call lacks a ``HandlerCall`` row. Such a call can't be
             repeated by retrying a calling handler.
         is_replacing: Whether the first call had a unique key with the ``replace`` policy.
-        superseded: The previous invocation with the same unique key, if it used the ``replace``
-            policy. It becomes the key's latest invocation again if a pool rejects this one.
+        superseded: The previous invocation with the same unique key, which becomes the latest
+            again if a pool rejects this one. Set only if that invocation used ``replace``.
     """
 
     accepted_lsn: int

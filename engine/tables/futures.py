@@ -25,7 +25,7 @@ class Future(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A set of results that a suspended invocation is waiting for.
 
     The members can be completions, numbered signals, named signals and nested futures.
-    ``combinator`` determines how many members must complete.
+    ``combinator`` determines when the set as a whole is complete.
     """
 
     combinator: int
