@@ -159,13 +159,13 @@ def _is_child_in_version_6(store: PartitionStore, command: Erase, spec: Spec) ->
 
 
 def _erase_calls(context: ApplyContext, command: Erase, row: Invocation) -> bool:
-    """Removes erased calls from an invocation that several calls may share.
+    """Removes the calls being erased from an invocation that several calls may share.
 
-    When erasing by label, a call whose label has a different value, such as another customer's ID,
-    is kept even if the handler that made it is being erased.
+    Erasing by label spares any call with a different value for that label, such as another
+    customer's ID, even if the handler that made the call is being erased.
 
-    If the erasure covers every call, this changes nothing and returns True. The whole invocation
-    should then be deleted instead.
+    If the erasure covers every call, changes nothing and returns True, meaning that the whole
+    invocation should be deleted instead.
     """
     store, parent = context.store, command.parent
     if isinstance(row, Scheduled) and (inputs := store.coalesced_inputs.scan(command.id)):
@@ -188,13 +188,13 @@ def _erase_calls(context: ApplyContext, command: Erase, row: Invocation) -> bool
 def _erase_inputs(
     context: ApplyContext, command: Erase, row: Scheduled, inputs: dict[bytes, CoalescedInput]
 ) -> bool:
-    """Removes erased inputs from a batch that hasn't started.
+    """Removes the inputs being erased from a batch that hasn't started.
 
-    Handlers waiting on those inputs receive a failure, except for ``command.parent``, which is
+    Sends a failure to the handlers waiting on those inputs, except for ``command.parent``, which is
     itself being erased.
 
-    If the erasure covers every input, this changes nothing and returns True. The whole batch should
-    then be deleted instead.
+    If the erasure covers every input, changes nothing and returns True, meaning that the whole
+    batch should be deleted instead.
     """
     store, batch = context.store, command.id
     calls = calls_of(store, batch)
@@ -303,8 +303,8 @@ def _forward(
 def _erase_promises(context: ApplyContext, target: InvocationId, spec: Spec) -> None:
     """Deletes the workflow promises that an erased invocation has completed.
 
-    The promises are kept if the workflow has started and may depend on them. They are also kept if
-    a newer workflow has taken over the key.
+    Keeps them if the workflow has started and may depend on them, or if a newer workflow has taken
+    over the key.
     """
     names = completed_promises(context.store, target)
     if not names or is_superseded(context.store, target, spec):
@@ -318,8 +318,8 @@ def _erase_promises(context: ApplyContext, target: InvocationId, spec: Spec) -> 
 def _erase_workflow(context: ApplyContext, command: Erase, row: Invocation) -> None:
     """Erases a workflow, its state, and the calls to its shared handlers.
 
-    When erasing by label, a call is kept if its label has a different value, such as another
-    customer's ID. Earlier and later workflows with the same key are kept too.
+    Earlier and later workflows with the same key are kept. Erasing by label also spares any call
+    with a different value for that label, such as another customer's ID.
     """
     store, spec, selector, label = context.store, row.spec, command.selector, command.label
     use = use_id_of(store, command.id, spec)

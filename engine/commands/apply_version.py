@@ -130,9 +130,9 @@ ATTEMPT_HISTORIES = 7
 
 
 def version_of_release(release: str) -> int:
-    """Returns the latest apply version that ``release`` supports.
+    """Returns the latest apply version supported by a release such as "0.5.1".
 
-    ``release`` is a string such as "0.5.1". Returns 1 if the string can't be parsed.
+    Returns 1 if ``release`` can't be parsed.
     """
     numbers = _minor_release(release)
     return max((v for v, first in VERSIONS.items() if _minor_release(first) <= numbers), default=1)
@@ -146,10 +146,9 @@ def _minor_release(release: str) -> list[int]:
 def check_known(partition: int, version: int, release: str, known: int) -> None:
     """Checks that the running server supports a partition's apply version.
 
-    ``release`` is the release that the error message tells the operator to start.
-
     Raises:
-        DataDirectoryTooNew: ``version`` is newer than ``known``, the latest supported version.
+        DataDirectoryTooNew: ``version`` is newer than ``known``, the latest supported version. The
+            message tells the operator to upgrade to ``release``.
     """
     if version > known:
         raise DataDirectoryTooNew(

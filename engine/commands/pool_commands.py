@@ -48,9 +48,9 @@ class ReleaseSlot(msgspec.Struct, frozen=True, array_like=True, tag=27, gc=False
 class SlotDecision(msgspec.Struct, frozen=True, array_like=True, tag=28, gc=False):
     """A shared pool's reply to an ``AcquireSlot`` request.
 
-    Normally the pool replies only when it grants the slot. If ``may_reject`` is set, a client is
-    waiting to learn whether its call was accepted, so the pool also replies when it queues or
-    rejects the request.
+    Normally the pool replies only when it grants the slot. If the request has ``may_reject`` set,
+    the pool also replies on queuing or rejecting it, because a client is waiting to learn whether
+    its call was accepted.
     """
 
     id: InvocationId

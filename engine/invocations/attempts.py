@@ -275,8 +275,8 @@ def _awaited_cleanup(
 ) -> Future | None:
     """Builds an await tree that waits for an invocation's cancelled children to finish.
 
-    Returns None unless some are unfinished and the cancellation has ``is_awaited`` set, as it does
-    when a newer call replaces the invocation. Another cancel signal ends the wait early.
+    Another cancel signal ends the wait early. Returns None if there is nothing to wait for. Waiting
+    requires a cancellation with ``is_awaited`` set, as when a newer call replaces the invocation.
     """
     if progress.cancellation is None or not progress.cancellation.is_awaited:
         return None

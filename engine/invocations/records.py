@@ -29,9 +29,9 @@ from perdure.engine.tables.timers import UNINDEXED_OUTCOMES, TimerKind
 
 
 def write_record(end: Termination) -> None:
-    """Marks an invocation as completed, stores its result, and sets its retention timers.
+    """Marks an invocation as completed, or deletes it if it isn't retained.
 
-    An invocation that isn't retained is deleted instead.
+    For a retained invocation, also stores the result and sets the retention timers.
     """
     context, store, target, spec = end.context, end.context.store, end.id, end.spec
     if not end.is_retained:
@@ -103,10 +103,9 @@ def trim_journal(end: Termination) -> None:
 
 
 def replace_journal(handover: Handover) -> None:
-    """Deletes the old journal when a new run reuses the invocation id.
+    """Deletes the old run's journal if the new run reuses its invocation id.
 
-    The notification index, events and attempt histories are deleted too. Does nothing if the new
-    run has a different id.
+    The notification index, events and attempt histories are deleted with it.
     """
     if handover.new_id == handover.id:
         store = handover.context.store
@@ -128,9 +127,9 @@ def delete_journal(removal: Removal) -> None:
 def begin_outcome_index(store: PartitionStore) -> None:
     """Records the time from which the newly enabled ``outcomes`` index is complete.
 
-    The index isn't backfilled, because there may be too many completed invocations to read while
-    applying one log record. It can only be relied on for invocations created after the newest of
-    those.
+    The index is reliable only for invocations created after the newest one that has already
+    completed. It isn't backfilled, because there may be too many rows to read while applying one
+    log record.
     """
     # The current time isn't a safe upper bound, because the clock may have been set back.
     completed = store.statuses.keys_back(bytes((Status.COMPLETED,)), bytes((Status.COMPLETED + 1,)))

@@ -1,7 +1,7 @@
 """Admits calls to workflows, including reusable ones (see ``workflow_uses.py``).
 
-Reuse can be enabled or disabled between calls, so a workflow that isn't reusable now may have keys
-that were reused earlier. All workflow calls therefore pass through this module.
+Calls to ordinary workflows pass through here too, because reuse can be turned on and off: a key may
+have been reused while it was on.
 """
 
 from collections.abc import Callable
@@ -48,9 +48,9 @@ Admit = Callable[[ApplyContext, Invoke], Admission]
 def accept_start(context: ApplyContext, command: Invoke, admit: Admit) -> Admission:
     """Accepts a call to start a workflow, unless the workflow key is in use.
 
-    ``admit`` is called to create the invocation. If the key is in use, the caller receives an
-    ``ALREADY_INVOKED`` error. A reusable key becomes available again when its latest workflow
-    completes.
+    Uses ``admit`` to create the invocation. If the key is in use, the caller receives an
+    ``ALREADY_INVOKED`` error instead. A reusable key becomes available again when its latest
+    workflow completes.
     """
     store, target = context.store, command.target
     if store.invocations.get(command.id) is not None:
@@ -80,11 +80,11 @@ def accept_start(context: ApplyContext, command: Invoke, admit: Admit) -> Admiss
 
 
 def accept_shared_call(context: ApplyContext, command: Invoke, admit: Admit) -> Admission:
-    """Accepts a call to a workflow's shared handler.
+    """Accepts or rejects a call to a workflow's shared handler.
 
-    ``admit`` is called to create the invocation. If the key is reusable, the call is bound to the
-    key's latest workflow, and fails if there is none. A one-way call also fails if that workflow
-    has completed.
+    Uses ``admit`` to create the invocation. If the key is reusable, the call is bound to the key's
+    latest workflow, and is rejected if there is none. A one-way call is also rejected if that
+    workflow has completed.
     """
     store, kind = context.store, command.target.kind
     if store.invocations.get(command.id) is not None or find_joined(store, command.id) is not None:

@@ -72,10 +72,10 @@ def request_first_slot(
 def request_next_slot(
     context: ApplyContext, target: InvocationId, spec: Spec, ticket: PoolTicket, is_new: bool
 ) -> bool:
-    """Records a granted slot and requests one from the invocation's next pool.
+    """Records a granted slot and requests one from the invocation's next pool, if there is one.
 
-    ``ticket`` must not count the granted slot yet. If there are no more pools, this returns False
-    and tells any waiting client that its call was accepted.
+    ``ticket`` is the ticket as it was before the grant. After the last pool, tells any waiting
+    client that its call was accepted. Returns whether another slot was requested.
     """
     assert spec.flow is not None
     granted = ticket.granted + 1
@@ -92,22 +92,21 @@ def request_next_slot(
 def confirm_call(context: ApplyContext, target: InvocationId, spec: Spec) -> None:
     """Reports a client's call as accepted.
 
-    Use this only when no shared pool can reject the call any more. If the call reserved the key of
-    a reusable workflow, the new invocation now takes over the key.
+    Use this only once shared pools can no longer reject the call. If the call reserved the key of a
+    reusable workflow, this also hands the key to the new invocation.
     """
     begin_if_pending(context, target, spec)
     context.actions.append(CallDecided(target, None))
 
 
 def prevent_rejection(context: ApplyContext, target: InvocationId) -> None:
-    """Accepts an invocation that is awaiting admission to a shared pool.
+    """Accepts a client's call that is awaiting admission to a shared pool.
 
-    Use this when a call that must not be rejected, such as a handler's, joins a client's
-    invocation. Rejecting the invocation would now fail both calls, so the client's call is reported
-    as accepted too.
+    Use this when the invocation now also serves a call that must not be rejected, such as one from
+    a handler. Rejecting the invocation would fail both calls.
 
-    A rejection may already be on its way. The slots are therefore requested again under a new
-    ticket number, so that responses to the earlier requests are ignored.
+    Requests the slots again under a new ticket number, so that any rejection already on its way is
+    ignored.
     """
     store = context.store
     ticket = store.pool_tickets.get(target)
@@ -129,9 +128,9 @@ def new_number(store: PartitionStore) -> int:
 
 
 def last_number(store: PartitionStore) -> int:
-    """Returns the highest ticket number that this partition may have issued.
+    """Returns an upper bound on the ticket numbers that this partition has issued.
 
-    After data loss, the stored counter may be too low, so an upper bound is returned instead.
+    This is normally the stored counter, but the counter may be too low after data loss.
     """
     last = store.sequences.get(POOL_TICKET_COUNTER) or 0
     return max(last, store.lost_epoch * OUTBOX_ERA_COUNT)
@@ -170,10 +169,9 @@ def request_slot(
 
 
 def request_hold(context: ApplyContext, spec: Spec, effect: HoldBack) -> None:
-    """Asks a shared pool to stop granting slots temporarily.
+    """Asks a shared pool to temporarily stop granting slots.
 
-    Only a pool's members may put it on hold, so this does nothing unless the invocation that
-    ``spec`` describes belongs to the pool.
+    Only a pool's members may put it on hold. Requests from other invocations are ignored.
     """
     pools = spec.flow.pools if spec.flow is not None else ()
     if any(effect.pool.encode() in path_of(pool) for pool in pools):
@@ -184,7 +182,7 @@ def request_hold(context: ApplyContext, spec: Spec, effect: HoldBack) -> None:
 
 
 def acquire_slot(context: ApplyContext, command: AcquireSlot) -> None:
-    """Grants, queues or rejects a slot request, in the partition that stores the shared pool."""
+    """Grants, queues or rejects a request for a slot in one of this partition's shared pools."""
     tree, store = context.pool_tree(), context.store
     id, ticket, pool = command.id, command.ticket, command.pool
     pools, queue = path_of(pool), shared_queue(pool, command.service)
@@ -234,7 +232,7 @@ def remove_member(context: ApplyContext, key: bytes, member: PoolMember) -> None
 
 
 def grant_slot(context: ApplyContext, root: bytes, id: InvocationId) -> None:
-    """Tells a queued invocation that it now has a slot in a shared pool, and records the grant."""
+    """Records that a queued invocation now holds a slot in a shared pool, and notifies it."""
     key = member_key(root, id)
     member = context.store.pool_members.get(key)
     assert member is not None

@@ -35,21 +35,20 @@ def next_break(
 ) -> StreamRewrite:
     """Creates a break to tell readers that the content has changed from ``position`` on.
 
-    ``breaks`` holds the stream's existing breaks. Offsets identify a break by its number, so a
-    number must never be reused, even by a later stream with the same name. Deriving it from the
-    time keeps it unique across partitions and after data loss. The LSN distinguishes records within
-    the same millisecond.
+    Its number is higher than those of the existing ``breaks``. Offsets refer to breaks by number,
+    so a number must never be reused, even by a later stream with the same name. Numbers are
+    therefore based on the time, which keeps them unique across partitions and after data loss. The
+    LSN distinguishes records within the same millisecond.
     """
     number = context.now_ms * 1000 + context.lsn % 1000
     return StreamRewrite(max(number, breaks[-1].number + 1) if breaks else number, position)
 
 
 def note_loss(context: ApplyContext, stream: Stream) -> Stream:
-    """Marks possible data loss by adding a break at the end of a stream.
+    """Adds a break at the end of a stream, and returns the updated row for the caller to store.
 
-    Call this before the first write after data loss. New content will reuse the positions of the
-    lost content, so readers that saw it need the break to detect that their offsets are stale.
-    Returns the updated stream row for the caller to store.
+    Call this before the first write after data loss. New content will reuse the lost content's
+    positions, so readers need the break to detect that their offsets are stale.
     """
     stream_break = next_break(context, stream.breaks, stream.tail)
     breaks = (*stream.breaks, stream_break)[-STREAM_BREAKS_MAX:]
@@ -61,8 +60,8 @@ def standing(stream: Stream, at: StreamRewrite) -> int:
     """Returns the position up to which a reader's view of the stream is still valid.
 
     ``at`` is the reader's offset. The result is less than ``at.position`` if earlier content has
-    since been removed. The result is 0 if the offset names an unknown break, such as one from a
-    previous stream with the same name.
+    since been removed, and 0 if the offset names an unknown break, such as one from a previous
+    stream with the same name.
     """
     position = at.position
     is_known = position == 0
@@ -128,13 +127,11 @@ def _take_back(context: ApplyContext, stream: Stream, chunk: str, begin: int) ->
 def remove_items(
     context: ApplyContext, stream: Stream, begin: int, is_removed: Callable[[int, StreamItem], bool]
 ) -> Stream:
-    """Removes the items from position ``begin`` on for which ``is_removed(position, item)`` holds.
+    """Removes the items that ``is_removed(position, item)`` selects, starting at ``begin``.
 
-    Items are tested in order. Those written before the handler last called ``continue_as_new`` are
-    always kept.
-
-    If anything is removed, later items move up to close the gaps, and a break is added. Returns the
-    updated stream row for the caller to store.
+    Tests the items in order, skipping those written before the last ``continue_as_new``. If any are
+    removed, shifts later items to close the gaps and adds a break. Returns the updated stream row
+    for the caller to store.
     """
     store, group = context.store, stream_group(stream.spec.number)
     cut: int | None = None
@@ -185,10 +182,9 @@ def scan_pages(
 
 
 def _move_begin(context: ApplyContext, group: bytes, chunk: str, position: int, cut: int) -> None:
-    """Records ``position`` as the new start of a chunk whose items have moved up.
+    """Records ``position`` as a chunk's new start after earlier items have been removed.
 
-    ``cut`` is the position of the first removed item. A chunk that starts before ``cut`` is left
-    alone.
+    Does nothing if the chunk starts before ``cut``, the position of the first removed item.
     """
     writers = context.store.stream_writers
     known = writers.get(group, chunk_suffix(chunk)) if chunk else None

@@ -40,9 +40,9 @@ from perdure.engine.tables.streams import (
 
 
 def fork(context: ApplyContext, command: ForkStream) -> None:
-    """Handles a fork request in the source stream's partition.
+    """Accepts or rejects a request to fork one of this partition's streams.
 
-    Replies with a ``ForkDecision`` that holds either the inherited ranges or the reason for
+    Replies with a ``ForkDecision`` containing either the inherited ranges or the reason for
     rejection. An accepted fork holds a reference to the source, so that the inherited items survive
     if the source is deleted.
     """
@@ -110,7 +110,7 @@ def _parts(source: Stream, end: int) -> tuple[StreamPart, ...]:
 def release(context: ApplyContext, command: ReleaseFork) -> None:
     """Drops a deleted fork's reference to its source stream.
 
-    A deleted source is kept only for its forks, so it is removed along with the last reference.
+    If the source has also been deleted and was being kept only for this fork, it is removed.
     """
     key = stream_key(command.source)
     source = context.store.streams.get(key)
@@ -128,10 +128,9 @@ def release(context: ApplyContext, command: ReleaseFork) -> None:
 
 
 def decide(context: ApplyContext, command: ForkDecision) -> None:
-    """Applies the response to a fork request.
+    """Opens a fork that its source stream has accepted, or removes one that it has rejected.
 
-    An accepted fork is opened, and a rejected one is removed. If an accepted fork has been deleted
-    in the meantime, its reference to the source stream is released.
+    If an accepted fork has been deleted in the meantime, releases its reference to the source.
     """
     key = stream_key(command.fork)
     known = context.store.streams.get(key)

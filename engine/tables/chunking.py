@@ -51,7 +51,7 @@ def split_value(value: bytes) -> tuple[bytes, dict[bytes, bytes]]:
 
 
 def join_value(root: bytes, read_chunk: Callable[[bytes], bytes]) -> bytes:
-    """Reassembles a value from its root chunk. ``read_chunk`` looks up a chunk by id."""
+    """Reassembles a value, given the id of its root chunk and a function to read chunks by id."""
     ids = [root]
     while not is_leaf(ids[0]):
         ids = [child for id in ids for child in children_of(id, read_chunk(id))]

@@ -63,9 +63,9 @@ def split_object_group(group: bytes) -> tuple[str, str] | None:
 
 
 def is_hashed_group(group: bytes) -> bool:
-    """Returns whether ``object_group`` had to truncate this key prefix and append a hash.
+    """Returns whether ``object_group`` had to truncate the group and append a hash.
 
-    Only hashed prefixes reach the maximum length.
+    Only hashed groups reach the maximum length.
     """
     return len(group) == GROUP_BYTES_MAX
 
