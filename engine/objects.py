@@ -82,7 +82,7 @@ def patch_state(context: ApplyContext, command: PatchState) -> None:
 
 
 def apply_mutation(context: ApplyContext, group: bytes, mutation: WaitingMutation) -> None:
-    """Replaces an object's state. Does nothing if ``mutation.version`` is set and doesn't match."""
+    """Replaces an object's state, unless ``mutation`` expects a different version of it."""
     if mutation.version is not None:
         known = state_version([(e.key, e.value) for e in state_entries(context.store, group)])
         if known != mutation.version:
@@ -93,7 +93,7 @@ def apply_mutation(context: ApplyContext, group: bytes, mutation: WaitingMutatio
 
 
 def state_version(entries: list[tuple[bytes, bytes]]) -> str:
-    """Returns a hash of an object's state, which is used to detect concurrent changes.
+    """Hashes an object's state, so that concurrent changes can be detected.
 
     Clients of the admin API compute the same hash, so the algorithm must not change.
     """
@@ -104,9 +104,9 @@ def state_version(entries: list[tuple[bytes, bytes]]) -> str:
 
 
 def get_promise(context: ApplyContext, group: bytes, name: str, sink: CallerSink) -> Result | None:
-    """Returns a promise's result, creating the promise if it doesn't exist.
+    """Returns a promise's result, or registers ``sink`` to receive it later and returns None.
 
-    If the promise is pending, returns None and registers ``sink`` to receive the result later.
+    Creates the promise if it doesn't exist.
     """
     suffix = text_suffix(name)
     promise = context.store.promises.get(group, suffix)

@@ -92,7 +92,8 @@ def cancellation_of(
 def is_expired(store: PartitionStore, invocation: InvocationId, spec: Spec) -> bool:
     """Returns whether an unfinished invocation's deadline has passed.
 
-    The deadline timer is set when the invocation is accepted, so a missing timer must have fired.
+    The deadline counts as passed once its timer has fired. The timer is set when the invocation is
+    accepted, so if it is missing, it must have fired.
     """
     if not spec.deadline_ms:
         return False

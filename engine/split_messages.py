@@ -37,9 +37,9 @@ def deliver_messages(
 ) -> int:
     """Delivers messages between partitions until every outbox is empty.
 
-    First, all partitions are raised to the same apply version, and any renewal of slot requests is
-    run to completion (see ``pools/ticket_renewal.py``). A renewal can't continue after the split,
-    because its timers refer to the old partition numbers.
+    First brings all partitions to the same apply version, and finishes any renewal of slot requests
+    (see ``pools/ticket_renewal.py``). Renewals must finish before the split, because their timers
+    refer to the old partition numbers.
 
     Returns the number of messages delivered, excluding duplicates. The outcome depends only on the
     tables and on ``now_ms``.
@@ -81,7 +81,7 @@ class _Partitions:
         self.delivered_count = 0
 
     def align_versions(self) -> None:
-        """Raises all partitions to the highest apply version among them.
+        """Upgrades all partitions to the highest apply version among them.
 
         Otherwise, a partition could receive a message that is too new for it to apply.
         """
@@ -104,8 +104,7 @@ class _Partitions:
     def apply(self, number: int, command: Command, origin: Origin | None = None) -> None:
         """Applies a command to partition ``number`` as the next log record.
 
-        There is no leader to fire timers, so any ``RENEW_TICKETS`` timer that the command sets is
-        fired immediately.
+        Also fires any ``RENEW_TICKETS`` timers that result, because there is no leader to do so.
         """
         store, machine = self._stores[number], self._machines[number]
         while True:

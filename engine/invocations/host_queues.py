@@ -49,8 +49,7 @@ def build_host_queues(context: ApplyContext) -> None:
 def has_begun(store: PartitionStore, target: InvocationId, row: Started) -> bool:
     """Returns whether an invocation's handler is known to have done any work.
 
-    Recording a command, suspending, continuing as new and being rerun all count as evidence of
-    work.
+    This is the case once it has recorded a command, suspended, continued as new or been rerun.
     """
     if row.progress.command_count > 1 or row.spec.run is not None:
         return True

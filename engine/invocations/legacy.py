@@ -55,8 +55,8 @@ def has_cancel_signal(store: PartitionStore, target: InvocationId) -> bool:
 def is_repeated_cancel(store: PartitionStore, target: InvocationId, reason: int) -> bool:
     """Returns whether to ignore a cancellation because the invocation was already cancelled.
 
-    This keeps a ``REPLACED`` or ``ABANDONED`` cancellation from interrupting the handler's cleanup.
-    Other cancellations are never ignored.
+    This applies only to ``REPLACED`` and ``ABANDONED`` cancellations, which must not interrupt the
+    handler's cleanup.
     """
     is_guarded = reason in (CancelReason.REPLACED, CancelReason.ABANDONED)
     return is_guarded and has_cancel_signal(store, target)

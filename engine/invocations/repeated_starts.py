@@ -5,8 +5,9 @@ rerun, and then make the same call again. The repeated call attaches to the work
 the result.
 
 Either call may have been made through other handlers, so both must be traced back to the invocation
-that was rerun. The repeated call names that invocation in its ``Lineage``. Calls from a first run
-don't, so ``TraceStart`` messages look for it along the workflow's chain of callers.
+that was rerun. The repeated call names that invocation in its ``Lineage``. A call from a first run
+records only its direct caller, so ``TraceStart`` messages follow the workflow's chain of callers to
+find the invocation.
 """
 
 from perdure.core.ids import InvocationId
@@ -26,10 +27,10 @@ def attach_or_refuse(
     call: Source,
     sink: CallerSink,
 ) -> None:
-    """Answers a handler that tries to start an existing workflow.
+    """Attaches a caller to the existing workflow that it tried to start, or rejects the call.
 
     If a rerun is repeating the original call, the caller receives the workflow's result. Otherwise,
-    the caller receives an ``ALREADY_INVOKED`` error.
+    it receives an ``ALREADY_INVOKED`` error.
 
     ``started_by`` is the source of the original call, and ``call`` is the source of the new one.
     ``sink`` is the caller's return address.
@@ -39,10 +40,10 @@ def attach_or_refuse(
 
 
 def trace_start(context: ApplyContext, command: TraceStart) -> None:
-    """Continues the search up the call chain for the run that started a workflow.
+    """Continues the search for the run that started a workflow (see ``attach_or_refuse``).
 
-    ``attach_or_refuse`` begins the search. The callers may be in different partitions, so each one
-    is visited with a separate ``TraceStart`` message.
+    Each ``TraceStart`` message visits one caller in the call chain, because the callers may be in
+    different partitions.
     """
     row = context.store.invocations.get(command.id)
     caller = row.spec.source.caller_lineage() if row is not None else None

@@ -25,7 +25,7 @@ from perdure.proto.runs import Run
 
 
 class HandlerKind(IntEnum):
-    """A handler's type, which determines state access and call ordering."""
+    """A handler's type, which determines its access to state and the order in which calls run."""
 
     SERVICE = 0
     EXCLUSIVE = 1
@@ -43,21 +43,21 @@ class Target(msgspec.Struct, frozen=True, array_like=True, gc=False):
     kind: int
 
     def text(self) -> str:
-        """Returns ``Service/handler`` or ``Service/key/handler``."""
+        """Formats the target as ``Service/handler``, or ``Service/key/handler`` if it has a key."""
         if self.key is None:
             return f"{self.service}/{self.handler}"
         return f"{self.service}/{self.key}/{self.handler}"
 
     def handler_name(self) -> str:
-        """Returns ``Service/handler``."""
+        """Returns the handler's qualified name, as ``Service/handler``."""
         return f"{self.service}/{self.handler}"
 
 
 class SourceKind(IntEnum):
     """What started an invocation.
 
-    ``SERVICE_OF_HOOK`` marks a call from a handler that a hook triggered, directly or indirectly.
-    To avoid loops, such calls don't fire hooks.
+    ``SERVICE_OF_HOOK`` marks a call made by a hook's handler, or further down its call chain. Such
+    calls don't fire hooks, because that could cause a loop.
     """
 
     INGRESS = 0
@@ -104,7 +104,10 @@ class Lineage(msgspec.Struct, frozen=True, array_like=True, gc=False):
     ancestors: tuple["Lineage", ...] = ()
 
     def reruns(self) -> tuple["Lineage", ...]:
-        """Returns up to ``_RERUNS_MAX`` reruns among this run and its callers, nearest first."""
+        """Returns the reruns in the call chain, including this run if it is one.
+
+        The nearest comes first, and at most ``_RERUNS_MAX`` are returned.
+        """
         own = (Lineage(self.origin, self.accepted_lsn),) if self.accepted_lsn else ()
         return (*own, *self.ancestors)[:_RERUNS_MAX]
 
@@ -188,9 +191,9 @@ class FlowControl(msgspec.Struct, frozen=True, array_like=True, gc=False):
 def make_flow(
     scope: str, limit_key: str, priority: int, pools: tuple[str, ...] = ()
 ) -> FlowControl:
-    """Builds a ``FlowControl`` from an absolute priority.
+    """Builds a ``FlowControl``, converting ``priority`` to an offset from the default.
 
-    ``priority`` ranges from 0 (highest) to 7, and is stored relative to the default.
+    ``priority`` ranges from 0 (highest) to 7.
     """
     return FlowControl(scope, limit_key, priority - PRIORITY_DEFAULT, pools)
 
@@ -323,7 +326,7 @@ class CodeMove(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Progress(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The changing state of a started invocation, such as the journal length and deployment."""
+    """The state that changes as an invocation runs, such as the length of its journal."""
 
     # The number of journal entries of all types.
     journal_length: int
@@ -530,8 +533,8 @@ def split_status_key(key: bytes) -> tuple[Status, int, InvocationId]:
 def filed_service(service: str, flow: FlowControl | None) -> str:
     """Returns the service name under which an object's rows are stored.
 
-    Each scope has its own objects and workflows, so any scope is appended to the name. The
-    separator is the ``SCOPE_MARK`` character, which can't occur in ``service``.
+    If ``flow`` has a scope, the name ends with it, so that each scope has its own objects and
+    workflows. The separator is ``SCOPE_MARK``, which can't occur in ``service``.
     """
     if flow is None or not flow.scope:
         return service

@@ -70,7 +70,7 @@ class StateEntry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class InitialValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A saved value from a workflow's state, which a rerun uses to undo later changes.
+    """A workflow's state entry, saved so that a rerun can undo later changes to it.
 
     ``value`` is what ``key`` held at the last ``continue_as_new``, or None if the key wasn't set.
     """

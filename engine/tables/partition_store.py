@@ -107,7 +107,7 @@ class Flush:
 
 
 class PartitionStore(Layers):
-    """Exposes each of a partition's tables as an attribute.
+    """A partition's tables, each available as an attribute.
 
     The store also tracks the last log record applied (``applied_lsn``) and the last one flushed
     (``durable_lsn``).
@@ -171,9 +171,9 @@ class PartitionStore(Layers):
         self.pool_members: Rows[PoolMember] = Rows(self, TableId.POOL_MEMBERS, PoolMember)
 
     def reset(self) -> None:
-        """Resets the in-memory state to LSN 0 before the tables in LMDB are replaced.
+        """Resets the in-memory state to LSN 0, so that the tables in LMDB can be replaced.
 
-        The memtable and the cached cluster rules are discarded.
+        Unflushed changes are lost.
         """
         invariant(self.frozen is None, "no flush is running", partition=self.opened_meta.partition)
         opened = self.opened_meta
@@ -182,9 +182,9 @@ class PartitionStore(Layers):
         self.ruleset.clear()
 
     def reload(self) -> None:
-        """Reloads the store after its tables in LMDB have been replaced with a copy.
+        """Reloads the store after its tables in LMDB have been emptied or replaced.
 
-        The memtable is discarded, and the metadata and cluster rules are read again.
+        Unflushed changes are lost.
         """
         invariant(self.frozen is None, "no flush is running", partition=self.opened_meta.partition)
         self.kv_store.refresh()
@@ -219,8 +219,8 @@ class PartitionStore(Layers):
     def next_scoped_object(self, lower: bytes, upper: bytes) -> bytes | None:
         """Finds the first object in ``[lower, upper)`` that has state, promises or a lock.
 
-        Returns the object's key prefix, or None if there is no such object. Use this instead of
-        ``next_object`` for scoped objects, because that method's ``targets`` index ignores scopes.
+        Returns the object's key prefix, or None if there is no such object. Use this for scoped
+        objects, because ``next_object`` relies on the ``targets`` index, which ignores scopes.
         """
         tables = (TableId.STATE, TableId.PROMISES, TableId.LOCKS)
         while (group := self._next_of(tables, lower, upper)) is not None:
@@ -252,7 +252,7 @@ class PartitionStore(Layers):
         return min(key[: group_length(key)] for key in keys) if keys else None
 
     def is_dirty(self) -> bool:
-        """Returns whether there are unflushed changes and no flush is already in progress."""
+        """Returns whether there are changes to flush. Returns False while a flush is running."""
         return self.applied_lsn > self.durable_lsn and self.frozen is None
 
     def freeze(self) -> Flush:
