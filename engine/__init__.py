@@ -1,1 +1,1 @@
-"""The state machine of a partition: applies commands to its tables and returns actions."""
+"""A partition's state machine, which applies commands to the tables and returns actions."""

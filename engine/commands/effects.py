@@ -41,7 +41,10 @@ class Suspend(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
 
 
 class End(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
-    """Completes the invocation. The result is the journal's last ``Output`` entry."""
+    """Ends the run with the result in the journal's last ``Output`` entry.
+
+    The invocation completes, unless it continues as new or must first wait for cancelled children.
+    """
 
     # The handler's declared output type, or None if the leader didn't provide it.
     content_type: str | None = None
@@ -59,21 +62,21 @@ class Fail(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
 
 
 class PauseAttempt(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
-    """The attempt failed, and the invocation is paused until an operator resumes it."""
+    """Pauses the invocation after a failed attempt, until an operator resumes it."""
 
     event: AttemptFailure | None = None
 
 
 class AttemptFailed(msgspec.Struct, frozen=True, array_like=True, tag=6, gc=False):
-    """The attempt failed and will be retried. The failure is recorded for diagnostics."""
+    """Records diagnostics for a failed attempt that will be retried."""
 
     event: AttemptFailure
 
 
 class Yield(msgspec.Struct, frozen=True, array_like=True, tag=7, gc=False):
-    """The attempt ended because an operator requested a pause.
+    """Carries out an operator's request to pause, now that no attempt is running.
 
-    If the request has since been withdrawn, the invocation continues instead of pausing.
+    If the request has since been withdrawn, the invocation continues instead.
     """
 
     # The failure that ended the attempt, or otherwise the most recent failure.
@@ -81,7 +84,7 @@ class Yield(msgspec.Struct, frozen=True, array_like=True, tag=7, gc=False):
 
 
 class BackOff(msgspec.Struct, frozen=True, array_like=True, tag=9, gc=False):
-    """The attempt failed, and the invocation releases its slots until ``retry_at_ms``."""
+    """Releases the invocation's slots after a failed attempt, and retries at ``retry_at_ms``."""
 
     retry_at_ms: int
     # The retry and failure counts carry over to the next session.
@@ -106,7 +109,7 @@ class Attempted(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):
 
 
 class ReportSteps(msgspec.Struct, frozen=True, array_like=True, tag=10, gc=False):
-    """Reports which steps a worker is running. ``steps`` is None once all have finished."""
+    """Reports the state of the invocation's steps. ``steps=None`` clears the previous report."""
 
     steps: RunningSteps | None
 
@@ -158,9 +161,9 @@ class RecordAttempt(msgspec.Struct, frozen=True, array_like=True, tag=17, gc=Fal
 
 
 class RecordRetry(msgspec.Struct, frozen=True, array_like=True, tag=18, gc=False):
-    """Records a retry's start time in the handler's latest attempt history entry.
+    """Records a retry's start time in the latest entry of the handler's attempt history.
 
-    Ignored if that entry already has a retry time.
+    Has no effect if that entry already has a retry time.
     """
 
     started_at_ms: int

@@ -1,7 +1,7 @@
 """Encodes commands that are stored in rows, such as messages in the outbox.
 
-Replicas must store identical bytes even while they run different releases. Fields that a newer
-release adds to a command are therefore omitted until the apply version is raised.
+The encoding omits a command's new fields until the apply version is raised, because replicas must
+store identical bytes even while they run different releases.
 """
 
 import msgspec

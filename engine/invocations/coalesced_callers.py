@@ -68,10 +68,9 @@ def reported_callee(
 
 
 def leave_invocation(context: ApplyContext, command: LeaveInvocation) -> None:
-    """Withdraws a handler's calls from a shared invocation.
+    """Withdraws a handler's calls from a shared invocation, or stops it if it has no other calls.
 
-    If no calls would remain, the shared invocation is stopped instead. It is killed if the handler
-    was killed, and cancelled otherwise.
+    In that case, the invocation is killed if the handler was killed, and cancelled otherwise.
     """
     store, shared = context.store, command.id
     calls = {
@@ -103,13 +102,12 @@ def _select_leaving(
 ) -> dict[bytes, CallerSink]:
     """Returns the subset of ``calls`` that ``command`` withdraws from a shared invocation.
 
-    A handler can call the same invocation several times, but a cancellation doesn't say which call
-    it is for. The calls are therefore withdrawn together, once the handler has sent one
-    cancellation per call. There are two exceptions:
+    A kill withdraws all of the handler's calls, and a rerun withdraws those that it discards.
+    From apply version 7, calls made before ``continue_as_new`` are exempt in every case.
 
-    - If the handler made both awaited and one-way calls, cancellation leaves the one-way calls,
-      because a cancelled handler only cancels the calls that it awaits.
-    - Calls made before ``continue_as_new`` always remain.
+    Cancellations withdraw the calls together, once there is one per call, because a cancellation
+    doesn't say which call it is for. If the handler made both awaited and one-way calls, the
+    one-way calls remain, because a cancelled handler only cancels the calls that it awaits.
     """
     own = {suffix: sink for suffix, sink in calls.items() if sink.caller == command.caller}
     since_lsn = command.since_lsn if store.apply_version >= LIFECYCLE else 0

@@ -177,8 +177,8 @@ def _coalesce(
 ) -> CoalescingOptions | None:
     """Returns the options for a debounced, batched or unique call, or None for any other call.
 
-    The caller doesn't yet know which invocation will handle such a call, so the options include a
-    reply address for that invocation's id.
+    The options include a reply address, so that the caller can learn which invocation handles
+    the call.
     """
     if call.coalescing is None:
         return None
@@ -233,12 +233,12 @@ def _clear_all_state(invocation: CommandContext, command: Append) -> None:
 
 
 def _save_for_rollback(invocation: CommandContext, key: bytes | None) -> None:
-    """Saves a state value so that a rerun can restore it.
+    """Saves a state value for reruns to restore, if this is a workflow that has continued as new.
 
-    Call this before changing the value. If ``key`` is None, all values are saved.
+    Such a workflow inherits state from earlier runs, which a rerun can't rebuild from the current
+    journal.
 
-    Does nothing unless the invocation is a workflow that has continued as new. Such a workflow
-    inherits state from earlier runs, which a rerun can't rebuild from the current journal.
+    Call this before changing the value. Pass None as ``key`` to save all values.
     """
     store, group, run = invocation.context.store, invocation.group, invocation.spec.run
     is_workflow = invocation.spec.target.kind == HandlerKind.WORKFLOW_RUN
@@ -363,10 +363,10 @@ def _send_signal(invocation: CommandContext, command: Append) -> None:
 
 
 def _cancel(invocation: CommandContext, target: InvocationId, is_propagated: bool) -> bool:
-    """Cancels ``target`` on behalf of a handler, and returns whether the request was handled.
+    """Cancels ``target`` for a handler, or withdraws the handler's calls if it may be shared.
 
-    If the target may be shared, only the handler's own calls are withdrawn. Before apply version 7,
-    an unshared target isn't handled here, and must be sent an ordinary cancel signal instead.
+    Returns False if an ordinary cancel signal must be sent instead, which is the case for an
+    unshared target before apply version 7.
     """
     context, suffix = invocation.context, joined_suffix(target)
     cancel_count = context.store.notifications.get(invocation.id, suffix)

@@ -81,9 +81,8 @@ class KeptMessages:
     """Decides which of a stream's items a rerun retains, in a single forward pass.
 
     Attributes:
-        stream: The stream being examined. Legacy streams don't record the run number and position
-            of the last ``continue_as_new``. For those streams, this is a copy with estimates in
-            ``spec.first_run`` and ``spec.settled``.
+        stream: The stream being examined. Legacy streams lack ``spec.first_run`` and
+            ``spec.settled``, so for them this is a copy with estimates in those fields.
     """
 
     def __init__(self, store: PartitionStore, commands: KeptCommands, stream: Stream) -> None:
@@ -126,8 +125,8 @@ class KeptMessages:
     def _match_unmarked_calls(self) -> dict[int, str]:
         """Matches legacy stream items to the calls that published them.
 
-        Items written before apply version 7 have no chunk name, so they are matched by content.
-        Returns ``{position: chunk_name}``.
+        Matches by content, because calls didn't name their chunks before apply version 7. Returns
+        ``{position: chunk_name}``.
         """
         stream, group = self.stream, stream_group(self.stream.spec.number)
         chunks: dict[bytes, list[str]] = {}
@@ -149,8 +148,8 @@ class KeptMessages:
     def _estimate_settled(self) -> int:
         """Estimates where the current run's output starts in a stream.
 
-        Before apply version 7, ``continue_as_new`` didn't record this position. Everything before
-        the first item known to come from the current run is attributed to earlier runs.
+        Assumes that everything before the run's first identifiable item came from earlier runs.
+        Before apply version 7, ``continue_as_new`` didn't record the exact position.
         """
         commands, stream = self._commands, self.stream
         if not commands.run_number or stream.spec.created_at_ms > commands.started_at_ms:

@@ -30,9 +30,9 @@ assert _IN_TRANSIT_MS > 2 * ROUTE_TIMEOUT_MS
 def apply_claim(context: ApplyContext, command: ClaimKey) -> Accepted | Existing | None:
     """Acquires, releases or checks a claim on an idempotency key.
 
-    An acquisition or release returns ``Accepted`` with the call that now holds the claim, or None
-    if the key is free. A check (``command.is_lookup``) returns ``Existing`` if the claiming call
-    still exists, and None otherwise.
+    Another call's claim can block an acquisition or release, so both report who holds the key
+    afterwards: ``Accepted`` with that call, or None if the key is free. A check
+    (``command.is_lookup``) returns ``Existing`` if the claiming call still exists, or else None.
     """
     if command.is_lookup:
         return _look_up(context, command)
@@ -53,10 +53,10 @@ def apply_claim(context: ApplyContext, command: ClaimKey) -> Accepted | Existing
 
 
 def on_call_timer(context: ApplyContext, id: InvocationId) -> None:
-    """Handles the ``FORGET_CALL`` timer of a claim, or of a call that joined a shared invocation.
+    """Expires a claim, or a call's link to a shared invocation, unless it is still needed.
 
-    A claim must last as long as its call, so it doesn't simply expire. Instead, the call's
-    partition is polled, and releases the claim once the call is gone.
+    Called when the ``FORGET_CALL`` timer fires. A claim must last as long as its call, so this
+    polls the call's partition, which releases the claim once the call is gone.
     """
     claim = context.store.calls.get(id, CLAIM)
     if isinstance(claim, KeyClaim):

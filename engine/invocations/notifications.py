@@ -23,7 +23,7 @@ _CONTENT_IN_VALUE = pb.Value.CONTENT_FIELD_NUMBER << 3 | 2
 
 
 def void(completion_id: int) -> bytes:
-    """Encodes a completion without a value."""
+    """Encodes a successful completion that carries no value."""
     return pb.NotificationMessage(completion_id=completion_id, void=pb.Void()).SerializeToString()
 
 
@@ -137,11 +137,10 @@ def output_ending(payload: bytes) -> Ending | None:
 
 
 def find_value(payload: bytes) -> int:
-    """Returns the byte offset at which an Output entry's value starts.
+    """Returns the byte offset of an Output entry's value, or 0 if the entry needs a full parse.
 
-    This fast path bypasses protobuf for entries that are either short enough to be trivial to
-    parse, or large enough to be costly to copy. Returns 0 if the entry is neither, is invalid, or
-    contains anything other than a value.
+    This fast path bypasses protobuf for short entries, which are trivial to parse, and large ones,
+    which are costly to copy. It applies only to valid entries that hold a value and nothing else.
     """
     size = len(payload)
     if size <= _SHORT_OUTPUT_BYTES:

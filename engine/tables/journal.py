@@ -117,8 +117,8 @@ def named_signal_suffix(name: str) -> bytes:
 def joined_suffix(shared: InvocationId) -> bytes:
     """Returns the key suffix for recording that a caller has joined the invocation ``shared``.
 
-    The row is in the ``notifications`` table. It counts the caller's cancellations, because its
-    calls to a shared invocation (such as a batch) are only withdrawn once all are cancelled.
+    The row, in the ``notifications`` table, counts the caller's cancellations so that the calls can
+    be withdrawn once all have been cancelled.
     """
     return _JOINED + shared
 

@@ -154,7 +154,7 @@ class StreamItem(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def size(self) -> int:
-        """The payload size plus an allowance for the item's key and other fields."""
+        """The item's approximate size in bytes, including its key and metadata."""
         return len(self.payload) + ITEM_OVERHEAD_BYTES
 
 
@@ -278,9 +278,8 @@ def step_of_chunk(chunk: str) -> tuple[int, int] | None:
 def discarded_call_suffix(call: str) -> bytes:
     """Returns the key suffix that marks a call as discarded by a rerun.
 
-    A discarded call to the ``perdure.Streams`` service may still have an append in flight. The
-    marker causes that append to be rejected. Markers are stored in the ``stream_writers`` table,
-    under the invocation's main stream.
+    The marker blocks any append that a discarded ``perdure.Streams`` call still has in flight.
+    It is stored in the ``stream_writers`` table, under the invocation's main stream.
     """
     return b"d" + _fitted(call.encode(), _KEY_BYTES_MAX)
 
