@@ -470,9 +470,10 @@ class Invocation:
         stored = self.payloads.encode(value)
         self.steps.progress[step.completion] = StepProgress(step.completion, step.name, stored)
         now = self.clock.monotonic()
-        if now >= self._progress_sent_at:  # otherwise a report is already scheduled
+        if now >= self._progress_sent_at:
             self._progress_sent_at = max(now, self._progress_sent_at + STEP_PROGRESS_MS / 1000)
-            self._report_later(self._progress_sent_at - now)
+        # Always schedule it, because an earlier report may have used up the shared timer.
+        self._report_later(self._progress_sent_at - now)
 
     def on_failed_attempts(self, step: LiveStep, command: int) -> None:
         """Stores a step's count of failed attempts and schedules a report."""

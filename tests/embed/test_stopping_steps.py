@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 import uvloop
+from tests.admin.api.running_node import request, wait_for
 
 from perdure import (
     OutsideStep,
@@ -250,6 +251,33 @@ def test_progress_postpones_the_stall_timeout(service: Service) -> None:
 
     with Embedded(None, service) as engine:
         assert engine.call(run) == "done"
+
+
+def test_last_progress_of_a_stalled_step_reaches_the_server(service):
+    @step
+    async def work() -> None:
+        # Once the attempt is idle, one report carries "a" and "b", and "c" is rate-limited.
+        for delay, page in ((2.2, "a"), (0, "b"), (0.5, "c")):
+            await asyncio.sleep(delay)
+            current_step().progress(f"page {page}")
+        await asyncio.Event().wait()
+
+    @service.handler
+    async def run() -> None:
+        await work()
+
+    async def scenario():
+        async with Embedded(None, service, admin="127.0.0.1:0") as engine:
+            started = await engine.send(run)
+
+            def describe():
+                path = f"/perdure/invocations/{started.id}"
+                return request(engine.admin_url, "GET", path, b"", {}).json().get("step_progress")
+
+            await asyncio.to_thread(wait_for, describe, lambda shown: "page c" in str(shown))
+            await started.kill()
+
+    asyncio.run(scenario())
 
 
 def test_once_step_cannot_commit_after_its_timeout(
