@@ -57,4 +57,6 @@ def _read_key(text: str) -> bytes:
                 f"{text!r} is not a valid identity key: {letter!r} is not a base58 character"
             )
         number = number * 58 + _BASE58.index(letter)
+    if number.bit_length() > 8 * _KEY_BYTES:
+        raise ValueError(f"{text!r} is not a valid identity key: it is too long")
     return number.to_bytes(_KEY_BYTES)

@@ -14,6 +14,7 @@ from perdure.proto.frames import MessageType, encode_frame
 from perdure.sdk.protocol import wire
 from perdure.sdk.serving.connecting import Connector, Program
 from perdure.sdk.serving.endpoint import INVOCATION_TYPE, Endpoint
+from perdure.sdk.serving.identity import RequestVerifier
 from perdure.web.buffered_response import WholeResponse, fetch
 from perdure.web.codec_interface import Headers
 from perdure.web.in_process import InProcessServer
@@ -95,3 +96,8 @@ def test_wait_after_a_recorded_step_is_announced() -> None:
         stream.reset()
 
     asyncio.run(run())
+
+
+def test_identity_key_that_is_too_long_is_rejected():
+    with pytest.raises(ValueError, match="too long"):
+        RequestVerifier([_KEY + "abc"])
