@@ -181,7 +181,7 @@ class Handler(Generic[P, R]):
     def continue_as_new(self, *args: P.args, **kwargs: P.kwargs) -> NoReturn:
         """Restarts this handler with new arguments and an empty journal.
 
-        This is the type-checked version of ``perdure.continue_as_new``.
+        This method lets a type checker verify the arguments. For details, see ``continue_as_new``.
         """
         check_is_running(*self.target)
         continue_as_new(*args, **kwargs)
@@ -415,7 +415,7 @@ class BoundHandler(Generic[P, R]):
     def continue_as_new(self, *args: P.args, **kwargs: P.kwargs) -> NoReturn:
         """Restarts this handler with new arguments and an empty journal.
 
-        This is the type-checked version of ``perdure.continue_as_new``.
+        This method lets a type checker verify the arguments. For details, see ``continue_as_new``.
         """
         check_is_running(*self.target)
         continue_as_new(*args, **kwargs)

@@ -267,8 +267,7 @@ def handler(
 def handler(function: Any = None, /, *, shared: bool = False, **options: Any) -> Any:
     """Decorator that makes a synchronous method a durable handler.
 
-    This is the blocking version of ``perdure.handler``. For the parameters, see ``handler`` in the
-    async API.
+    For the parameters, see ``handler`` in the async API.
     """
     if function is None:
         return lambda made: SyncMethod(made, shared, options)
@@ -291,8 +290,7 @@ class Service(AsyncService):
             sleep(60)
             return charge(item)
 
-    This is the blocking version of ``perdure.Service``. Each running handler occupies a thread. For
-    the parameters, see ``Service`` in the async API.
+    Each running handler occupies a thread. For the parameters, see ``Service`` in the async API.
     """
 
     @overload  # type: ignore[override]
@@ -415,8 +413,7 @@ def step(
 def step(function: Any = None, /, **options: Any) -> Any:
     """Decorator that makes a function a step for synchronous handlers.
 
-    This is the blocking version of ``perdure.step``. For the parameters, see ``step`` in the async
-    API.
+    For the parameters, see ``step`` in the async API.
     """
     settings = make_options(StepOptions, options)
     if function is None:
@@ -439,8 +436,7 @@ def sleep(seconds: Duration) -> None:
 def sleep_until(moment: datetime) -> None:
     """Sleeps until a given time, using a durable timer.
 
-    This is the blocking version of ``perdure.sleep_until``. For the parameter, see ``sleep_until``
-    in the async API.
+    For the parameter, see ``sleep_until`` in the async API.
     """
     wait(context.sleep_until(moment))
 
@@ -452,17 +448,15 @@ def signal(name: str, kind: "TypeForm[T]") -> T: ...
 def signal(name: str, kind: "TypeForm[T]") -> T:
     """Waits for the next signal called ``name``, and returns the signal's value.
 
-    This is the blocking version of ``perdure.signal``. For the parameters, see ``signal`` in the
-    async API.
+    For the parameters, see ``signal`` in the async API.
     """
     return wait(context.signal(name, kind))
 
 
 def stream(*messages: Any, name: str = "") -> None:
-    """Publishes a handler's messages to the invocation's stream.
+    """Publishes messages from a handler to its invocation's stream.
 
-    This is the blocking version of ``perdure.stream``. For the parameters, see ``stream`` in the
-    async API.
+    For the parameters, see ``stream`` in the async API.
     """
     wait(context.stream(*messages, name=name))
 
@@ -488,8 +482,7 @@ def awakeable(kind: "TypeForm[T]") -> Awakeable[T]: ...
 def awakeable(kind: "TypeForm[T]") -> Awakeable[T]:
     """Creates an awakeable, which another system can complete by ID.
 
-    This is the blocking version of ``perdure.awakeable``. For the parameter, see ``awakeable`` in
-    the async API.
+    For the parameter, see ``awakeable`` in the async API.
     """
     return Awakeable(context.awakeable(kind))
 
@@ -501,8 +494,7 @@ def running(invocation_id: str, kind: "TypeForm[T]") -> SyncSent[T]: ...
 def running(invocation_id: str, kind: Any = object) -> SyncSent[Any]:
     """Returns a reference to an existing invocation.
 
-    This is the blocking version of ``perdure.running``. For the parameters, see ``running`` in the
-    async API.
+    For the parameters, see ``running`` in the async API.
     """
     return SyncSent(context.running(invocation_id, kind))
 
@@ -562,8 +554,7 @@ def mapping(kind: "TypeForm[T]", *, prefix: str | None = None) -> MappingField[T
 def mapping(kind: "TypeForm[T]", *, prefix: str | None = None) -> MappingField[T]:
     """Declares a state field whose entries are stored individually.
 
-    This is the blocking version of ``perdure.mapping``. For the parameters, see ``mapping`` in the
-    async API.
+    For the parameters, see ``mapping`` in the async API.
     """
     return MappingField(kind, prefix)
 
@@ -621,8 +612,7 @@ def promise(kind: "TypeForm[T]") -> PromiseField[T]: ...
 def promise(kind: "TypeForm[T]") -> PromiseField[T]:
     """Declares a durable promise in a ``Workflow``.
 
-    This is the blocking version of ``perdure.promise``. For the parameter, see ``promise`` in the
-    async API.
+    For the parameter, see ``promise`` in the async API.
     """
     return PromiseField(kind)
 
@@ -636,7 +626,7 @@ class Saga(sagas.Saga):
 
     Compensations run in reverse order if the block fails permanently.
 
-    This is the blocking version of ``perdure.Saga``. For details, see ``Saga`` in the async API.
+    For details, see ``Saga`` in the async API.
     """
 
     def __enter__(self) -> Self:

@@ -1,7 +1,8 @@
 """Copies the closure variables and default arguments of a step that is defined in a handler.
 
-A replay doesn't run the step, so the step must not be able to modify the handler's variables.
-Anything that belongs to another scope, such as the module or a decorator, stays shared.
+Completed steps are skipped on replay, so any change that they made to the handler's variables would
+be missing. The step therefore works on copies. Variables from other scopes, such as the module or a
+decorator, stay shared.
 """
 
 import sys
