@@ -1,12 +1,14 @@
-"""A session service for Google's Agent Development Kit, stored in the state of an object.
+"""A Google Agent Development Kit (ADK) session service, backed by a virtual object's state.
 
-One dictionary holds the sessions and the shared state of each user and app. A session is normally
-stored under its ID. Shared state is stored under keys that start with a space, and so is a session
-whose ID another user or app has already taken. These keys can't clash with a session ID, because
-ADK strips whitespace from IDs.
+One dictionary holds the sessions and the shared state of each user and app. A session's key is
+normally its ID. ADK strips whitespace from IDs, so keys that start with a space are free for two
+other uses:
 
-Release 0.5.0 stored ``user:`` and ``app:`` values inside each session. Reads take them into
-account, and the first write moves them to the shared entries.
+- Shared state.
+- Sessions whose ID is already in use by another user or app.
+
+Release 0.5.0 stored ``user:`` and ``app:`` values inside each session. These values are still read,
+and the first write moves them to the shared entries.
 """
 
 import json

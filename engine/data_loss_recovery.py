@@ -308,10 +308,10 @@ def _result_request(
 
 
 def _id_request(caller: InvocationId, spec: Spec, entry: Entry) -> RequestResult | None:
-    """Builds a request that unblocks a caller waiting for a shared invocation's ID.
+    """Builds a request that unblocks a caller waiting to learn which invocation its call joined.
 
-    The receiver replies with the call's own ID, in case the message with the real ID was lost. If
-    that message survived, it arrives first and takes precedence.
+    The message with that invocation's ID may have been lost, so the reply supplies the call's ID as
+    a fallback. If the original message survived, it arrives first and takes precedence.
 
     Returns None unless ``entry`` records a call with debouncing, batching or a unique key.
     """

@@ -205,9 +205,11 @@ class _LogScan:
             self._position = end
 
     def finish(self) -> WalTail:
-        """Returns the end of the log, and sets ``torn_at`` if a torn tail follows it.
+        """Returns the end of the log, and sets ``torn_at`` if an incomplete write follows it.
 
-        Raises ``LogDamaged`` if there is an intact later group, which indicates corruption.
+        Raises:
+            LogDamaged: There is intact data from a later write beyond that point. A crash can tear
+                only the last write, so the log must be corrupt.
         """
         file = self.files[-1]
         later = _find_later_group(file, self._position, self._group_id)

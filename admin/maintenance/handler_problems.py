@@ -59,7 +59,10 @@ class HandlerFindings(msgspec.Struct, frozen=True):
 
 
 def find_incompatibilities(sessions: Iterable[InvocationSession]) -> tuple[Incompatibility, ...]:
-    """Returns the invocations waiting for compatible code, grouped by handler and error."""
+    """Summarizes the invocations that are waiting for compatible code.
+
+    Returns one ``Incompatibility`` per handler and error, with a count and an example invocation.
+    """
     groups: dict[tuple[str, str], list[InvocationSession]] = defaultdict(list)
     for session in sessions:
         if session.lacks_handler:

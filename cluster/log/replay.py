@@ -73,7 +73,7 @@ class ReplayIndex:
         self._frames: dict[SegmentKey, list[tuple[int, int]]] = {}
 
     def visit(self, file_seq: int, position: int, header: FrameHeader, body: bytes) -> None:
-        """Restores replica state from a frame, and indexes frames with unapplied records."""
+        """Restores replica state from a frame, and notes where any unapplied records are."""
         if header.type in (FrameType.STORE, FrameType.REPAIR):
             segment = (header.partition, header.segment)
             if not self._is_dead(segment, header.first_offset + header.record_count):

@@ -136,7 +136,7 @@ def describe(difference: Difference) -> str:
 
 
 def _shape(text: str) -> str:
-    """Normalizes a mismatch's text, so that invocations on the same code path are grouped."""
+    """Masks the keys, values and numbers in a mismatch message, so that similar ones are equal."""
     lines = (_SHOWN_VALUES.sub("", _KEYS.sub(r"\1/*/", line)) for line in text.splitlines())
     return _NUMBERS.sub("0", "\n".join(lines))
 

@@ -182,10 +182,10 @@ class EngineInTest:
             heapq.heapify(self._pauses)
 
     async def wait_for_other_events(self) -> None:
-        """Blocks while the clock is being advanced only for a pool's timers, such as a rate limit.
+        """Waits until ``settle`` has something other than pool timers to skip ahead to.
 
-        A step that always fails calls this before it retries. Each retry may set another timer in
-        its pool, so the step would otherwise keep the clock moving forever.
+        A step that always fails calls this before it retries. In a rate-limited pool, each retry
+        may set a new timer, so ``settle`` would otherwise keep advancing the clock forever.
         """
         await self._has_other_events.wait()
 
@@ -304,7 +304,7 @@ class EngineInTest:
 
 
 def _is_pool_due(partitions: Iterable[LocalPartition], at_ms: int) -> bool:
-    """Returns whether durable timers are due by ``at_ms``, and all of them belong to pools."""
+    """Returns True if a pool timer, and no other kind of timer, is due by ``at_ms``."""
     stores = (local.processor.store for local in partitions)
     timers = (split_timer_key(key) for store in stores for key in store.timers.earliest(2))
     return {kind for due_ms, kind, *_ in timers if due_ms <= at_ms} == {TimerKind.POOLS_DUE}

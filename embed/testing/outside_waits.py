@@ -46,7 +46,10 @@ def find_outside_waits(partitions: Iterable[LocalPartition]) -> Iterator[Wait]:
 def _find_awaited(
     partitions: Iterable[LocalPartition],
 ) -> Iterator[tuple[RunId, int, Future, set[int]]]:
-    """Yields each waiting run with its journal length, awaited future and promise IDs."""
+    """Yields ``(run, journal_length, awaited_future, promises)`` for each waiting run.
+
+    ``promises`` contains the completion IDs of the promises that the run has requested.
+    """
     for local in partitions:
         store = local.processor.store
         for key, row in store.invocations.scan(b"", sys.maxsize):

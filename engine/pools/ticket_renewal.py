@@ -149,9 +149,9 @@ def _report(
 
 
 def _accept(context: ApplyContext, target: InvocationId, spec: Spec, ticket: PoolTicket) -> None:
-    """Accepts a client's call if it is still awaiting admission to a pool.
+    """Confirms a call to its client, if the client is waiting to hear whether a pool rejects it.
 
-    A renewed ticket can't be rejected, so the client no longer needs to wait for a decision.
+    A pool can't reject a renewed ticket, so there is no longer any reason to wait.
     """
     if ticket.may_reject:
         confirm_call(context, target, spec)

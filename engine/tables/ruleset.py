@@ -57,10 +57,10 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True, tag="rule"):
 
 
 class Membership(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="membership"):
-    """A rule that makes matching handlers members of a shared pool.
+    """A rule that assigns handlers to a shared pool.
 
-    Calls arrive with their pools already listed, so the state machine only needs the pool's rank
-    from this row. The rest is stored so that snapshots include it.
+    The rule is applied to calls before they reach the state machine, which needs only the pool's
+    rank. The other fields are stored so that snapshots include the whole rule.
     """
 
     # A pattern such as ``Agent/*``.

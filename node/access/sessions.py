@@ -128,10 +128,10 @@ def read(value: str, sessions: Sessions, now_ms: int, cookie: str = COOKIE) -> b
 def find_sessions(headers: Headers, sessions: Sessions, now_ms: int) -> dict[str, str]:
     """Returns a request's correctly signed, unexpired session cookies, keyed by cookie name.
 
-    Revocation isn't checked here (see ``has_ended``).
+    Two names are checked, in order: this cluster's own, and the legacy name that all clusters used
+    to share. A legacy cookie from another cluster fails verification and is omitted.
 
-    This cluster's own cookie name comes first, followed by the name that all clusters shared in
-    earlier releases. Another cluster's cookie under the shared name fails verification.
+    Revocation isn't checked here (see ``has_ended``).
     """
     cookies = {name: find_cookie(headers, name) for name in (sessions.cookie, COOKIE)}
     return {

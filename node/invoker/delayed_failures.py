@@ -13,10 +13,11 @@ DELAYED_CHECKS_MAX = 2_000
 
 
 class DelayedFailures:
-    """The set of persistently failing invocations that are waiting to retry without a session.
+    """Tracks failing invocations that have released their session until the next retry.
 
-    The set is cached, because scanning the tables on every metrics scrape would be too slow. It
-    isn't notified when an invocation is killed or paused, so ``count`` rechecks a few on each call.
+    Their IDs are cached, because scanning the tables on every metrics scrape would be too slow. An
+    entry goes stale if its invocation is killed or paused, so each call to ``count`` rechecks a
+    limited number of entries.
     """
 
     def __init__(self, store: PartitionStore) -> None:

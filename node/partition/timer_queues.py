@@ -268,10 +268,10 @@ class TimerQueues:
                 return
 
     def _take_sleeps(self, now_ms: int, limit: int) -> set[bytes]:
-        """Takes the due sleep timers of running attempts, ahead of the backlog in their queues.
+        """Pops up to ``limit`` due sleep timers of running attempts, and returns their keys.
 
-        These attempts already occupy slots. If their timers had to wait, the slots would stay
-        occupied until the backlog had cleared.
+        These timers skip the queue. Otherwise, their attempts would keep occupying slots until the
+        backlog had cleared.
         """
         due = set[bytes]()
         while self._sleeps and _time_of(self._sleeps[0]) <= now_ms and len(due) < limit:

@@ -434,9 +434,13 @@ def sleep(seconds: Duration) -> None:
 
 
 def sleep_until(moment: datetime) -> None:
-    """Sleeps until a given time, using a durable timer.
+    """Sleeps until a given time, using a durable timer that survives restarts.
 
-    For the parameter, see ``sleep_until`` in the async API.
+    Args:
+        moment: When to wake up. If it is in the past, the handler continues immediately.
+
+    Raises:
+        ValueError: ``moment`` has no time zone.
     """
     wait(context.sleep_until(moment))
 

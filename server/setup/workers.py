@@ -57,11 +57,11 @@ class ConnectedPrograms:
     """Accepts worker connections, and registers each worker's program as a deployment.
 
     Args:
-        socket: Returns the Unix socket on which the node's own user needs no API key, or an empty
-            string if there is none.
-        audit: Returns the audit log, if there is one.
-        cluster: The relay to other nodes (None on a single node), and the authenticator for workers
-            that connect through another node.
+        socket: Returns the path of the node's Unix socket, or an empty string if there is none.
+            The OS user that runs the node can connect to it without an API key.
+        audit: Returns the audit log, or None.
+        cluster: A pair of the relay to other nodes (None on a single node) and the authenticator
+            for workers that connect through another node.
     """
 
     def __init__(

@@ -90,9 +90,11 @@ class Routes(list[Route[Endpoint]]):
     ) -> Callable[[EndpointT], EndpointT]:
         """Returns a decorator that registers a function as the endpoint of a route.
 
-        Unless ``returns`` is given, the endpoint's return annotation is the type of the response
-        body. ``status`` defaults to 200, or to 204 if there is no body. The query parameters of
-        ``routing`` are appended to ``query``.
+        Args:
+            status: The status of a successful response. Defaults to 200, or 204 without a body.
+            meaning: A description of that response.
+            options: Passed to ``Route``. By default, ``returns`` is derived from the endpoint's
+                return annotation. Query parameters that ``routing`` needs are added to ``query``.
         """
         if "routing" in options:
             query = options.get("query", ())

@@ -70,7 +70,7 @@ class Database:
         return await resolve(method(*arguments))
 
     def begin(self) -> Any:
-        """Begins a transaction, or takes over one that the user's ``once`` function has begun.
+        """Begins a transaction, or takes over one that was begun when the connection was opened.
 
         Raises:
             Refused: The step can't control transactions on this connection.

@@ -58,8 +58,9 @@ def task_options(
         stop_grace: How long the task has to stop after a timeout or cancellation. Defaults to 30
             seconds.
         process: If True, each attempt runs in a new process, so that a timeout interrupts even
-            synchronous code. The process is killed after ``stop_grace``. With ``"fork"``, it
-            starts much faster, as a copy of one that has set up Django. Defaults to False.
+            synchronous code. The process is killed if it doesn't exit within ``stop_grace`` of a
+            timeout or cancellation. For a much faster start, pass ``"fork"`` to fork from a
+            process that has already set up Django. Defaults to False.
     """
     if tries is not None and (type(tries) is not int or tries < 1):
         raise ValueError(f"tries must be a whole number of at least 1, not {tries!r}")

@@ -34,7 +34,10 @@ _TOKEN_VARIABLES = ("PERDURE_AUTH_TOKEN", "RESTATE_AUTH_TOKEN", "PERDURE_AUTH_TO
 
 
 class Command(BaseCommand):  # type: ignore[misc]  # Django has no types
-    """Executes a ``perdure`` command for this project, by default ``dev`` or ``up``."""
+    """Runs a ``perdure`` subcommand for this project.
+
+    The default is ``dev`` if ``DEBUG`` is true, and ``up`` otherwise.
+    """
 
     help = (
         "Runs the tasks of this project, with a server and its web UI. With DEBUG, this is "
