@@ -19,7 +19,8 @@ from perdure.storage.disk import OsDisk
 def choose_seed(config: Config) -> HashSeed | None:
     """Returns the hash seed for the child processes, or None if the user has set one.
 
-    If the data directory has no seed yet, a new one is generated. The engine stores it at startup.
+    The seed is read from the data directory. If none can be read, this generates a new seed for the
+    engine to store at startup.
     """
     if hash_seed.is_set_by_user():
         return None

@@ -151,9 +151,9 @@ def protect_data(folder: Path) -> None:
 def tune_garbage_collection() -> None:
     """Makes garbage collection cheap and infrequent. Call this both before and after startup.
 
-    Existing objects are frozen, because startup leaves almost no garbage. The thresholds are raised
-    because invocations leave no reference cycles, yet looking for them takes 10% of the CPU time
-    with Python's defaults.
+    Existing objects are exempted from collection, because startup leaves almost no garbage. The
+    collector also runs less often, because invocations leave no reference cycles. With Python's
+    defaults, searching for cycles takes 10% of the CPU time.
     """
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)

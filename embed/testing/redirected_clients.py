@@ -1,4 +1,4 @@
-"""Connects the clients of ``perdure.django`` to the engine of the ``durable`` fixture."""
+"""Connects the ``perdure.django`` clients to the ``durable`` fixture's engine."""
 
 import asyncio
 import sys
@@ -46,7 +46,11 @@ class _Engine:
 
 
 class _RedirectedClient(FixtureClient):
-    """A fixture client that also works in a step, while another thread is running the engine."""
+    """A fixture client that can also be called from a step.
+
+    In that case, another thread is already running the engine, so requests are handed to that
+    thread.
+    """
 
     async def fetch(
         self, method: str, path: str, body: bytes, headers: Mapping[str, str], **options: Any
@@ -62,8 +66,8 @@ class _RedirectedClient(FixtureClient):
 async def _run_outside_view(function: Callable[[], Any]) -> Any:
     """Calls a function without asgiref's context variables.
 
-    If a step inherited them from an async view, its ``sync_to_async`` calls would wait for the
-    view's thread and deadlock.
+    A step must not inherit these variables from an async view. Otherwise, ``sync_to_async`` calls
+    in the step would wait for the view's thread and deadlock.
     """
     context = Context()
     for variable, value in copy_context().items():

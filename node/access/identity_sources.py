@@ -1,8 +1,8 @@
 """Functions that edit the identity sources and their rules, returning a new ``Access`` value.
 
 An identity source is a token issuer or one of two built-in sources: client certificates and the
-reverse proxy. Rules are identified by content rather than by position, so that operators who edit
-them concurrently can't remove the wrong one.
+reverse proxy. Rules are identified by content rather than by position. A concurrent edit can shift
+positions, which could make an operator remove the wrong rule.
 """
 
 from hashlib import sha256

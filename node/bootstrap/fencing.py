@@ -1,8 +1,8 @@
-"""Fencing: stops a node that was removed from its cluster, even if its own metadata is stale.
+"""Fencing: stops a removed node, even if the node's own metadata is stale.
 
 Nodes exchange their lists of removed nodes, and ``cluster/protocol/fencing.py`` decides whether
-either side must stop. Each node also saves its list in its data directory. This lets it respond
-before it has read the metadata, and keeps a removed node from serving again after a restart.
+either side must stop. Each node also saves the list in its data directory, so it can answer peers
+before reading the metadata. The saved list also keeps a removed node from serving after a restart.
 """
 
 import asyncio
@@ -61,7 +61,10 @@ def check_not_removed(disk: Disk) -> None:
 
 
 class Fencing:
-    """Compares lists of removed nodes with peers, and stops the process if this node is removed."""
+    """Stops the process if this node has been removed from the cluster.
+
+    The node finds out by comparing lists of removed nodes with its peers.
+    """
 
     def __init__(self, disk: Disk, clock: Clock, supervisor: Supervisor) -> None:
         self._disk = disk
@@ -134,9 +137,10 @@ class Fencing:
                 await guest.aclose()
 
     def _compare(self, theirs: Removals) -> bool:
-        """Compares another node's list of removed nodes with ours, to decide if either must stop.
+        """Decides whether this node or a peer must stop, given the peer's list of removed nodes.
 
-        Returns True if the other node must stop. If this node must stop, the process is shut down.
+        Returns True if the peer must stop. If this node must stop, its removal is saved and the
+        process is shut down.
         """
         mine = self._mine
         verdict = judge(mine, theirs)

@@ -61,10 +61,10 @@ def port_security(config: Config) -> PortSecurity:
 def member_settings(
     config: Config, security: PortSecurity, folder: str, members: Mapping[int, str]
 ) -> MemberSettings:
-    """Returns the settings for this node's metadata member process.
+    """Returns the settings for this node's metadata member.
 
     The member shares ``security`` with the node's cluster port. ``members`` maps member numbers to
-    their nodes' addresses. Each member listens on its node's port plus one.
+    node addresses. Each member listens one port above its node.
     """
     return MemberSettings(
         folder=folder,

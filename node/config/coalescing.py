@@ -119,7 +119,7 @@ def check_handler(service: Service, handler: Handler, row: CoalescingRow) -> Non
 
 
 def declared_settings(handler: Handler) -> CoalescingRow | None:
-    """Returns the debouncing or batching settings declared in a handler's metadata, if any.
+    """Returns the debouncing or batching settings in a handler's metadata, or None if absent.
 
     Raises:
         BadRequest: The settings are invalid.

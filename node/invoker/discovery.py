@@ -1,8 +1,8 @@
-"""The service discovery client, which asks an endpoint for the manifest that lists its services.
+"""The service discovery client, which fetches an endpoint's manifest (its list of services).
 
-It retries transient failures, and leaves interpreting the responses to
-registry/discovery_protocol.py. Each discovery is a single admin API operation, so the client is
-stateless. The node also uses it for any other request to an endpoint that isn't an attempt.
+The client retries transient failures, and ``registry/discovery_protocol.py`` interprets the
+responses. Each discovery is a single admin API operation, so the client is stateless. Apart from
+attempts, all other requests to endpoints also use this client.
 """
 
 import asyncio

@@ -141,10 +141,10 @@ class InvocationSession:
         on_retry_due: Callable[["InvocationSession"], None],
         owners: StepOwners | None,
     ) -> None:
-        """Creates a session without an attempt; ``start`` begins the first one.
+        """Creates an idle session. Call ``start`` to begin the first attempt.
 
-        ``on_back_off`` is called when the session starts waiting and no longer needs its slot, and
-        ``on_retry_due`` when it needs a slot again.
+        The session calls ``on_back_off`` to release its slot during a wait, and ``on_retry_due`` to
+        request a slot again.
         """
         self.handler = handler
         self.id = invocation
@@ -180,7 +180,7 @@ class InvocationSession:
 
     @property
     def attempt(self) -> AttemptStream | None:
-        """The running attempt, or the last one until its stream is closed."""
+        """The current attempt, or None. An attempt stays current until its stream closes."""
         return self._attempt
 
     @property
@@ -189,7 +189,7 @@ class InvocationSession:
 
     @property
     def last_server(self) -> str | None:
-        """The name and version of the SDK that last responded, if it reported them."""
+        """The name and version that the service's SDK last reported, or None if unknown."""
         if self._attempt is not None and self._attempt.server is not None:
             self._last_server = self._attempt.server
         return self._last_server
@@ -216,17 +216,17 @@ class InvocationSession:
 
     @property
     def missing_host(self) -> str:
-        """The host that a sticky invocation is waiting for, or an empty string."""
+        """The required host while the invocation waits for a worker there, or an empty string."""
         return self.wait.host if isinstance(self.wait, AwaitingHost) else ""
 
     @property
     def is_incompatible(self) -> bool:
-        """True if the next attempt is waiting for a version that is compatible with the journal."""
+        """True if the next attempt is waiting for compatible code after a journal mismatch."""
         return isinstance(self.wait, AwaitingWorker) and bool(self.incompatible)
 
     @property
     def lacks_handler(self) -> bool:
-        """True if the next attempt is waiting because no connected version has the handler."""
+        """True if the next attempt is waiting because no connected worker has the handler."""
         service, _, handler = self.handler.partition("/")
         return self.lacks_process and self.ports.catalogue().is_handler_missing(service, handler)
 
@@ -242,7 +242,7 @@ class InvocationSession:
 
     @property
     def lacks_capacity(self) -> bool:
-        """True if the next attempt could start if another worker connected."""
+        """True if the next attempt is waiting only for more worker capacity."""
         if isinstance(self.wait, AwaitingWorker):
             return not self.incompatible
         return isinstance(self.wait, (AwaitingSlot, AwaitingLimiter))
@@ -339,9 +339,9 @@ class InvocationSession:
     def _stop_if_expired(self, row: Invoked) -> bool:
         """Enforces the invocation's deadline. Returns True if no attempt may start now.
 
-        After the deadline, an invocation that never started fails immediately. One that has started
-        waits until the deadline's cancel signal is recorded, so that its next attempt delivers the
-        signal.
+        After the deadline, an invocation fails immediately if it never started. Otherwise, the
+        deadline's timer cancels it. The next attempt must deliver that cancellation, and so waits
+        for the timer to fire.
         """
         store, deadline_ms = self.ports.store, row.spec.deadline_ms
         has_fired = store.timers.get(store.timers.deadline_key(self.id, row.spec)) is None
@@ -355,10 +355,10 @@ class InvocationSession:
         return not has_fired
 
     def _pause_if_due(self, row: Invoked) -> bool:
-        """Pauses the invocation if necessary, and returns whether it did.
+        """Pauses the invocation if a pause is due, and returns True in that case.
 
-        An invocation is paused at an operator's request, or when its journal has reached the length
-        limit. The limit isn't enforced while a worker is still running one of its steps.
+        A pause is due when an operator has requested one, or when the journal has reached the
+        length limit. The limit isn't enforced while a step is still running on a worker.
         """
         if row.is_pausing:
             self._yield()
@@ -374,9 +374,10 @@ class InvocationSession:
         return True
 
     def on_long_journal(self, length: int) -> None:
-        """Warns about a long journal, and ends the attempt gracefully if it has hit the limit.
+        """Warns about a long journal, and enforces the length limit.
 
-        In that case, the invocation is paused when its next attempt would start.
+        At the limit, the running attempt ends gracefully. The invocation is then paused before the
+        next attempt.
         """
         error = self.ports.long_journals.check(self.ports.store, self.handler, self.id, length)
         if error is not None and self._attempt is not None and not self._is_winding_down:
@@ -393,9 +394,9 @@ class InvocationSession:
         has_grant: bool,
         host: str | None = None,
     ) -> None:
-        """Opens an attempt if the service has capacity for it, and queues the attempt otherwise.
+        """Opens an attempt, or queues it until the service has capacity.
 
-        It may have to wait for a worker to connect, for the concurrency limiter, or for a free
+        The attempt may have to wait for a connected worker, the concurrency limiter or a free
         worker slot. ``host`` is None unless the invocation is sticky (tied to one host).
         """
         limiter, owners = self.ports.limiters.of(route), self._owners
@@ -459,9 +460,9 @@ class InvocationSession:
     ) -> None:
         """Sends a new attempt to the service immediately, bypassing the concurrency limits.
 
-        ``worker`` is the ID of the worker that must run it, or empty if any worker will do. A
-        sticky invocation without a host is bound to one first. If that fails, a retry is scheduled
-        instead.
+        ``worker`` is the required worker's ID, or empty if any worker will do. A sticky invocation
+        must stay on one host, so it is first bound to a host if it has none. If binding fails, a
+        retry is scheduled instead.
         """
         if route.is_sticky and not row.progress.host:
             owners = self._owners
@@ -533,10 +534,10 @@ class InvocationSession:
         return replace(failed, failure=failure)
 
     def _with_history(self, effects: list[Effect], failed: Failed | None) -> list[Effect]:
-        """Returns ``effects`` plus one that adds the current attempt to the attempt history.
+        """Returns ``effects`` followed by a history record for the current attempt.
 
-        Nothing is added if the attempt never reached the service, or if the partition hasn't yet
-        been upgraded to store attempt histories.
+        The record is omitted if the attempt never reached the service, or if the apply version
+        predates attempt histories. Adding the record sets the ``is_retry_unrecorded`` flag.
         """
         attempt = self._attempt
         is_reached = failed is None or failed.is_reached
@@ -588,13 +589,13 @@ class InvocationSession:
     ) -> None:
         """Makes the session wait until a suitable worker connects.
 
-        A cancelled invocation ends instead of waiting if it has had a journal mismatch, or if its
-        host is missing and it hasn't started yet.
+        A cancelled invocation ends instead of waiting in two cases: after a journal mismatch, or if
+        the invocation hasn't started and ``missing_host`` is set.
 
         Args:
             row: The invocation's row.
             enqueue: Registers a callback for when a worker connects.
-            missing_host: The sticky invocation's host, if no worker there has the handler.
+            missing_host: The invocation's required host, if no worker there has the handler.
         """
         failed = self.last_failure
         store = self.ports.store
@@ -623,9 +624,9 @@ class InvocationSession:
             self._end_wait()
 
     def on_moved(self) -> None:
-        """Called when an operator has moved the invocation to another host.
+        """Reschedules a queued attempt after an operator moves the invocation to another host.
 
-        If the next attempt is queued for a worker slot on the old host, it is scheduled again.
+        This has no effect unless the attempt is waiting for a worker slot.
         """
         if self.lacks_worker_slot:
             self._stop_waiting()
@@ -637,7 +638,7 @@ class InvocationSession:
         self.retry_now()
 
     def wind_down(self) -> None:
-        """Winds down the session because an operator has requested a pause.
+        """Stops the session gracefully so that an operator's pause can take effect.
 
         A running attempt is allowed to finish, but no new one starts.
         """
@@ -650,11 +651,13 @@ class InvocationSession:
                 self._attempt.wind_down()
 
     def journal_grew(self, journal_length: int) -> None:
-        """Sends new journal entries, such as completions and signals, to the running attempt.
+        """Delivers new journal entries, such as completions and signals, to the handler.
 
-        If the request body has already ended while a step is running, the attempt may be restarted
-        to deliver them. Between attempts, a cancellation cuts short the retry delay, which could
-        otherwise last an hour or more.
+        Entries are sent in the running attempt's request body. If the body has ended while a step
+        is still running, the attempt may be restarted instead.
+
+        Between attempts, a cancellation cuts short the retry delay, which could otherwise last an
+        hour or more.
         """
         if self._attempt is not None:
             self._attempt.journal_grew(journal_length)
@@ -674,9 +677,10 @@ class InvocationSession:
                 self.retry_now()
 
     def _restart_if_cancelled(self) -> None:
-        """Restarts the attempt if that is the only way to deliver a cancellation to its step.
+        """Restarts the attempt if a running step can't otherwise be cancelled.
 
-        This is the case if the request body ended before the cancel signal could be sent.
+        The cancel signal is sent in the request body. Once the body has ended, only a new attempt
+        can deliver the signal.
         """
         attempt = self._attempt
         if attempt is None or not attempt.is_request_closed_mid_step or self._is_pausing():
@@ -686,10 +690,11 @@ class InvocationSession:
             self.abort_attempt(retry_ms=0.0)
 
     def can_send(self) -> bool:
-        """Returns whether the attempt may send now, and arranges to resume it later if not.
+        """Returns whether the attempt may send to the service now.
 
-        It must not send to the service while another node might be the leader, because that node
-        may have recorded different steps. Sending resumes once this node's leadership is confirmed.
+        Sending is unsafe while this node's leadership is in doubt, because a new leader may have
+        recorded different steps. In that case, this method arranges for sending to resume once
+        leadership is confirmed.
         """
         fence = self.ports.fence()
         if fence is None or fence.is_fresh():
@@ -746,9 +751,10 @@ class InvocationSession:
                 self._on_recalled(effects)
 
     def _on_recalled(self, effects: list[Effect]) -> None:
-        """Reschedules an attempt that its worker gave back because its steps had no free slot.
+        """Reschedules an attempt that a worker has handed back.
 
-        Nothing failed, so there is no retry delay and the attempt count doesn't go up.
+        A worker does this when no slot is free for the attempt's steps. Nothing failed, so there is
+        no retry delay and the attempt isn't counted.
         """
         self.attempt_count -= 1
         if self.waiting_steps is not None:
@@ -861,8 +867,8 @@ class InvocationSession:
     def _stalled_ms(self, effects: list[Effect]) -> int:
         """Returns the milliseconds since the invocation last made progress.
 
-        The time of that progress is read from the invocation's row, so it survives a change of
-        leader. Returns 0 if ``effects`` add to the journal, or earlier effects are still in flight.
+        The timestamp comes from the invocation's row, so a leader change doesn't reset the result.
+        Returns 0 if ``effects`` add to the journal, or earlier effects are still in flight.
         """
         row = self.ports.store.invocations.get(self.id)
         has_new = any(isinstance(effect, Append | CompleteRun) for effect in effects)
@@ -872,10 +878,10 @@ class InvocationSession:
         return self.ports.clock.now_ms() - row.progress.modified_at_ms
 
     def _is_incompatible(self, failed: Failed) -> bool:
-        """Returns whether the attempt had a journal mismatch after switching to another deployment.
+        """Returns whether switching to another deployment caused a journal mismatch.
 
-        Such an attempt had no effect, so it doesn't count against the retry policy. The invocation
-        waits for a compatible version of the code instead.
+        The failed attempt had no effect, so it doesn't count against the retry policy. The
+        invocation waits for compatible code instead.
         """
         row = self.ports.store.invocations.get(self.id)
         pin = row.progress.pin if isinstance(row, Invoked) else None
@@ -895,7 +901,11 @@ class InvocationSession:
         return fails_as_before_cancel(self.ports.store, self.id, row.progress, failed.failure)
 
     def _end_cancelled(self, failed: Failed) -> None:
-        """Ends a cancelled invocation and cancels its pending calls, as its handler would."""
+        """Completes a cancellation on the handler's behalf.
+
+        This cancels the outstanding calls and ends the invocation. If the log rejects the effects,
+        a retry is scheduled.
+        """
         *first, last = end_cancelled(self.ports.store, self.id, failed.failure)
         for batch in first:
             if not self.propose(batch, _ignore):
@@ -954,7 +964,10 @@ class InvocationSession:
                 self._attempt.trace.end(end.value, error)
 
     def _retry_when_settled(self, delay_ms: float) -> None:
-        """Schedules a retry once the old attempt's stream is closed and its effects are applied."""
+        """Schedules a retry after the previous attempt has settled.
+
+        An attempt has settled once its stream is closed and its effects are applied.
+        """
         if self._attempt is not None:
             self._attempt.when_settled(partial(self._retry_in, delay_ms))
         else:
@@ -981,10 +994,11 @@ class InvocationSession:
             self._on_back_off(self)
 
     def _may_have_missed_cancel(self) -> bool:
-        """Returns whether a cancellation arrived during an attempt that ended in a step failure.
+        """Returns whether the last attempt may have failed without seeing a cancellation.
 
-        If so, the next attempt should start immediately to deliver the cancellation. The step won't
-        be retried too early, because perdure's SDK enforces the step's retry delay itself.
+        Only step failures count. The next attempt should then start immediately to deliver the
+        cancellation. The step won't be retried too early, because perdure's SDK enforces the retry
+        delay itself.
         """
         attempt, failed, store = self._attempt, self.last_failure, self.ports.store
         if attempt is None or failed is None or not failed.failure.command_name:
@@ -1035,10 +1049,11 @@ class InvocationSession:
 
 
 def hook_effects_at_end(store: PartitionStore, attempts: int, state: RetryState) -> list[Effect]:
-    """Returns effects that record the attempt count, for hooks that fire on completion or pause.
+    """Returns the effects that report the attempt count to completion and pause hooks.
 
-    The list is empty if there are no hooks, or there was only one attempt. ``attempts`` covers this
-    session, while ``state`` also covers earlier sessions that ended because of a long retry delay.
+    The list is empty if there are no hooks, or there was only one attempt. ``attempts`` covers only
+    this session. A long retry delay ends a session, so ``state`` supplies the count across
+    sessions.
     """
     attempts = max(attempts, state.retries + 1)
     return [Attempted(attempts)] if attempts > 1 and store.ruleset.hooks else []
@@ -1060,10 +1075,11 @@ def hook_effects_at_retry(
 
 
 def _log_failure(store: PartitionStore, id: InvocationId, failed: Failed, *, is_new: bool) -> None:
-    """Logs why an attempt failed at debug level, unless the cause was a lost connection.
+    """Logs why an attempt failed.
 
-    If the node rejected a command, the first such failure is logged as a warning, because the
-    service's own log won't show it.
+    Most failures are logged at debug level, and lost connections are skipped. If the node rejected
+    a command and ``is_new`` is set, the failure is logged as a warning, because the service's own
+    log won't show the rejection.
     """
     failure = failed.failure
     is_rejected = failure.command_type is not None and failure.error_code != HandlerFailed.code

@@ -11,7 +11,7 @@ from perdure.proto import service_pb2 as pb
 
 
 def rank_of(store: PartitionStore, invocation: InvocationId, spec: Spec) -> Rank:
-    """Returns an invocation's sort key in the worker slot queue: ``(priority, creation time)``."""
+    """Returns an invocation's sort key for getting a worker slot: ``(priority, creation time)``."""
     if spec.flow is not None:
         return spec.flow.priority, spec.created_at_ms
     # Without a scope or pool, the priority is stored only in the input's headers.

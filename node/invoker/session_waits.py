@@ -53,7 +53,7 @@ class AwaitingLeadership(_Queued, frozen=True):
 
 
 class AwaitingSteps(_Queued, frozen=True):
-    """Waiting until the attempt can start without overlapping a step that may still be running."""
+    """Waiting to avoid overlapping with a step that may still be running."""
 
 
 class AwaitingIsolation(_Queued, frozen=True):
@@ -61,7 +61,7 @@ class AwaitingIsolation(_Queued, frozen=True):
 
 
 class AwaitingExitStatus(_Queued, frozen=True):
-    """Waiting for the exit status of the isolated worker that died during the last attempt."""
+    """Waiting to learn why a worker died while running the last attempt in isolation."""
 
 
 Wait = (

@@ -113,7 +113,8 @@ def read_course(
 ) -> InvocationTimeline:
     """Loads the data needed to reconstruct an invocation's timeline.
 
-    This is its events, its attempt history and its last ``entries_max`` journal entries.
+    The data consists of the events, the attempt history and the last ``entries_max`` journal
+    entries. A scheduled or pending invocation has none of these.
     """
     if isinstance(row, Scheduled | Inboxed):
         return InvocationTimeline(row=row, now_ms=now_ms)
@@ -134,9 +135,10 @@ def read_course(
 
 
 def _cost_of(course: InvocationTimeline) -> int:
-    """Estimates the cost of reading a timeline, which determines how long sampling pauses.
+    """Estimates how much work it took to read a timeline.
 
-    Each journal entry costs 1, and so does every ``HISTORY_ENTRY_BYTES`` of payload.
+    The cost determines the delay before the next timeline is sampled. Each journal entry costs 1,
+    and so does every ``HISTORY_ENTRY_BYTES`` of payload.
     """
     read_bytes = sum(len(entry.payload) for entry in course.entries)
     return len(course.entries) + read_bytes // HISTORY_ENTRY_BYTES
@@ -153,7 +155,7 @@ def _changed_by(command: Command) -> Iterable[InvocationId]:
 
 
 def _affected_by(actions: list[Action]) -> Iterable[InvocationId]:
-    """Returns the invocations affected by a record's actions, such as a notified caller."""
+    """Returns the invocations that ``actions`` start, notify or end."""
     return (
         action.id
         for action in actions

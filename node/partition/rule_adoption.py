@@ -31,10 +31,10 @@ class RuleSource(Protocol):
 
 
 class RuleAdoption:
-    """Copies changes to the cluster rules into a partition, by proposing ``AdoptRules`` commands.
+    """Copies rule changes into a partition by proposing ``AdoptRules`` commands.
 
-    An instance lasts for one leadership term. ``source`` returns this node's view of the rules, or
-    None if there is none.
+    An instance lasts for one leadership term. ``source`` returns this node's view of the cluster
+    rules, or None if no view is available.
     """
 
     def __init__(

@@ -79,7 +79,10 @@ class Registered(msgspec.Struct, frozen=True):
 
 
 class Update(msgspec.Struct, frozen=True, kw_only=True):
-    """A deployment's new address or headers, and the manifest fetched using those settings."""
+    """A request to change a deployment's address or headers.
+
+    ``discovered`` holds the manifest that was fetched with the new settings.
+    """
 
     uri: str
     http_version: str
@@ -172,13 +175,13 @@ def find_by_address(registry: Registry, address: str) -> Deployment | None:
 
 
 def register(registry: Registry, candidate: Candidate) -> Registered:
-    """Adds a deployment, and makes it the latest for each of its services.
+    """Adds a deployment, which then receives new calls to its services.
 
-    If a deployment already exists at the same address, nothing changes unless
-    ``candidate.overwrites`` is set. In that case, the candidate replaces it and inherits its ID.
+    If the address is already registered, nothing changes by default. With ``candidate.overwrites``,
+    the candidate replaces the existing deployment under the same ID.
 
     Raises:
-        ServiceTypeChanged: A service's type would change, and ``allows_breaking`` isn't set.
+        ServiceTypeChanged: A service's type would change without ``candidate.allows_breaking``.
     """
     known = find_by_address(registry, candidate.address)
     if known is not None and not candidate.overwrites:
@@ -253,10 +256,12 @@ def update_deployment(
 
 
 def remove_deployment(registry: Registry, deployment_id: str) -> Registry:
-    """Removes a deployment, along with every service whose latest revision it contains.
+    """Returns a copy of the registry without the given deployment.
+
+    A service is removed too if this was its latest deployment.
 
     Raises:
-        DeploymentNotFound: There is no deployment with this id.
+        DeploymentNotFound: There is no deployment with this ID.
     """
     if deployment_id not in registry.deployments:
         raise DeploymentNotFound(f"there is no deployment {deployment_id}")
@@ -295,10 +300,11 @@ def patch_service(registry: Registry, name: str, patch: SettingsPatch) -> tuple[
 def make_latest(
     registry: Registry, name: str, deployment_id: str, *, stands_in_for: str = ""
 ) -> Registry:
-    """Directs new calls to the service ``name`` to the given deployment.
+    """Makes a deployment receive new calls to the service ``name``.
 
-    If the switch is temporary because the previous deployment has lost its workers, pass that
-    deployment's ID as ``stands_in_for``. It becomes the latest again when its workers return.
+    The switch can be temporary, to cover for a deployment that has lost its workers. In that case,
+    pass the unavailable deployment's ID as ``stands_in_for``. Calls switch back when the workers
+    return.
 
     Raises:
         ServiceNotFound: There is no such service.
@@ -340,8 +346,8 @@ def _install(
 ) -> Registry:
     """Returns a copy of the registry with ``deployment`` added or replaced.
 
-    ``moved_services`` maps service names to the deployment that now receives their calls. Services
-    that ``deployment`` no longer contains fall back to their newest revision elsewhere.
+    ``moved_services`` maps service names to the IDs of their new latest deployments. If the
+    replacement drops a service, calls fall back to the newest revision in another deployment.
     """
     deployments = {**registry.deployments, deployment.id: deployment}
     latest = {**registry.latest, **moved_services}
@@ -373,7 +379,7 @@ def _overwrite_services(
 
 
 def _without_retention(handler: Handler) -> Handler:
-    """Returns a copy of the handler that inherits its service's workflow completion retention."""
+    """Clears the handler's retention period for workflows, so that the service's applies."""
     options = msgspec.structs.replace(handler.options, workflow_completion_retention_ms=None)
     return msgspec.structs.replace(handler, options=options)
 

@@ -13,10 +13,10 @@ NEEDS_UPGRADE = f"{FEATURE} need release 0.7.0 or later on all nodes: upgrade th
 
 
 def reusable_kind(service: Service, handler: Handler) -> int:
-    """Classifies a one-way call to a handler of a reusable workflow.
+    """Classifies a one-way call as either starting or messaging a reusable workflow.
 
-    Returns ``ReusableKind.START`` for the main handler, ``ReusableKind.MESSAGE`` for any other, and
-    0 if the service isn't a reusable workflow.
+    Returns ``ReusableKind.START`` for the main handler, and ``ReusableKind.MESSAGE`` for any other.
+    Returns 0 if the service isn't a reusable workflow.
     """
     if service.type is not ServiceType.WORKFLOW or service.metadata.get(METADATA) != "true":
         return 0

@@ -52,11 +52,11 @@ class RuleStore(WatchedRegister[Ruleset]):
         await self._edit(lambda known: Ruleset(signing_key=key) if known is None else None)
 
     async def change(self, edit: Callable[[Ruleset], Ruleset]) -> Ruleset:
-        """Applies ``edit`` to the rules, and stores and returns the result with a new version.
+        """Updates the cluster rules with ``edit``, and returns the result.
 
-        Nothing is written if the rules are unchanged. Otherwise, this waits for the other live
-        nodes to reload them, subject to a timeout. Once a node has done so, its leaders have
-        appended the change to their logs, so it applies to all later records.
+        Nothing is written if the rules are unchanged. Otherwise, this stores a new version and
+        waits, up to a timeout, for the other live nodes to load it. Loading makes each leader
+        append the change to its log, so the new rules govern all later records.
 
         Raises:
             MetadataConflict, MetadataUnavailable: The register can't be written.
@@ -75,9 +75,9 @@ class RuleStore(WatchedRegister[Ruleset]):
     def report_newer(self, version: int, rows: dict[str, RuleRow]) -> None:
         """Starts a background task to catch up with a partition that has newer rules.
 
-        Reloading the register is usually enough. However, the register itself can be outdated after
-        the metadata or the cluster is restored from a backup. In that case, it is overwritten with
-        the partition's ``rows``.
+        Reloading the rules from the metadata store is usually enough. However, the stored rules can
+        be outdated too, after the metadata or the cluster is restored from a backup. The task then
+        overwrites them with the partition's ``rows``.
         """
         self._start_task("book.restore", self._restore(version, rows))
 

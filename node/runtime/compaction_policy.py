@@ -19,16 +19,21 @@ _URGENT_PARTS = 16
 
 
 def reserve_bytes(usages: Iterable[Usage]) -> int:
-    """Returns the disk reserve: a fixed minimum, plus enough to copy the largest partition."""
+    """Returns how much disk space must stay free.
+
+    The reserve is a fixed minimum, plus enough space to compact the largest partition.
+    """
     return DISK_FREE_BYTES_MIN + max((usage.live_bytes for usage in usages), default=0)
 
 
 class CompactionSchedule:
-    """Decides when one partition is due for compaction. Times are monotonic milliseconds.
+    """Decides when one partition is due for compaction.
 
-    Tables are oversized once they exceed twice their live data plus ``COMPACTION_SLACK_BYTES``, at
-    which point a compaction reclaims more than it copies. A busy partition waits longer, because it
-    reuses its free pages.
+    Tables are oversized once their file exceeds twice the live data plus
+    ``COMPACTION_SLACK_BYTES``. At that size, a compaction reclaims more than it copies. A busy
+    partition waits longer than an idle one, because new writes reuse the free pages.
+
+    Times are monotonic milliseconds.
     """
 
     def __init__(self, usage: Usage, now_ms: float) -> None:

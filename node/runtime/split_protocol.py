@@ -1,7 +1,7 @@
 """Each node's part in ``perdure cluster split``, which increases the partition count in place.
 
-Nodes coordinate only through the ``split`` register in the metadata store. A node reads it before
-it joins the cluster, and restarts whenever the split moves to another phase. See
+Nodes coordinate only through the ``split`` register in the metadata store. A node reads the
+register before joining the cluster, and restarts whenever the phase changes. See
 ``node/snapshots/DESIGN.md``.
 """
 
@@ -62,7 +62,7 @@ class SplitSteps(Protocol):
         ...
 
     async def start_generation(self, document: SnapshotSet) -> None:
-        """Activates the generation that holds the new set, so that future snapshots go there."""
+        """Directs future snapshots to the generation (folder) that holds the new set."""
         ...
 
     def settle(self, committed_id: str) -> None:
@@ -118,10 +118,10 @@ class SplitParticipant:
             await asyncio.sleep(_POLL_S)
 
     async def run(self, take_set: TakeSet | None) -> None:
-        """Waits until a split begins or changes phase, at which point the node has to restart.
+        """Waits until the node must restart for a split.
 
-        Meanwhile, if this node coordinates a split in the pausing phase, it calls ``take_set`` to
-        snapshot the old partitions, and splits the result.
+        A restart is needed whenever a split begins or changes phase. During the pausing phase, the
+        coordinator also snapshots the old partitions with ``take_set``, and splits those snapshots.
         """
         changed = asyncio.Event()
         unwatch = self._registers.watch(SPLIT_KEY, lambda _: changed.set())
@@ -164,9 +164,10 @@ class SplitParticipant:
     async def _advance(
         self, state: SplitState, step: Callable[[Progress], Coroutine[Any, Any, None]]
     ) -> None:
-        """Runs ``step`` if this node is the coordinator and all nodes are ready.
+        """Advances the split by running ``step``, or cancels a stalled split.
 
-        Otherwise, it cancels the split if no node has made progress within the split's timeout.
+        Only the coordinator runs ``step``, once all nodes are ready. A split is stalled if no node
+        has made progress within the timeout.
         """
         awaited = edits.awaited_nodes(state, await read_members(self._registers))
         if not awaited and state.coordinator == self._name:
@@ -253,10 +254,10 @@ class SplitParticipant:
     async def _edit(
         self, state: SplitState, change: Callable[[SplitState], SplitState | None]
     ) -> bool:
-        """Applies ``change`` to the stored split state, unless the split has moved on.
+        """Applies ``change`` to the stored split state, unless ``state`` is outdated.
 
-        The split has moved on if its ID or phase differs from that in ``state``. Returns False in
-        that case, or if ``change`` itself ends the phase.
+        ``state`` is outdated if the stored split has another ID or phase. Returns False in that
+        case, or if ``change`` itself ends the phase.
         """
         stage = stage_of(state)
         edited = await edit_register(

@@ -1,6 +1,7 @@
-"""The state machine for an in-place split (``perdure cluster split``), stored in a register.
+"""The state machine for an in-place split (``perdure cluster split``).
 
-Each transition returns the new state, or None if it doesn't apply, as ``edit_register`` expects.
+The state is stored in a register, and updated with ``edit_register``. Each transition returns the
+new state, or None to leave the register unchanged.
 """
 
 from collections.abc import Collection
@@ -87,9 +88,9 @@ def begin(known: SplitState | None, proposed: SplitState) -> SplitState | None:
 
 
 def mark_ready(state: SplitState, node: str) -> SplitState | None:
-    """Records that a node has restarted and is ready for the current phase to proceed.
+    """Records that a node has restarted for the current phase.
 
-    If the coordinator has restarted too many times while pausing, the split is cancelled instead.
+    If the coordinator restarts too often during the pausing phase, the split is cancelled instead.
     """
     starts = state.coordinator_starts
     if node == state.coordinator and state.phase is Phase.PAUSING:
@@ -124,7 +125,10 @@ def finish(state: SplitState) -> SplitState:
 
 
 def cancel(state: SplitState, reason: str) -> SplitState | None:
-    """Cancels the split unless it has been committed. Nodes return to their old partitions."""
+    """Cancels the split, so that nodes go back to their old partitions.
+
+    Returns None if the split is already committed, done or cancelled.
+    """
     if state.phase not in (Phase.PAUSING, Phase.SWITCHING):
         return None
     return replace(state, phase=Phase.CANCELLED, ready=(), progress=reason, document=None)

@@ -62,10 +62,10 @@ async def take_cut(processors: Sequence[Processor], hold: Hold) -> list[HeldPart
 
 
 class MessageCounters(msgspec.Struct, frozen=True, array_like=True):
-    """The sequence numbers of the messages that a partition had sent and received as of ``lsn``.
+    """The sequence numbers of a partition's sent and received messages, as of ``lsn``.
 
-    Each tuple is indexed by the number of the peer partition. ``check_cut`` compares these counters
-    to verify that the partitions' snapshots are consistent with each other.
+    Each tuple is indexed by peer partition. ``check_cut`` compares these counters to verify that
+    the partitions can be restored together.
     """
 
     partition: int
@@ -125,9 +125,9 @@ def check_cut(partitions: Sequence[MessageCounters]) -> None:
 
 
 def hold_all(processors: Sequence[Processor], hold: Hold) -> list[HeldPartition]:
-    """Opens a fixed view of each partition's tables as of its last flush.
+    """Opens a fixed view of each partition's flushed tables.
 
-    If this fails for any partition, the views opened so far are released.
+    If any view can't be opened, the others are released.
     """
     held: list[HeldPartition] = []
     try:

@@ -44,9 +44,11 @@ UPGRADE_PIN_MS = 7 * 24 * 3_600_000
 def sets_to_pin(recent: Sequence[SnapshotSet], software: str) -> list[SnapshotSet]:
     """Returns the snapshot sets to pin so that an upgrade can be rolled back.
 
-    An upgrade has two steps: starting the new release, and raising the apply version. The last set
-    before each step is returned, unless it has already been pinned automatically. ``recent`` must
-    be sorted newest first, and ``software`` is the running release.
+    An upgrade has two steps: starting the new release, and raising the apply version. The result
+    contains the last set before each step. Sets that were already pinned for an upgrade are
+    omitted.
+
+    ``recent`` must be sorted newest first. ``software`` is the running release.
     """
     newest = {_era(document): document for document in reversed(recent)}
     apply_version = max((version for _, version in newest), default=0)
@@ -58,7 +60,11 @@ def sets_to_pin(recent: Sequence[SnapshotSet], software: str) -> list[SnapshotSe
 
 
 def lapsed_pins(pins: Sequence[Pin], now_ms: int) -> list[Pin]:
-    """Returns the automatic pins that have expired or been superseded by a newer set's pin."""
+    """Returns the upgrade pins that are no longer needed.
+
+    A pin lapses when it expires. It also lapses when a newer set with the same release and apply
+    version is pinned for an upgrade.
+    """
     automatic = sorted((pin for pin in pins if pin.kind == "upgrade"), key=lambda pin: pin.name)
     newest = {_era(pin): pin for pin in automatic}
     return [
@@ -67,9 +73,10 @@ def lapsed_pins(pins: Sequence[Pin], now_ms: int) -> list[Pin]:
 
 
 def holds_erased_data(pin: Pin, lsns: Mapping[int, int]) -> bool:
-    """Returns True if a pinned set uses an object that was uploaded before an erasure.
+    """Returns whether a pinned set may still contain erased data.
 
-    ``lsns`` maps each partition to the LSN before which data was erased.
+    ``lsns`` maps each partition to the LSN of an erasure. Any object from before that LSN may
+    contain the data.
     """
     return any(oldest < lsns.get(partition, 0) for partition, oldest in enumerate(pin.oldest_lsns))
 
@@ -151,10 +158,11 @@ def pin_for_upgrade(store: ObjectStore, document: SnapshotSet, now_ms: int) -> P
 
 
 def repair_set(store: ObjectStore, pin: Pin) -> None:
-    """Rewrites a pinned set's document from the pin's copy if it is missing or damaged.
+    """Restores a pinned set's document if it is missing or damaged.
 
-    Release 0.6.0 deletes the document despite the pin, yet needs it to restore the set by name. For
-    an automatic pin, this also sets ``was_pinned`` in the document.
+    The pin holds a copy of the document. The repair matters because release 0.6.0 deletes even
+    pinned documents, and then can't restore those sets by name. For an upgrade pin, this also sets
+    the document's ``was_pinned`` field.
     """
     key, content = set_key(pin.name), encode(SnapshotSet(**_set_fields(pin)))
     try:
@@ -172,9 +180,10 @@ def repair_set(store: ObjectStore, pin: Pin) -> None:
 
 
 def remove_pin(store: ObjectStore, pin: Pin) -> None:
-    """Deletes a pin, which leaves its snapshot set subject to normal retention.
+    """Unpins a snapshot set, so that normal retention applies again.
 
-    The set's document is repaired first if necessary, because the pin may be the only intact copy.
+    A missing or damaged set document is repaired first, because the pin may hold the only intact
+    copy.
     """
     repair_set(store, pin)
     store.delete(pin_key(pin.name, pin.kind))
@@ -183,7 +192,10 @@ def remove_pin(store: ObjectStore, pin: Pin) -> None:
 def read_oldest_lsn(
     store: ObjectStore, partition: int, snapshot: Retained, fingerprint: str
 ) -> int:
-    """Returns the LSN of the oldest object that a snapshot uses, including reused packs."""
+    """Returns the LSN of a snapshot's oldest object.
+
+    That object may be a pack reused from an earlier snapshot.
+    """
     packs = read_manifest(store, partition, snapshot, fingerprint).packs
     return min([snapshot.lsn, *(lsn_of(pack_key(partition, pack.name)) for pack in packs)])
 

@@ -91,7 +91,7 @@ _TRIES_MAX = 4
 
 
 class RepositoryPorts(msgspec.Struct, frozen=True, kw_only=True):
-    """A repository's dependencies."""
+    """The object store, thread pool and other dependencies of a ``SnapshotRepository``."""
 
     store: ObjectStore
     # A thread pool for concurrent requests.
@@ -147,7 +147,7 @@ class SnapshotRepository:
         return await self._retry(job)
 
     async def upload(self, image: TableImage) -> Upload:
-        """Uploads a copy of a partition's tables as a snapshot, without publishing it.
+        """Uploads an image as an unpublished snapshot.
 
         Objects left by failed uploads are deleted first. Uploads are retried twice a minute, so
         those objects would otherwise fill the store.
@@ -256,9 +256,10 @@ class SnapshotRepository:
         return not await self._retry(has_older)
 
     async def delete_erased_generations(self, lsns: Mapping[int, int]) -> bool:
-        """Deletes older generations that may contain erased data. Returns True once none is left.
+        """Deletes older generations that may contain erased data.
 
-        ``lsns`` maps each partition to the LSN before which data was erased.
+        A generation is a folder of snapshots in the object store. ``lsns`` maps each partition to
+        the LSN before which data was erased. Returns True once no such generation is left.
         """
         store = self._ports.store
         if not isinstance(store, OwnGeneration):
@@ -303,9 +304,10 @@ class SnapshotRepository:
         await self._retry(partial(put_set, self._ports.store, document))
 
     async def withdraw_if_overtaken(self, document: SnapshotSet) -> None:
-        """Deletes a newly saved set if another node has saved a later one in the meantime.
+        """Deletes a newly saved set if another node has saved a later one.
 
-        In that case, ``delete_before`` may already have deleted this set's snapshots.
+        Once a later set exists, ``delete_before`` may delete older snapshots that belong to no
+        saved set. The snapshots in ``document`` may therefore be gone already.
 
         Raises:
             SnapshotsUnavailable: The set was deleted.
@@ -370,9 +372,10 @@ class SnapshotRepository:
         return Upload(snapshot, base.id if base and len(manifest.packs) > written else None)
 
     async def _find_base(self, partition: int) -> Manifest | None:
-        """Returns the manifest of the newest published snapshot, whose packs an upload may reuse.
+        """Returns the newest published manifest, so that an upload can reuse its packs.
 
-        Returns None if there is no such snapshot or its manifest can't be read.
+        Returns None if no snapshot is published. An unreadable manifest is logged, and also results
+        in None.
         """
         latest = await self.latest(partition)
         if latest is None or not latest.retained:

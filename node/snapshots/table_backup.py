@@ -97,9 +97,10 @@ class FolderImage:
 
 
 class LmdbTableBackup:
-    """A committed state of an LMDB store, which stays available until it is copied or released.
+    """A ``TableBackup`` of an LMDB store's last commit.
 
-    ``scratch`` is the folder to create for the copy.
+    The view stays open until ``copy`` or ``release`` is called. The copy is written to the folder
+    ``scratch``, replacing any existing content.
     """
 
     def __init__(self, env: LmdbStore, scratch: Path) -> None:

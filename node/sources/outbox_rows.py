@@ -13,9 +13,9 @@ _Rows = tuple[frozenset[tuple[str, str]], tuple[str, ...]]
 
 
 def find_other_reader(ruleset: Ruleset, id: str, subscription: Subscription) -> str | None:
-    """Returns the ID of another subscription that reads the same rows, if there is one.
+    """Returns the ID of another subscription that reads the same rows, or None.
 
-    Connections are compared by their properties rather than their names. Host names aren't
+    Database connections are compared by their properties rather than their names. Host names aren't
     resolved, so DNS aliases for the same server go undetected.
     """
     own_rows = _rows_of(ruleset, subscription)

@@ -102,7 +102,7 @@ def decode_position(position: bytes) -> list[RowId]:
 
 
 class PostgresClient:
-    """One subscription's client, which reads the outbox rows addressed to its handler."""
+    """Reads the outbox rows addressed to one subscription's handler."""
 
     keeps_records = False
 
@@ -241,7 +241,10 @@ class Outbox:
         self._news.set()
 
     def lag(self) -> int | None:
-        """Returns the most recent count of remaining rows, capped at ``POSTGRES_COUNTED_MAX``."""
+        """Returns the latest count of remaining rows, or None if there is no count yet.
+
+        The count is capped at ``POSTGRES_COUNTED_MAX``.
+        """
         return self._lag
 
     def close(self) -> None:
@@ -332,7 +335,10 @@ class Outbox:
 
 
 def read_row(row: Row) -> SourceRecord:
-    """Converts a row to a record, setting ``problem`` instead of raising if it is invalid."""
+    """Converts an outbox row to a source record.
+
+    An invalid row doesn't raise an error. The record's ``problem`` field gives the reason instead.
+    """
     headers, problem = tuple[tuple[str, str], ...](), row.problem
     if not row.created_us:
         problem = "its created_at isn't between 1970 and 9999"

@@ -113,12 +113,13 @@ class WakeDelivery:
     async def deliver(
         self, name: str, subscription: Subscription, delivery: Delivery
     ) -> ConsumerResponse:
-        """Makes one attempt to notify the consumer of the subscription whose key is ``name``.
+        """Makes one attempt to notify a subscription's consumer.
 
-        A failed delivery is reported in the result's ``problem`` field.
+        ``name`` is the subscription's key. A failed delivery is reported in the result's
+        ``problem`` field.
 
         Raises:
-            PerdureError: The wake stream's partition currently has no leader.
+            PerdureError: The partition that holds the wake stream has no leader.
         """
         if subscription.spec.type == WEBHOOK:
             response = await self._post(name, subscription, delivery)
@@ -162,7 +163,8 @@ class WakeDelivery:
     ) -> ConsumerResponse:
         """Notifies a consumer by appending a message to the subscription's wake stream.
 
-        The wake's generation is used as the producer epoch, so a retry doesn't add a duplicate.
+        A retry adds no duplicate. The stream recognizes the repeated write by its producer epoch,
+        which is set to ``delivery.generation``.
         """
         spec = subscription.spec
         message = WakeMessage(

@@ -75,9 +75,10 @@ class Describe(msgspec.Struct, frozen=True, array_like=True, tag=4):
 
 
 class ReadInherited(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """Reads content that a fork inherits from its source stream, which is identified by ``name``.
+    """Reads the content that a forked stream inherits from the original.
 
-    Unlike ``Read``, this works even after the source stream has been deleted.
+    ``name`` identifies the original stream. Unlike ``Read``, this request works even after the
+    original has been deleted.
     """
 
     name: str
@@ -87,9 +88,9 @@ class ReadInherited(msgspec.Struct, frozen=True, array_like=True, tag=5):
 
 
 class List(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """Lists a page of a partition's streams whose names start with ``prefix``.
+    """Lists a partition's streams by name prefix, one page at a time.
 
-    If the prefix is an invocation ID, this lists that invocation's streams.
+    If ``prefix`` is an invocation ID, the result lists that invocation's streams.
     """
 
     prefix: str
@@ -98,9 +99,9 @@ class List(msgspec.Struct, frozen=True, array_like=True, tag=6):
 
 
 class ReadGrowth(msgspec.Struct, frozen=True, array_like=True, tag=7):
-    """Asks a partition which of a subscription's streams have changed since the previous request.
+    """Asks a partition which followed streams have changed since the previous request.
 
-    ``follower`` is the subscription's key.
+    ``follower`` is the key of the subscription that follows the streams.
     """
 
     partition: int

@@ -1,7 +1,8 @@
-"""Consumer lag metrics for the subscriptions in locally led partitions.
+"""Consumer lag metrics for the partitions that this node leads.
 
-Every change to a subscription updates its entry. Entries are held only in memory: a new leader
-rebuilds them by prompting all of its subscriptions to poll (see ``stream_followers``).
+A subscription's backlog is updated whenever the subscription changes. Backlogs are held only in
+memory. A new leader rebuilds them by prompting every subscription to poll (see
+``stream_followers``).
 """
 
 from collections.abc import Callable
@@ -49,9 +50,9 @@ class SubscriptionBacklogs:
         self._found.get(partition, {}).pop(key, None)
 
     def statistics(self, leads: Callable[[PartitionId], bool], now_ms: int) -> BacklogStatistics:
-        """Returns the combined backlog of the subscriptions in the partitions this node leads.
+        """Returns the combined backlog of the partitions that this node leads.
 
-        This also discards the entries of all other partitions, as determined by ``leads``.
+        ``leads`` identifies those partitions. The entries of all other partitions are discarded.
         """
         for partition in [each for each in self._found if not leads(each)]:
             del self._found[partition]

@@ -1,7 +1,7 @@
 """Sends encoded spans to a collector over HTTP.
 
-OpenTelemetry's exporter only accepts its own span objects, so this one replaces it. It reads the
-same ``OTEL_EXPORTER_OTLP_…`` variables for headers, certificates and compression.
+OpenTelemetry's exporter can't be used, because it accepts only its own span objects. This module
+reads the same ``OTEL_EXPORTER_OTLP_…`` variables for headers, certificates and compression.
 """
 
 import gzip

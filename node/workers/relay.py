@@ -1,8 +1,7 @@
 """Relays worker connections, so that a worker connected to one node can serve the whole cluster.
 
-A worker asks whichever node it reaches for a connection to another node, and the first node proxies
-the bytes. The worker can then serve every partition's leader, even if it can reach only one node or
-a load balancer.
+A worker may be able to reach only one node or a load balancer. To serve partition leaders
+elsewhere, the worker asks the reachable node to act as a proxy.
 """
 
 import asyncio
@@ -24,9 +23,10 @@ NODE, NODES = b"x-perdure-node", b"x-perdure-nodes"
 
 
 class RelayWorker(Request[PipeExpected], frozen=True, tag=0x0423):
-    """Asks a node to accept a relayed connection from a worker that the sender has authorized.
+    """Asks a node to accept a worker's relayed connection.
 
-    The corresponding protobuf message is called ``TakeProcess``.
+    The sending node has already authorized the worker. The corresponding protobuf message is called
+    ``TakeProcess``.
     """
 
     deployment: str
@@ -84,9 +84,10 @@ class OtherNodes:
         return self._headers(self._transport.me.node)
 
     def find(self, name: str) -> NodeId | None:
-        """Returns the node to relay a connection to, given the node id that a worker asked for.
+        """Looks up the node that a worker wants to be relayed to.
 
-        Returns None if the id is this node's own, or isn't a node that can lead partitions.
+        ``name`` is a node ID. Returns None unless it identifies another node that can lead
+        partitions.
         """
         matches = (node for node in self._workers() if str(node) == name)
         return next((node for node in matches if node != self._transport.me.node), None)
@@ -177,6 +178,6 @@ class OtherNodes:
         self.on_heartbeat(heartbeat.deployment, heartbeat.process)
 
     def _on_session(self, peer: Peer, is_up: bool) -> None:
-        """Closes the connections relayed to a node when it disconnects, so workers reconnect."""
+        """Closes the connections relayed to a disconnected node, so that the workers reconnect."""
         if not is_up:
             self._relay.close(peer.node)
