@@ -57,7 +57,10 @@ class Issuer(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Proxy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The headers in which a trusted proxy identifies users, and the rules for those users."""
+    """The settings for a trusted proxy that identifies users through HTTP headers.
+
+    ``rules`` grants permissions to those users.
+    """
 
     user_header: str = "x-forwarded-user"
     groups_header: str = "x-forwarded-groups"

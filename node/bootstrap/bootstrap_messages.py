@@ -34,8 +34,8 @@ class InitialRegisters(Message, frozen=True, tag=0x0321):
 class GetInitialRegisters(Request[InitialRegisters], frozen=True, tag=0x0320):
     """Asks whether a node has created its Raft storage for the given metadata quorum.
 
-    With ``with_content``, the response also includes the metadata that the quorum started with, so
-    that another new voter can create its storage from the same copy.
+    If ``with_content`` is set, the response also includes the quorum's initial metadata. Another
+    new voter can then start from the same data.
     """
 
     cluster: str
@@ -54,9 +54,10 @@ class CurrentQuorum(Message, frozen=True, tag=0x0323):
     voters: tuple[str, ...] = ()
 
     def ordered_quorum(self) -> Quorum | None:
-        """Returns the current quorum, or None if the order of its members is unknown.
+        """Returns the current quorum, with its members in their original order.
 
-        The order determines the member numbers, but protobuf maps don't preserve it.
+        The order determines the member numbers, but protobuf maps don't preserve order. Returns
+        None if the quorum or its order is unknown.
         """
         current = self.quorums.current
         if current is None or not self.voters:
@@ -77,9 +78,10 @@ class MemberPortsChecked(Message, frozen=True, tag=0x0325):
 
 
 class CheckMemberPorts(Request[MemberPortsChecked], frozen=True, tag=0x0324):
-    """Asks a prospective voter to test the port that metadata members use to reach each other.
+    """Asks a prospective voter to test its connections to the metadata members.
 
-    The node listens on that port temporarily, and tries to connect to each of ``addresses``.
+    Members reach each other on a dedicated port. The node listens on that port temporarily, and
+    tries to connect to each of ``addresses``.
     """
 
     addresses: tuple[str, ...]

@@ -183,7 +183,7 @@ def parse_size(text: str) -> int:
 
 
 def format_size(size: int) -> str:
-    """Formats a byte count in the largest binary unit that divides it, as in ``32 MiB``."""
+    """Formats a byte count exactly, using the largest possible binary unit, as in ``32 MiB``."""
     for unit, scale in _FORMAT_UNITS:
         if size and size % scale == 0:
             return f"{size // scale} {unit}"

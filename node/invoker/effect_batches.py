@@ -21,8 +21,8 @@ _SLEEP_COMMAND = int(MessageType.SLEEP_COMMAND)
 def batches(effects: list[Effect], flags: list[bool]) -> list[tuple[list[Effect], list[bool]]]:
     """Splits effects into batches that each fit in one log record.
 
-    ``flags`` says for each effect whether the service wants an acknowledgement, and is split in the
-    same way. Order is preserved, and there is always at least one batch.
+    ``flags`` marks the effects that need an acknowledgement. Each batch is returned with its own
+    flags. Order is preserved, and there is always at least one batch.
     """
     if len(effects) < 2:
         return [(effects, flags)]
@@ -51,10 +51,11 @@ def batches(effects: list[Effect], flags: list[bool]) -> list[tuple[list[Effect]
 
 
 def can_wait(effects: list[Effect], flags: list[bool], held_count: int, size: int) -> bool:
-    """Returns whether effects may be held back to share a record with later ones.
+    """Returns whether effects may be delayed to share a log record with later effects.
 
-    Only a few short Run commands that need no acknowledgement qualify. ``held_count`` is the number
-    of effects already held, and ``size`` is the combined size of the held and new effects.
+    Only the journal entries for steps (Run commands) may wait. The entries must be few and small,
+    and need no acknowledgement. ``held_count`` is the number of effects already waiting. ``size``
+    is the combined size of the waiting and new effects.
     """
     if held_count + len(effects) > HELD_EFFECTS_MAX or size > HELD_EFFECTS_BYTES_MAX:
         return False
@@ -71,7 +72,7 @@ def is_lone_sleep(effects: list[Effect], flags: list[bool]) -> bool:
 
 
 def count_commands(effects: list[Effect]) -> tuple[int, bool]:
-    """Returns the number of commands among the effects, and whether any of them is a call."""
+    """Returns the number of journal entries in ``effects``, and whether any entry is a call."""
     count, has_call = 0, False
     for effect in effects:
         if isinstance(effect, Append):

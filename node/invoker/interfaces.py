@@ -118,7 +118,7 @@ Raises PerdureError, without calling back, if the log is rejecting records.
 
 
 class StreamWriters(Protocol):
-    """Writes an attempt's output to its invocation's streams.
+    """Writes an attempt's output to streams.
 
     See node/streams/attempt_writers.py for the implementation.
     """
@@ -184,7 +184,7 @@ class Workers(Protocol):
         ...
 
     async def recall_steps(self, id: str, invocation: InvocationId) -> bool | None:
-        """Asks a worker to end an attempt if all of its steps are waiting for a slot.
+        """Asks a worker to end an attempt whose steps are all waiting for a slot.
 
         Returns whether the attempt was ended, or None if the worker's SDK doesn't support this.
         """
@@ -223,7 +223,7 @@ class Workers(Protocol):
     def stop_steps(
         self, worker: Worker, invocation: InvocationId, done: Callable[[], None]
     ) -> None:
-        """Tells a worker to stop an invocation's steps, and calls back once they have ended."""
+        """Tells a worker to stop an invocation's steps. Calls ``done`` once they have stopped."""
         ...
 
     def subscribe(self, on_claims: OnClaims, done: Callable[[], None]) -> None:
@@ -238,7 +238,7 @@ class Workers(Protocol):
 
 
 class SessionPorts(msgspec.Struct, frozen=True):
-    """The settings and dependencies shared by all of a partition's sessions."""
+    """The settings and dependencies shared by a partition's invocation sessions."""
 
     store: PartitionStore
     propose: Propose
@@ -290,15 +290,15 @@ class Session(Protocol):
         ...
 
     def on_step_attempts(self, reports: Sequence[AttemptReport]) -> None:
-        """Records each reported attempt in its step's attempt history."""
+        """Adds the reported attempts to the history of each step."""
         ...
 
     def record_retry(self) -> None:
-        """Records in the handler's attempt history that the current retry has started."""
+        """Adds the start of the current retry to the handler's attempt history."""
         ...
 
     def request_permit(self, flow: FlowControl, step: str) -> None:
-        """Requests permission to retry a step, subject to the limits of the invocation's pools.
+        """Asks the invocation's pools for permission to retry a step.
 
         An empty ``step`` withdraws the request.
         """
@@ -307,18 +307,21 @@ class Session(Protocol):
     def is_worker_responsive(self) -> bool: ...
 
     def on_long_journal(self, length: int) -> None:
-        """Warns about a long journal, and ends the attempt gracefully if it has hit the limit."""
+        """Warns about a long journal.
+
+        If ``length`` has reached the limit, this also ends the attempt gracefully.
+        """
         ...
 
     def reserve_buffer(self, size: int) -> bool:
-        """Reserves ``size`` bytes of memory for a partially received message from the service.
+        """Reserves ``size`` bytes to buffer a partially received message.
 
-        If the receive budget is exhausted, aborts the attempt and returns False.
+        If the memory budget for such messages is exhausted, aborts the attempt and returns False.
         """
         ...
 
     def abort_attempt(self) -> None:
-        """Aborts the attempt and schedules a retry, after the log has rejected its effects."""
+        """Aborts an attempt whose effects the log has rejected, and schedules a retry."""
         ...
 
     def finish_attempt(self, terminal: Terminal, effects: list[Effect]) -> None:

@@ -17,11 +17,11 @@ _ADVICE = "call continue_as_new() in long loops"
 
 
 class LongJournals:
-    """Detects a partition's invocations whose journals have grown too long.
+    """Detects overly long journals in one partition.
 
-    It remembers one such invocation per handler to show to operators, and doesn't warn about that
-    handler again while the invocation is active. Callers can skip ``check`` for journals shorter
-    than ``watched_length``.
+    One invocation per handler is remembered as an example for operators. While that invocation is
+    active, there are no further warnings about the handler. Callers can skip ``check`` if a journal
+    is shorter than the ``watched_length`` attribute.
     """
 
     def __init__(self, entries_max: int | None = None) -> None:
@@ -32,9 +32,10 @@ class LongJournals:
     def check(
         self, store: PartitionStore, handler: str, id: InvocationId, length: int
     ) -> JournalTooLong | None:
-        """Warns once if the journal is long. Returns an error if it has reached the limit.
+        """Checks a journal's length against the warning threshold and the limit.
 
-        A cancelled invocation has no limit, so that its handler can clean up.
+        The warning is logged once. Returns an error if the journal has reached the limit, and None
+        otherwise. A cancelled invocation has no limit, so that its handler can clean up.
         """
         known = self._examples.get(handler)
         if length >= LONG_JOURNAL_ENTRIES and (known is None or not _is_active(store, known)):
@@ -52,7 +53,7 @@ class LongJournals:
         )
 
     def examples(self, store: PartitionStore) -> dict[str, str]:
-        """Maps each affected handler to the ID of an active invocation with a long journal."""
+        """Returns the ID of one active invocation for each handler that has a long journal."""
         return {
             handler: format_invocation_id(id)
             for handler, id in self._examples.items()

@@ -67,11 +67,11 @@ class PageSubscription:
 
 
 class ChangeFeed:
-    """Distributes change notifications to a node's subscriptions.
+    """Distributes a node's change notifications to open pages of the web UI.
 
     A busy node makes thousands of changes between two page refreshes, so only the first change to
-    each topic is published. A topic is *due* while at least one page is waiting to be notified of
-    its next change.
+    each topic is published. A topic is *due* while at least one page is waiting for that topic to
+    change.
     """
 
     def __init__(self) -> None:
@@ -112,16 +112,16 @@ class ChangeFeed:
             self._settle(topic)
 
     def take(self, subscription: PageSubscription) -> list[Topic]:
-        """Returns and clears a page's pending notifications, and re-arms their topics.
+        """Returns and clears a page's pending notifications.
 
-        The next change to any of those topics will notify the page again.
+        The page will be notified again when any of the returned topics next changes.
         """
         taken = subscription.take()
         self._renew(subscription.topics if RESET in taken else taken)
         return taken
 
     def is_due(self, kind: str) -> bool:
-        """Returns whether any page is waiting for a change to a topic of the given kind."""
+        """Returns whether any page is waiting for this kind of topic to change."""
         return self._due_kinds[kind] > 0
 
     def add(self, topic: Topic) -> None:

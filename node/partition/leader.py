@@ -215,11 +215,11 @@ class Leader:
         fence: "Fence | None" = None,
         lost_epoch: int = 0,
     ) -> None:
-        """Begins a term by proposing this node's announcement to its newly opened log segment.
+        """Starts a leadership term by proposing ``announcement`` to a newly opened log segment.
 
-        ``on_decided`` is called when the announcement is applied, making this node the leader, or
-        when the partition halts instead. A ``fence`` is needed only if other nodes can take over.
-        ``lost_epoch`` is the epoch of the last segment that was closed with data loss.
+        This node becomes the leader when the announcement is applied. ``on_decided`` is called
+        then, or when the partition halts instead. A ``fence`` is needed only if other nodes can
+        take over. ``lost_epoch`` is the epoch of the last segment that was closed with data loss.
         """
         if self._log is not None:
             self._create_parts()
@@ -326,9 +326,9 @@ class Leader:
     def skip_messages(self, source: int, sequence: int) -> None:
         """Stops expecting outbox messages that the ``source`` partition can no longer resend.
 
-        After losing log records, this partition may ask for messages that it had already
-        acknowledged, and that ``source`` has since deleted. ``sequence`` is the last of them. Does
-        nothing unless data loss explains the gap.
+        After data loss, this partition may ask again for acknowledged messages. By then, ``source``
+        has deleted the messages up to ``sequence``. The skip is proposed only if this node is the
+        leader and data loss explains the gap.
 
         Raises:
             PerdureError: See ``propose``.
@@ -367,11 +367,13 @@ class Leader:
         return forget
 
     def check(self, on_checked: Callable[[PartitionUnavailable | None], None]) -> None:
-        """Checks that this node is still the leader, and so has every acknowledged write.
+        """Checks that this node is still the leader.
 
-        ``on_checked`` receives None on success, and an error otherwise. It is called immediately if
-        no other node can lead. The check is needed because a node that was paused or cut off may
-        have been replaced without knowing it.
+        A paused or disconnected leader may have been replaced without noticing. A successful check
+        proves that this node has every acknowledged write.
+
+        ``on_checked`` receives None on success, and an error otherwise. If no other node can lead,
+        the callback runs immediately.
         """
 
         def respond(is_confirmed: bool) -> None:
@@ -400,8 +402,8 @@ class Leader:
     def act(self, actions: list[Action], command: Command) -> None:
         """Carries out the side effects of an applied record, such as starting attempts.
 
-        This is called on followers too. They only notify ``observe``, and watch for the
-        announcement that makes this node the leader.
+        On a follower, this only calls the ``observe`` callback and watches for this node's
+        leadership announcement.
         """
         if self.observe is not None:
             self.observe(self._processor.store, command, actions, self._is_leading)
@@ -469,8 +471,8 @@ class Leader:
         """Proposes a command that explicitly clears a deleted workflow's state.
 
         This release deletes the state along with the run, but replicas on an older release don't.
-        The command can't erase the state of the workflow's next run, whose effects come later in
-        the log.
+        If the workflow runs again, the new state is safe, because the new run's effects follow this
+        command in the log.
         """
         with suppress(PerdureError):
             self._propose_own(PatchState(dropped.service, dropped.key, False, None, ()))
@@ -590,10 +592,9 @@ class Leader:
 
 
 def _joins_queue(store: PartitionStore, command: Command) -> bool:
-    """Returns whether a command calls an object that already has calls waiting for its lock.
+    """Returns whether a call will queue behind other calls for an object's lock.
 
-    The call that holds the lock doesn't count, because the record that completes it may already be
-    in the log.
+    The lock's current holder doesn't count, because its result may already be in the log.
     """
     if type(command) is not Invoke or command.target.kind != HandlerKind.EXCLUSIVE or command.flow:
         return False

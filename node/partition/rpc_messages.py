@@ -7,7 +7,7 @@ from perdure.engine.tables.invocations import Result, Target
 
 
 class Applied(Message, frozen=True, tag=0x0401):
-    """Response to ``Propose``: the outcome of the applied command, if it has one."""
+    """The response to ``Propose``, with any outcome that the command produced."""
 
     # For an invocation, either ``accepted`` or ``existing`` is set.
     accepted: int | None = None
@@ -119,7 +119,10 @@ class Deliver(Message, frozen=True, tag=0x0408):
 
 
 class Delivered(Message, frozen=True, tag=0x0409):
-    """Acknowledges that ``target`` has applied messages from ``source`` up to ``sequence``."""
+    """Acknowledges the outbox messages numbered up to ``sequence``.
+
+    Partition ``source`` sent the messages, and partition ``target`` has applied them.
+    """
 
     source: int
     target: int
@@ -148,7 +151,7 @@ class TablesChunk(Message, frozen=True, tag=0x040B):
 
 
 class CopyTables(Request[TablesChunk], frozen=True, tag=0x040C):
-    """Requests a stream of the partition's tables, as of their last flush."""
+    """Requests a copy of a partition's tables, as of their last flush."""
 
     partition: int
 
@@ -161,9 +164,10 @@ class LeaderStarted(Message, frozen=True, tag=0x0412):
 
 
 class MessagesDropped(Message, frozen=True, tag=0x0413):
-    """Tells ``target`` that ``source`` has deleted its outbox messages up to ``sequence``.
+    """Tells partition ``target`` to stop waiting for deleted outbox messages.
 
-    This is sent when a partition that has lost data asks for messages it had already acknowledged.
+    After data loss, ``target`` may ask again for acknowledged messages. Partition ``source`` has
+    deleted the messages up to ``sequence``, and so can't resend them.
     """
 
     source: int

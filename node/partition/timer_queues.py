@@ -1,9 +1,9 @@
 """Fair scheduling of due timers across per-handler queues.
 
-When a timer becomes due, a small batch from its queue fires immediately. A queue that still has due
-timers is then *behind*, and is served round-robin with other such queues. A queue is skipped while
-the invocations from its previous batch are waiting to start, so a burst stays in the table until
-the handler has capacity. Only each queue's position is kept in memory.
+When a timer becomes due, a small batch from its queue fires immediately. If more timers are due,
+the queue is *behind*. Such queues are served round-robin. A queue misses its turn while the
+invocations from its previous batch are waiting to start. A burst therefore stays in the ``timers``
+table until the handler has capacity. Only each queue's read position (``head``) is kept in memory.
 
 Invariants:
 
@@ -45,7 +45,7 @@ class Attempts(Protocol):
     def is_starting(self, id: InvocationId) -> bool:
         """Returns whether an invocation is waiting for its attempt to start.
 
-        Returns False if it is queued in a backlog that is too long to be held in memory.
+        A very long backlog isn't held in memory. Invocations in such a backlog don't count.
         """
 
     def sleeps_of(self, id: InvocationId) -> Mapping[int, int]:
@@ -71,8 +71,8 @@ class Overdue(msgspec.Struct, frozen=True):
 class _Queue:
     """The in-memory state of one timer queue.
 
-    ``visit_at_ms`` is when the queue will next be read, or None while the queue is taking turns
-    with other queues that have a backlog of due timers.
+    ``visit_at_ms`` is the time of the next read, or None while the queue awaits its round-robin
+    turn.
     """
 
     def __init__(self, head: bytes) -> None:
@@ -88,7 +88,10 @@ class _Queue:
 
 
 class TimerQueues:
-    """Selects due timers from per-handler queues for ``TimerService``, during one leader term."""
+    """Chooses which due timers ``TimerService`` fires next.
+
+    Each handler has its own queue. An instance lasts for one leadership term.
+    """
 
     def __init__(self, store: PartitionStore, attempts: Attempts) -> None:
         self._store = store
@@ -114,7 +117,7 @@ class TimerQueues:
         return is_first or self._sleeps[0] is key
 
     def put_back(self, keys: list[bytes]) -> None:
-        """Requeues timers from ``take_due`` if the log rejected the record that would fire them."""
+        """Undoes ``take_due`` after the log has rejected the proposal to fire the timers."""
         for key in keys:
             self._lower_head(key)
 
@@ -137,10 +140,11 @@ class TimerQueues:
         return queue.visit_at_ms
 
     def take_due(self, now_ms: int, limit: int) -> list[bytes]:
-        """Removes up to ``limit`` due timers, chosen fairly, and returns their keys sorted by time.
+        """Takes up to ``limit`` due timers, sharing the limit fairly between queues.
 
-        Before calling this again, either wait until the record that fires them has been applied, or
-        return them with ``put_back``.
+        Returns the timer keys in time order. The caller fires the timers with a log record. Before
+        the next call, either that record must be applied or the keys must be passed to
+        ``put_back``.
         """
         due: list[bytes] = []
         # Queues that are on time go first, but leave part of the record to the others.
@@ -167,9 +171,9 @@ class TimerQueues:
             yield Overdue(queue.handler, count, _time_of(queue.head), has_deadlines)
 
     def _lower_head(self, key: bytes) -> bool:
-        """Moves a queue's head back to ``key`` if that is earlier, and returns whether it did.
+        """Ensures that the timer ``key`` isn't skipped when its queue is read.
 
-        If the queue doesn't exist, this creates it and returns True.
+        Returns True if the queue had to be created or rewound.
         """
         queue = self._queues.get(key[TIMER_KEY_BYTES:])
         if queue is None:
@@ -202,8 +206,8 @@ class TimerQueues:
     def _take(self, queue: _Queue, now_ms: int, limit: int) -> list[bytes]:
         """Takes up to ``limit`` due timers from a queue.
 
-        If more are due, the queue joins the round-robin of queues that are behind. Otherwise it is
-        scheduled for its next timer, or forgotten if it is empty.
+        If more timers are due, the queue waits for a round-robin turn. Otherwise, the queue is read
+        again when its next timer is due. An empty queue is dropped.
         """
         keys = self._store.timers.read(queue.head, limit + 1)
         until_ms = now_ms
@@ -225,11 +229,11 @@ class TimerQueues:
         return due
 
     def _take_turn(self, queue: _Queue, now_ms: int, limit: int) -> list[bytes]:
-        """Takes the next batch of timers from a backlogged queue.
+        """Takes the next batch of timers from a backlogged queue, if the handler is keeping up.
 
-        If most invocations sampled from the previous batch are still waiting to start, this
-        reschedules the queue and returns an empty list. After ``ROOM_WAIT_MS_MAX``, it takes the
-        batch anyway.
+        This samples the invocations of the previous batch. If most are still waiting to start, the
+        turn is postponed and the result is empty. After ``ROOM_WAIT_MS_MAX``, the batch is taken
+        anyway.
         """
         is_crowded = 2 * sum(map(self._attempts.is_starting, queue.watched)) > len(queue.watched)
         waited_ms = now_ms - queue.watched_since_ms
@@ -268,10 +272,10 @@ class TimerQueues:
                 return
 
     def _take_sleeps(self, now_ms: int, limit: int) -> set[bytes]:
-        """Pops up to ``limit`` due sleep timers of running attempts, and returns their keys.
+        """Takes due sleep timers out of turn to wake running attempts.
 
-        These timers skip the queue. Otherwise, their attempts would keep occupying slots until the
-        backlog had cleared.
+        A running attempt occupies a slot even while asleep, so it shouldn't wait for a backlog to
+        clear. Returns at most ``limit`` timer keys.
         """
         due = set[bytes]()
         while self._sleeps and _time_of(self._sleeps[0]) <= now_ms and len(due) < limit:

@@ -15,16 +15,16 @@ SERVICE, HANDLER = "perdure.Limits", "take"
 
 
 class TakenPool(HandlerPools):
-    """Assigns each call to the shared pool given in its input."""
+    """Assigns each call to a shared pool, using the call's input as the pool name."""
 
     def __init__(self) -> None:
         super().__init__([])
 
     def enter(self, flow: FlowControl | None, values: TemplateValues) -> FlowControl | None:
-        """Returns the call's flow control settings, with the pool named in its input added.
+        """Adds the requested pool to a call's flow control settings, and returns the result.
 
-        If the pool name is invalid, ``flow`` is returned unchanged, and the call fails when it
-        runs.
+        The call's input is the pool name. If the name is invalid, ``flow`` is returned unchanged
+        (and may be None). The call then fails when the handler runs.
         """
         try:
             pool = name_of(values.input)
@@ -37,7 +37,7 @@ class TakenPool(HandlerPools):
 def name_of(content: bytes) -> str:
     """Parses a shared pool's name from a JSON string such as ``"@openai/acme"``.
 
-    Components after the first are replaced by their hashes if they aren't valid names.
+    The first component must be a valid name. If a later component isn't, its hash is used instead.
 
     Raises:
         BadRequest: The input is not a valid pool name.

@@ -1,9 +1,10 @@
 """Resolves the pools, priority and labels of a rerun.
 
-A rerun keeps the options that the caller chose, but re-evaluates those that the handler declares.
-No extra state is needed to tell them apart: the caller's options are headers in the recorded input,
-which every rerun copies. Callers never choose shared pools directly. They only supply values for
-the placeholders in pool names.
+A rerun keeps the caller's options, but re-evaluates the handler's declared options. The caller's
+options are headers in the recorded input, and every rerun copies that input. No extra state is
+therefore needed to tell the two kinds apart.
+
+Callers never choose shared pools directly, and only fill in the placeholders in pool names.
 """
 
 from msgspec.structs import replace

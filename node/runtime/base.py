@@ -124,9 +124,10 @@ class Runtime(ABC):
         self._factory.on_catalogue_change()
 
     def on_workers_changed(self, host: str, count: int) -> None:
-        """Records that ``count`` workers are now connected for the program version ``host``.
+        """Records the number of connected workers for one version of a program.
 
-        Each partition's invoker is notified, since attempts may be waiting for such a worker.
+        ``host`` identifies the version. Attempts may be waiting for these workers, so the invoker
+        of each partition is notified.
         """
         self._factory.on_workers_changed(host, count)
         for local in self.partitions:
@@ -136,10 +137,10 @@ class Runtime(ABC):
     def _route_message(
         self, source: PartitionId, target: int, sequence: int, message: Outgoing
     ) -> int:
-        """Sends a message from the ``source`` partition to the ``target`` partition's leader.
+        """Sends an outbox message to the leader of partition ``target``.
 
-        Returns 0 or, if earlier messages are known to be missing, the sequence number that
-        ``target`` expects next.
+        Normally returns 0. If earlier messages are known to be missing, returns the first missing
+        sequence number.
         """
 
     @abstractmethod
@@ -148,9 +149,9 @@ class Runtime(ABC):
 
     @abstractmethod
     def _route_dropped(self, source: PartitionId, target: int, sequence: int) -> None:
-        """Tells the ``target`` partition's leader to skip messages that ``source`` can't resend.
+        """Tells partition ``target`` to stop waiting for deleted outbox messages.
 
-        ``sequence`` is the number of the last such message.
+        Partition ``source`` can no longer resend the messages numbered up to ``sequence``.
         """
 
     @abstractmethod

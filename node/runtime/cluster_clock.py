@@ -4,11 +4,11 @@ from perdure.core.clock import Clock
 
 
 class ClusterClock:
-    """A wall clock that is computed from the monotonic clock and a periodically updated offset.
+    """A wall clock that is protected from errors in the system clock.
 
-    A jump in the system clock has no effect until it has been checked against the other nodes. A
-    node whose system clock is wrong doesn't lead partitions, but it adopts the other nodes' time so
-    that it can still accept calls.
+    The time is the monotonic clock plus a periodically updated offset. A jump in the system clock
+    takes effect only after a comparison with the other nodes. A node with a wrong system clock
+    doesn't lead partitions, but adopts the other nodes' time to keep accepting calls.
     """
 
     def __init__(self, machine: Clock) -> None:

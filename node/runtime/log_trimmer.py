@@ -138,11 +138,11 @@ class LogTrimmer:
             )
 
     def _policy(self) -> TrimPolicy:
-        """Returns the configured trim policy, with ``copies_min`` set for the current cluster.
+        """Adapts the configured trim policy to the current cluster.
 
-        Without snapshots, ``copies_min`` replicas must flush a record before it can be trimmed. To
-        preserve redundancy, it is set to the log's replication factor, capped at the intended
-        number of replicas.
+        Without snapshots, a record can be trimmed only after enough replicas have flushed it. The
+        policy's ``copies_min`` field says how many. To preserve redundancy, this number is the
+        log's replication factor, capped at the intended number of replicas.
         """
         cluster = self._plane.membership.cluster
         assert cluster is not None  # known before any partition is led

@@ -1,8 +1,8 @@
-"""A partition replica in a cluster, which follows the log, takes over, leads and steps down.
+"""Moves a partition's replica between the follower and leader roles.
 
-``cluster/protocol/leadership.py`` decides on these transitions, and this module performs them.
+``cluster/protocol/leadership.py`` decides on the transitions, and this module performs them.
 While another node leads, a ``Follower`` reads the log. While this node leads, records come directly
-from its own ``SegmentLog``.
+from the local ``SegmentLog``.
 """
 
 import asyncio
@@ -103,11 +103,12 @@ class ReplicaPorts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PartitionReplica:
-    """This node's replica of one partition, which acts as either a follower or the leader.
+    """This node's replica of one partition, acting as either a follower or the leader.
 
-    It implements the ``Replica`` protocol from ``cluster/control/partition_leadership.py``. An
-    instance lives as long as the process, so it still knows the state of the tables if the node
-    stops being a replica and later becomes one again.
+    Implements the ``Replica`` protocol from ``cluster/control/partition_leadership.py``.
+
+    A partition can move away from this node and later return. To remember the state of the tables
+    in the meantime, each instance lives as long as the process.
     """
 
     def __init__(self, parts: LocalPartition, ports: ReplicaPorts) -> None:
@@ -255,10 +256,10 @@ class PartitionReplica:
         )
 
     def replace_tables(self, sources: tuple[NodeId, ...], lsn: int) -> None:
-        """Starts replacing this follower's tables with a copy from one of the ``sources`` nodes.
+        """Starts replacing this follower's tables with a copy from another node.
 
-        This repairs tables whose digest didn't match the other replicas at ``lsn``.
-        It must not be called on the leader.
+        This repairs tables that disagreed with the other replicas at ``lsn``. ``sources`` lists the
+        nodes to copy from. Must not be called on the leader.
         """
         self._stop_following()
         self.digest = (0, 0)
@@ -327,10 +328,11 @@ class PartitionReplica:
             self._report_broken(f"following the log failed: {failure!r}")
 
     def _check_tables(self, table_meta: Meta) -> None:
-        """Validates downloaded tables against this release and the partition's log history.
+        """Checks that downloaded tables are safe to use.
 
         Raises:
-            HistoryForsaken: The tables include records that an unsafe close discarded.
+            HistoryForsaken: The tables include records that the log has lost. This happens when a
+                segment is closed unsafely.
             DataDirectoryTooNew: The tables require a newer release.
         """
         processor = self._processor
@@ -370,11 +372,13 @@ class PartitionReplica:
             self._has_reached.set()
 
     async def _catch_up(self, takeover: Takeover) -> None:
-        """Waits until all records before the new segment are applied, then stops following.
+        """Brings the tables up to date for a takeover.
+
+        The replica applies every record before the new segment, and then stops following the log.
 
         Raises:
-            MetadataConflict: The log extends further, because another node took over while this
-                process was paused.
+            MetadataConflict: Another node took over and extended the log while this process was
+                paused.
         """
         lsn = self._awaited_lsn = takeover.opened.base_lsn
         self._has_reached.clear()

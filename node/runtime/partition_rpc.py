@@ -1,4 +1,4 @@
-"""The RPC server through which other nodes reach the partitions that this node leads."""
+"""The RPC server that gives other nodes access to this node's partition leaders."""
 
 import asyncio
 from collections.abc import Callable
@@ -100,9 +100,9 @@ class PartitionRpc:
     ) -> None:
         """Responds to a proposed call, and delivers its result without a second request.
 
-        If the invocation finishes quickly, the response includes the result. Otherwise the result
-        follows in ``ResultPushed``. This also saves the leadership check that a request for a
-        finished invocation's result would need.
+        If the invocation finishes quickly, the response includes the result. Otherwise, the result
+        follows in a ``ResultPushed`` message. A second request would also cost a leadership check
+        if the invocation had already finished.
         """
         has_responded = False
         timer: asyncio.TimerHandle
@@ -210,7 +210,7 @@ class PartitionRpc:
         self._forget((peer.writer, message.ticket))
 
     def _on_session(self, peer: Peer, is_up: bool) -> None:
-        """Cancels the result requests that a reconnecting peer made before it restarted."""
+        """Cancels a restarted peer's old requests for results when the peer reconnects."""
         if is_up:
             for ticket in [*self._watches]:
                 if ticket[0].node == peer.node and ticket[0] != peer.writer:
@@ -258,8 +258,8 @@ def send_delivery(transport: Transport, node: NodeId, delivery: Deliver) -> None
 
     Raises:
         Unreachable: There is no session to the node.
-        Overloaded: The node's send queue is nearly full. Overflowing it would close the session, so
-            the message stays in the outbox, which is unbounded.
+        Overloaded: The send queue is nearly full, and an overflow would close the session. The
+            message can safely wait in the outbox, which has no size limit.
     """
     if transport.queued_bytes(node) > FABRIC_QUEUE_BYTES_HIGH:
         raise Overloaded(f"the queue of messages to node {node} is full: retry shortly")

@@ -53,8 +53,8 @@ class PlannedTimes(Protocol):
 class Timetable:
     """The times at which a schedule runs, searchable forwards and backwards.
 
-    It combines the ``cron``, ``every`` and ``at`` fields, and leaves out times that match
-    ``except`` or fall outside the range set by ``from`` and ``until``.
+    The times come from the schedule's ``cron``, ``every`` and ``at`` fields. The ``except`` field
+    excludes some times, and ``from`` and ``until`` limit the overall range.
 
     Raises:
         ValueError: ``times`` contains an invalid expression, or specifies no times.
@@ -129,7 +129,7 @@ class Timetable:
         return self._last_ms < self._first_ms
 
     def _omission(self, ms: int) -> tuple[int, int] | None:
-        """Returns an excluded range ``[first, last]`` that contains ``ms``, if there is one."""
+        """Returns an excluded range ``[first, last]`` around ``ms``, or None if there is none."""
         return next(_present(omission(ms) for omission in self._omissions), None)
 
 
@@ -146,9 +146,9 @@ def read_times(times: Times) -> Timetable:
 class _Cron:
     """The times that match a cron expression.
 
-    Daylight saving changes are handled as in Debian's cron. A fixed time of day occurs once a day,
-    and runs right after the change if the clocks skip it. Expressions with ``*`` as the minute or
-    hour follow elapsed time instead.
+    Daylight saving changes are handled as in Debian's cron. A fixed time of day occurs once a day.
+    If the clocks skip that time, the run is due right after the change. Expressions with ``*`` as
+    the minute or hour follow elapsed time instead.
     """
 
     def __init__(self, text: str, zone: tzinfo) -> None:

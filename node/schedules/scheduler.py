@@ -115,10 +115,10 @@ class Scheduler:
         self._declare_timer.cancel()
 
     def act(self, action: Action) -> None:
-        """Handles an action that the state machine emitted while applying a log record.
+        """Updates the scheduler after a log record has changed a schedule.
 
-        Depending on the action, this sets the timer for a schedule's next due time, records whether
-        a schedule is failing, or counts a run in the metrics.
+        A ``ScheduleDue`` action sets a timer, ``ScheduleChanged`` rechecks whether the schedule is
+        failing, and ``RunCounted`` updates the metrics.
         """
         if isinstance(action, ScheduleDue):
             if self._window.add(action.key):
@@ -178,10 +178,10 @@ class Scheduler:
             self._arm()
 
     def _plan(self, time_key: bytes, now_ms: int) -> SchedulePlan | None:
-        """Computes the runs to start for the schedule whose timer, ``time_key``, has fired.
+        """Decides which runs to start when a schedule's timer fires.
 
-        Returns None if the schedule has since been deleted or rescheduled. If its run times can't
-        be computed, this pauses the schedule and also returns None.
+        Returns None if the schedule has been deleted or rescheduled. If the run times can't be
+        computed, this pauses the schedule and also returns None.
         """
         at_ms, key = split_schedule_time_key(time_key)
         row = self._store.schedules.get(key)
@@ -230,8 +230,8 @@ class Scheduler:
     def _send(self, plans: list[SchedulePlan], starts: list[int]) -> bool:
         """Proposes ``plans`` as one log record. Returns False if the proposal is rejected.
 
-        ``starts`` holds the runs' due times. Once the record is applied, the delay since each of
-        them is added to the lateness metric.
+        ``starts`` holds the due time of each run. When the record is applied, these times are used
+        to measure how late the runs are.
         """
         try:
             self._propose(PlanSchedules(tuple(plans)), partial(self._note_lateness, starts))
@@ -275,10 +275,11 @@ class Scheduler:
         self._scan_timer.start_soon(self._check_some, b"", set[str]())
 
     def _check_some(self, lower: bytes, from_code: set[str]) -> None:
-        """Scans one batch of schedules from the key ``lower``, and replans any that are outdated.
+        """Replans outdated schedules in batches, starting at the key ``lower``.
 
-        The next batch runs in a later event loop iteration. ``from_code`` collects the names of the
-        schedules that were declared in code, which are reconciled after the last batch.
+        Each call handles one batch and queues the next on the event loop. ``from_code`` accumulates
+        the names of schedules declared in code. After the last batch, these schedules are
+        reconciled with the current deployments.
         """
         table, now_ms = self._store.schedules, self._clock.now_ms()
         rows = table.scan(lower, SCHEDULE_SCAN_COUNT)

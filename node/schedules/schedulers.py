@@ -24,7 +24,10 @@ class Schedulers:
         self._latest: dict[int, Scheduler] = {}  # by partition, including stopped schedulers
 
     def make(self, store: PartitionStore, leader: Leader) -> LeaderTask:
-        """Creates the scheduler for a partition's next leadership term, replacing the last one."""
+        """Creates a partition's scheduler for a new leadership term.
+
+        The new scheduler replaces the previous one.
+        """
         scheduler = self._latest[store.opened_meta.partition] = Scheduler(
             store,
             self._partition_count,

@@ -82,7 +82,7 @@ class RecordCalls:
     def make(self, callee: Callee, record: SourceRecord, era: int | None) -> Invoke:
         """Builds the ``Invoke`` command for a record, with a deterministic invocation ID.
 
-        If ``era`` is given, the invocation reports its completion, which is used for backpressure.
+        To allow backpressure, the invocation reports when it completes, unless ``era`` is None.
 
         Raises:
             ValueError: The record can't be converted to a call.
@@ -149,7 +149,7 @@ def _is_reserved(header: str) -> bool:
 def _coalesce(
     callee: Callee, rule: CoalescingRule, record: SourceRecord
 ) -> tuple[int, CoalescingOptions]:
-    """Assigns a record to the group of calls that it will be batched or debounced with.
+    """Assigns a record to a group of calls for batching or debouncing.
 
     Returns the group's partition key, and the coalescing options for the ``Invoke`` command.
 
@@ -190,10 +190,10 @@ def read_key(key: bytes | None) -> str:
 def park(
     record: SourceRecord, reason: str, now_ms: int, *, is_kept: bool = True
 ) -> ParkedRecord | None:
-    """Returns the dead-letter row for a record that can't be converted to a call.
+    """Converts a source record to a parked record, noting why no call could be made.
 
-    If the source retains the record (``is_kept``), a large record's value and headers are omitted.
-    Otherwise, the record must be stored in full, and the result is None if it is too large.
+    If the source retains the original (``is_kept``), a large record is parked without its value and
+    headers. Otherwise, nothing may be omitted, so this returns None for an oversized record.
     """
     size = len(record.key or b"") + len(record.value or b"")
     size += sum(len(name) + len(text) for name, text in record.headers)

@@ -78,7 +78,10 @@ class StreamLifetimes:
         return used + spec.lifetime_ms
 
     def watch(self, key: bytes, stream: Stream) -> None:
-        """Schedules the expiry of a new or changed stream, unless it will be checked in time."""
+        """Schedules an expiry check for a new or changed stream.
+
+        Does nothing if the stream never expires, or if an existing check is due early enough.
+        """
         deadline = self.deadline(key, stream)
         if deadline and (key not in self._scheduled or deadline < self._scheduled[key]):
             self._push(deadline, key)

@@ -54,11 +54,11 @@ def read_items(
 def _near_end(
     store: PartitionStore, stream: Stream, position: int
 ) -> list[tuple[int, StreamItem]] | None:
-    """Returns ``(start position, item)`` pairs from ``position`` to the end of the stream.
+    """Reads the last few items of a stream, as a fast path for nearly caught-up readers.
 
-    This is a fast path for readers that have nearly caught up, and returns None if more than a few
-    items are needed. It walks backwards without a table scan, because each item's start is the key
-    of the previous item.
+    Returns ``(start position, item)`` pairs from ``position`` onwards, or None if there are too
+    many items or one is missing. Each item's start is the key of the previous item, so reading
+    backwards needs no table scan.
     """
     group, at = stream_group(stream.spec.number), stream.tail
     items: list[tuple[int, StreamItem]] = []

@@ -1,6 +1,7 @@
 """Handles stream requests on a partition's leader, validating writes before proposing them.
 
-Limits are enforced here rather than in ``apply``, because they may differ between nodes.
+Size limits may differ between nodes, but every replica must apply a record in the same way. The
+limits are therefore enforced here rather than in the state machine.
 """
 
 from hmac import compare_digest
@@ -165,11 +166,11 @@ class PartitionStreams:
     # --- Publishing over an attempt's connection ------------------------------------------------
 
     def open_writers(self, invocation: InvocationId, attempt: int) -> AttemptWriters:
-        """Creates the receiver for the stream writes that an attempt sends over its connection."""
+        """Returns the writers that let an attempt append to streams over its own connection."""
         return AttemptWriters(self, invocation, attempt)
 
     def write_first(self, request: Write, attempt: int, respond: Respond) -> None:
-        """Appends to an invocation's stream on behalf of an attempt, creating it if necessary.
+        """Appends an attempt's output to a stream, creating the stream if necessary.
 
         No token is checked, because the write arrived over the attempt's own connection.
 
@@ -308,9 +309,9 @@ class PartitionStreams:
         owner: InvocationId,
         respond: Respond,
     ) -> None:
-        """Appends to an invocation's stream on behalf of the attempt that holds the token.
+        """Appends to an invocation's stream, if the writer is authorized.
 
-        Writes from built-in services don't need a token.
+        The request must carry the running attempt's token, unless the writer is a built-in service.
         """
         number = stream.attempt if stream is not None else 0
         if not request.is_internal:
@@ -329,8 +330,11 @@ class PartitionStreams:
     ) -> None:
         """Appends to an invocation's stream, creating the stream if necessary.
 
-        ``number`` is the writer's attempt, or -1 if that attempt is over. A close is acknowledged
-        but deferred until the invocation completes, because a later attempt may need to write.
+        ``number`` is the writer's attempt number. The value -1 marks a stale attempt, whose write
+        is rejected.
+
+        A later attempt may need to write, so the stream stays open until the invocation completes.
+        A request to close the stream is still acknowledged.
         """
         row = self._store.invocations.get(owner)
         if row is None or number < 0:

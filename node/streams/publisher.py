@@ -1,8 +1,8 @@
 """Group commit for stream appends, so that many appends share one log record and one sync.
 
 The first append after an idle period is proposed immediately. Under load, a record is proposed
-every few milliseconds. An append is acknowledged only once it is applied, which guarantees that
-readers can see it and applies backpressure to the writer.
+every few milliseconds. An append is acknowledged only once its record is applied. Readers can
+therefore see all acknowledged data, and writers can't outpace the log.
 """
 
 from collections.abc import Callable
@@ -44,7 +44,10 @@ _Waiting = tuple[A, OnAppended, float]
 
 
 class Publisher:
-    """Batches the appends to one partition's streams, recording their latency in ``durations``."""
+    """Batches the appends to one partition's streams.
+
+    The latency of the appends is recorded in ``durations``.
+    """
 
     def __init__(
         self, propose: Propose, clock: Clock, durations: Summary, batcher: Batcher

@@ -51,10 +51,10 @@ _FEEDS_PER_TERM = 1 << 16
 
 
 def followers_key(partition: int, partition_count: int) -> str:
-    """Returns the key of the virtual object that lists the subscriptions following a partition.
+    """Returns the key of the virtual object that stores a partition's followers.
 
-    The key is the smallest number that hashes to that partition, so that the leader can read the
-    object's state from its own tables.
+    The key is the smallest number that hashes to ``partition``. The leader can therefore read the
+    followers from the local tables.
     """
     number = 0
     while partition_of(key_partition_key(str(number)), partition_count) != partition:
@@ -140,7 +140,8 @@ class StreamFollowers:
     def read(self, request: ReadGrowth) -> StreamChanges:
         """Returns the streams that have changed since a subscription last asked.
 
-        This also re-enables its notifications, so that it hears about the next change.
+        The first request to a new leader starts a full, paginated listing instead. In both cases,
+        the subscription will be notified of the next change.
 
         Raises:
             NotFound: The subscription isn't registered with this partition.
@@ -179,7 +180,7 @@ class StreamFollowers:
         return self._known[key]
 
     def _list(self, followed: Followed, request: ReadGrowth) -> StreamChanges:
-        """Returns one page of a full listing of the followed streams in this partition."""
+        """Lists this partition's followed streams, changed or not, one page at a time."""
         is_first = request.feed != self._feed
         number = self._number if is_first else request.number
         grown: list[GrownStream] = []

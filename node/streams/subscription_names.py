@@ -1,8 +1,8 @@
 """Converts between the display names and the object keys of stream subscriptions.
 
-For example, the subscription ``chat/archive`` has the key ``chat/__ds/subscriptions/archive``,
-which is also its URL path relative to the streams endpoint. It can follow streams under its root,
-``chat/``.
+For example, the subscription ``chat/archive`` has the key ``chat/__ds/subscriptions/archive``. The
+key is also a URL path, relative to the streams endpoint. This subscription can follow any stream
+under ``chat/``, its *root*.
 """
 
 from perdure.node.registry.calls import HANDLER_PREFIX

@@ -1,7 +1,8 @@
 """Crash loop detection for workers.
 
-A node sees its own workers exit. For a remote worker, it infers a crash when the connection breaks
-without a graceful shutdown and a new process of the same deployment connects from the same machine.
+A node sees its own workers exit, but has to infer a remote worker's crash from two events. First,
+the connection breaks without a graceful shutdown. Then a new process of the same deployment
+connects from the same machine.
 """
 
 from typing import NamedTuple
@@ -38,7 +39,10 @@ class CrashLoops:
         self._lost: dict[str, CrashSite] = {}  # workers that have yet to reconnect or be replaced
 
     def find(self, now_ms: int) -> dict[str, str]:
-        """Maps a description of each crash-looping worker to the cause of its last crash."""
+        """Returns the workers that are in a crash loop.
+
+        Each key describes a worker, and the value is the cause of the latest crash.
+        """
         return {
             streak.worker: streak.cause
             for streak in self._streaks.values()
@@ -56,7 +60,10 @@ class CrashLoops:
             del self._lost[next(iter(self._lost))]
 
     def on_connected(self, id: str, crash_site: CrashSite, now_ms: int) -> None:
-        """Records a remote worker's connection, and counts a crash if it replaces a lost worker."""
+        """Counts a crash if a newly connected remote worker replaces a lost one.
+
+        A worker that merely reconnects doesn't count, and is no longer considered lost.
+        """
         if self._lost.pop(id, None) is not None:
             return
         former = next(
