@@ -50,10 +50,10 @@ class EmbeddedListeners(HttpListeners):
         address: Address,
         advertised_url: str | None,
     ) -> str:
-        """Serves an HTTP application in-process, and also on ``address`` if its port is enabled.
+        """Starts serving an HTTP application to in-process clients.
 
-        Returns the port's URL. If the port is disabled, this returns an empty string, and the
-        application isn't created until its first request.
+        If the port ``name`` is enabled, this also listens on ``address`` and returns the URL.
+        Otherwise, the result is an empty string, and the application is created on first use.
 
         Raises:
             AddressInUse: Another process is listening on the address.

@@ -22,7 +22,7 @@ class ThreadRunner:
         self._thread.start()
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
-        """Runs a coroutine on the loop, blocks until it finishes, and returns its result.
+        """Runs a coroutine in the background thread, and blocks until the result is ready.
 
         Multiple threads can call this concurrently.
         """

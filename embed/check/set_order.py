@@ -45,10 +45,11 @@ class SetOrderProbe:
         self._environment = dict(os.environ)
 
     def add_hints(self, comparison: Comparison, worker_seeds: Sequence[str]) -> None:
-        """Adds a hint about set order to each mismatch that changes under a different hash seed.
+        """Adds a hint to the mismatches that appear to be caused by set order.
 
-        ``worker_seeds`` lists the seeds that workers are known to use. If there are fewer than two,
-        random seeds are tried as well.
+        Set order is suspected if a mismatch changes or disappears under another hash seed. The
+        workers' known seeds, ``worker_seeds``, are tried first. Random seeds are added if fewer
+        than two are known.
         """
         for seed in [*worker_seeds, *["random"] * (_SEED_COUNT_MIN - len(worker_seeds))]:
             unexplained = [each for each in comparison.differences if each.hint != CONFIRMED]
@@ -67,10 +68,10 @@ class SetOrderProbe:
                     difference.hint = LIKELY
 
     def _replay(self, examples: Mapping[str, Recording], seed: str) -> dict[str, Difference | None]:
-        """Replays the given journals in a subprocess that uses ``seed`` as its hash seed.
+        """Replays journals in a subprocess, with ``seed`` as the hash seed.
 
-        The result maps each invocation ID to its mismatch, or to None if it replayed cleanly. It is
-        empty if the subprocess fails.
+        Returns each invocation's mismatch by ID, with None for a clean replay. Returns an empty
+        dict if the subprocess fails.
         """
         try:
             process = subprocess.run(
@@ -110,8 +111,8 @@ def main() -> None:
 def _diverges_elsewhere(first: Difference, second: Difference) -> bool:
     """Returns whether two replays of a journal have different mismatches.
 
-    Returns False if ``first`` is harmless, because the values in such a mismatch often come from
-    the clock.
+    Always returns False if ``first`` is marked as harmless. Harmless mismatches often contain clock
+    readings, which would differ between any two replays.
     """
     is_same = _ADDRESS.sub("", first.text) == _ADDRESS.sub("", second.text)
     return not first.is_harmless and not is_same

@@ -212,10 +212,10 @@ class Durable:
     def cancels(  # type: ignore[misc]  # as above
         self, handler: Any, *args: Any, meanwhile: Callable[..., Any] | None = None, **kwargs: Any
     ) -> Iterator[Run[Any]]:
-        """Runs a handler repeatedly, cancelling it one journal entry later each time.
+        """Tests a handler's compensations by cancelling it at each journal entry in turn.
 
-        Use it to test compensations. The last run isn't cancelled. The arguments are the same as
-        for ``crashes``. See ``Durable.crashes``.
+        Yields one run per cancellation, and then a run that isn't cancelled. The arguments are the
+        same as for ``crashes``. See ``Durable.crashes``.
         """
         call = partial(self._start, handler, args, kwargs)
         return self._interrupt(call, meanwhile, self._cancel_run, is_crash=False)
@@ -264,10 +264,10 @@ class Durable:
 
     @property
     def client(self) -> SyncClient:
-        """A ``SyncClient`` for the test's engine, for testing code that uses a client.
+        """A ``SyncClient`` connected to the test's engine.
 
-        After each request, handlers run until they wait. Time is skipped while the client waits for
-        a result.
+        Use it to test code that needs a client. After each request, handlers run until they block.
+        The virtual clock skips ahead while the client waits for a result.
         """
         return SyncClient(client=FixtureClient(self, run_here), runner=InlineRunner())
 
@@ -389,7 +389,7 @@ class Durable:
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop:
-        """The engine's event loop, which runs only while handlers are running."""
+        """The engine's event loop, which is stopped between calls to the fixture."""
         return self._engine.loop
 
     async def send_value(self, awakeable_id: str, value: Any) -> None:
@@ -401,11 +401,11 @@ class Durable:
                 await self._engine.wait_up()
 
     def settle(self, run: Run[Any] | None = None, until_ms: int | None = None) -> None:
-        """Runs the engine, skipping time, until ``run`` completes or there is nothing left to do.
+        """Runs the engine until ``run`` completes or no work remains.
 
-        If ``until_ms`` is given, timers due after that timestamp don't fire. Afterwards, in the
-        default ``replay="once"`` mode, newly completed invocations are replayed to check that they
-        are deterministic.
+        The clock skips ahead to each timer, but not past ``until_ms``. In the default
+        ``replay="once"`` mode, newly completed invocations are then replayed to check for
+        determinism.
         """
         if self._engine.is_open:
             self._do(self._settle(run, until_ms))
@@ -509,9 +509,10 @@ class Durable:
     # --- Internals --------------------------------------------------------------------------------
 
     def _act(self, work: Coroutine[Any, Any, Any]) -> None:
-        """Runs a test's action, such as sending a signal, then lets handlers run until they wait.
+        """Performs an action for the test, such as sending a signal.
 
-        When called from a stub, the event loop is already running, so ``work`` is only scheduled.
+        Handlers then run until they block. If a stub calls this method, the event loop is already
+        running, so ``work`` is only scheduled.
         """
         if self.loop.is_running():  # called from a stub
             self._engine.start_task(work)
@@ -520,10 +521,11 @@ class Durable:
         self.settle(until_ms=self._engine.clock.now_ms())
 
     def _request(self, send: Callable[[], Coroutine[Any, Any, T]], *, skips_time: bool) -> T:
-        """Makes a request on behalf of ``Durable.client``, then lets handlers run until they wait.
+        """Sends a request for ``Durable.client`` and returns the response.
 
-        If ``skips_time`` is true, the clock is fast-forwarded until the response arrives. If the
-        engine runs out of work before then, this raises ``Stuck``.
+        Handlers run until they block before this method returns. If ``skips_time`` is true, the
+        clock is fast-forwarded until the response arrives, and ``Stuck`` is raised if the engine
+        runs out of work first.
         """
         self._do(self._open(None))
         self._services.use_context()
@@ -563,7 +565,7 @@ class Durable:
         return run
 
     async def _send(self, handler: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str:
-        """Starts an invocation, retrying if the engine crashes, and returns its ID."""
+        """Starts an invocation and returns its ID. The request is retried after a crash."""
         self._calls += 1
         while True:
             key = f"{PREFIX}{self._calls}"
@@ -630,11 +632,11 @@ class Durable:
         act: Callable[[], None],
         is_crash: bool,
     ) -> Iterator[Run[Any]]:
-        """Implements ``crashes`` and ``cancels``, yielding one run per crash point.
+        """Yields one run per crash point, for ``crashes`` and ``cancels``.
 
-        Each run gets a fresh engine, and ``act`` crashes or cancels it one point later than the run
-        before. Because all runs execute the same code, only the first is checked for side effects
-        outside steps, and a journal is replayed only if it took a new code path.
+        Each run gets a fresh engine. ``act`` causes the crash or cancellation, one point later each
+        time. All runs execute the same code, so only the first is checked for side effects outside
+        steps. For the same reason, each code path is replayed only once.
         """
         self._ways, self._meanwhile = set(), meanwhile
         gc.freeze()  # exclude the program and its libraries from garbage collection
@@ -743,10 +745,11 @@ class Durable:
         self._engine.note_repeat(f"a handler has run step {step}", invocation_id)
 
     async def _replay_ended(self) -> None:
-        """Replays newly completed invocations, and raises ``ReplayDiffers`` if any diverge.
+        """Checks that newly completed invocations are deterministic by replaying them.
 
-        A journal is skipped if it has no result or its handler isn't in the test's ``App``. During
-        ``crashes`` and ``cancels``, each code path is replayed only once.
+        Raises ``ReplayDiffers`` on a mismatch. Journals without a result are skipped, and so are
+        handlers outside the test's ``App``. During ``crashes`` and ``cancels``, each code path is
+        replayed only once.
         """
         comparison = Comparison(self._services.app)
         async for id, recording in self._engine.read_ended_journals(self._replayed):

@@ -22,10 +22,10 @@ Wait = tuple[RunId, int]
 
 
 def name_outside_waits(partitions: Iterable[LocalPartition]) -> str:
-    """Describes the input that handlers are waiting for, to complete an error message.
+    """Describes the outside input that handlers are waiting for.
 
-    The result looks like ``" for signal paid or a promise"``. It is empty if no handler is waiting
-    for outside input.
+    The result is a fragment of an error message, such as ``" for signal paid or a promise"``. The
+    string is empty if no handler is waiting for outside input.
     """
     names = dict[str, None]()
     for _, _, awaited, promises in _find_awaited(partitions):

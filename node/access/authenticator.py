@@ -91,7 +91,7 @@ class Identities(Protocol):
 
 
 class KnownKey(msgspec.Struct, frozen=True):
-    """The result of looking up an API key by digest: the caller it identifies, and its expiry."""
+    """The caller and expiry time associated with an API key."""
 
     caller: Caller
     expires_at_ms: int | None
@@ -198,13 +198,13 @@ class Authenticator:
         return PortStatistics(self.port, self.is_exposed, self._rejected_count)
 
     def admit(self, exchange: Exchange, *, needs_key: bool = True) -> Caller:
-        """Authenticates a request, sets ``exchange.caller`` and returns the caller.
+        """Authenticates a request and returns the caller, also setting ``exchange.caller``.
 
-        The API key or token is removed from the headers, so that no later code can record or
-        forward it, and an authenticated caller's name is added as ``x-perdure-caller``.
+        The API key or token is removed from the headers, so that later code can't record or forward
+        the secret. An authenticated caller's name is added as ``x-perdure-caller``.
 
-        Anonymous requests are counted in ``unidentified``. Pass ``needs_key=False`` to skip this
-        for a request that would be served even if the port were closed. It has no other effect.
+        Anonymous requests are counted in ``self.unidentified``. Pass ``needs_key=False`` if even a
+        closed port would serve the request. The flag only turns off this counting.
 
         Raises:
             CredentialsMissing: The port is closed, and the request has no credentials.
@@ -248,9 +248,9 @@ class Authenticator:
         return caller
 
     def hold(self, exchange: Exchange, on_head: OnHead) -> bool:
-        """Defers a request while the public key for its token is being fetched.
+        """Defers a request if its token can't be verified until a public key is fetched.
 
-        Returns whether the request was deferred, in which case ``on_head`` is called later.
+        Returns True if the request was deferred. ``on_head`` is then called when the wait ends.
         """
         identities = self.identities
         if identities is None:
@@ -260,10 +260,10 @@ class Authenticator:
         return token is not None and identities.hold(token, exchange, on_head)
 
     def sign_in(self, key: str) -> str:
-        """Validates an API key and returns a session cookie value for it.
+        """Exchanges an API key for the value of a session cookie.
 
-        The cookie refers to the key's newest secret, so the session stays valid when an older
-        secret expires after a rotation.
+        A rotated key can have several valid secrets. The cookie refers to the newest one, so that
+        the session survives when an older secret expires.
 
         Raises:
             CredentialsRefused: The key is not valid.
@@ -273,10 +273,10 @@ class Authenticator:
         return self.sign_in_user(self._table().by_digest[digest_of(key)].newest)
 
     def sign_in_user(self, content: bytes) -> str:
-        """Returns a signed session cookie value that expires after ``SESSION_MS``.
+        """Returns the signed value for a new session cookie.
 
-        ``content`` says who has signed in. It is either an API key's digest or a JSON-encoded
-        ``SignedIn`` user.
+        The session lasts ``SESSION_MS``. ``content`` identifies who has signed in, and is either an
+        API key's digest or a ``SignedIn`` struct encoded as JSON.
         """
         assert self._sessions is not None
         return sign(content, self._sessions(), self._clock.now_ms() + SESSION_MS)
@@ -310,7 +310,7 @@ class Authenticator:
         raise CredentialsMissing(self._explain(credentials.other))
 
     def _find_session(self, headers: Headers, sessions: Sessions) -> Caller | None:
-        """Returns the caller for a valid session cookie, or None if there is none."""
+        """Identifies the caller by session cookie. Returns None if no cookie is valid."""
         now_ms = self._clock.now_ms()
         for value in find_sessions(headers, sessions, now_ms).values():
             content = read(value, sessions, now_ms)
@@ -330,7 +330,7 @@ class Authenticator:
         return known.caller
 
     def _count(self, callers: UnidentifiedCallers, exchange: Exchange) -> None:
-        """Adds the request to ``callers``, by client address and user agent."""
+        """Counts a request under its client address and user agent."""
         address = exchange.get_extra_info("peername")
         if address:  # in-process clients have no address
             program = exchange.header(b"user-agent") or b""
@@ -371,7 +371,8 @@ class Authenticator:
 def find_credentials(headers: Headers) -> Credentials:
     """Extracts the credentials from request headers.
 
-    ``x-perdure-key`` takes precedence, which leaves ``authorization`` free for the handler's use.
+    A key in ``x-perdure-key`` takes precedence over one in ``authorization``. Clients can therefore
+    use ``authorization`` to pass other credentials to the handler.
     """
     fields = dict(headers)
     if _READ_HEADERS.isdisjoint(fields):

@@ -42,15 +42,15 @@ class IdentityRules:
         self._held = _HeldRequests()
 
     def replace(self, access: Access) -> None:
-        """Replaces the issuers and rules."""
+        """Switches to the token issuers and access rules in ``access``."""
         before, self._access = self._access, access
         if access.issuers != before.issuers:
             self.issuers.replace(access.issuers)
 
     def hold(self, token: str, exchange: Exchange, on_head: OnHead) -> bool:
-        """Defers a request while the public key for its token is being fetched.
+        """Defers a request if ``token`` can't be verified until a public key is fetched.
 
-        Returns whether the request was deferred, in which case ``on_head`` is called later.
+        Returns True if the request was deferred. ``on_head`` is then called when the wait ends.
         """
         if not self._access.issuers:
             return False
@@ -69,7 +69,10 @@ class IdentityRules:
         return self.issuers.identify(token, peer[0] if peer else "")
 
     def by_session(self, content: bytes) -> Caller | None:
-        """Returns the user stored in a session cookie, or None if no rule matches any more."""
+        """Identifies the caller from the content of a session cookie.
+
+        Returns None if the user's issuer has been removed, or if no rule matches the user any more.
+        """
         user = msgspec.json.decode(content, type=SignedIn)
         issuer = self._access.issuers.get(user.issuer)
         if issuer is None:
@@ -100,9 +103,10 @@ class IdentityRules:
         return Caller(name, find_grants(rules, claims, name))
 
     def behind_proxy(self, proxy: Caller, exchange: Exchange) -> Caller:
-        """Returns the user named in a trusted proxy's headers, or ``proxy`` if they name nobody.
+        """Returns the user on whose behalf a trusted proxy sent the request.
 
-        This also sets ``exchange.client_address`` to the address that the proxy reports.
+        Returns ``proxy`` itself if the headers name no user. Also sets ``exchange.client_address``
+        to the address that the proxy reports.
 
         Raises:
             CredentialsRefused: A cross-site request used the user's proxy session.
@@ -137,10 +141,10 @@ class IdentityRules:
 
 
 def _read_address(headers: Headers, header_name: bytes) -> str:
-    """Returns the client IP address that the proxy appended to a header, or an empty string.
+    """Returns the client's IP address as reported by the proxy, without any port.
 
-    Only the last entry is trusted, because clients can forge the earlier ones. Some proxies include
-    a port, which is removed.
+    Only the header's last entry is trusted, because clients can forge the earlier ones. Returns an
+    empty string if that entry is missing or invalid.
     """
     values = [value for name, value in headers if name == header_name]
     text = values[-1].decode("latin-1").rpartition(",")[2].strip() if values else ""
@@ -160,7 +164,10 @@ def _is_cross_site(exchange: Exchange) -> bool:
 
 
 def read_names(certificate: dict[str, Any]) -> dict[str, list[str]]:
-    """Returns a certificate's common name and its DNS, URI and email names, keyed by claim."""
+    """Extracts the names from a client certificate, for matching against access rules.
+
+    The names are grouped by kind: ``dns``, ``uri``, ``email`` and ``common-name``.
+    """
     subject = [pair for group in certificate.get("subject", ()) for pair in group]
     names_by_kind = dict[str, list[str]]()
     for kind, name in (*certificate.get("subjectAltName", ()), *subject):
@@ -170,7 +177,7 @@ def read_names(certificate: dict[str, Any]) -> dict[str, list[str]]:
 
 
 class _HeldRequests:
-    """Defers requests while their tokens' signing keys are being fetched.
+    """Requests that are waiting for a token issuer's public keys to be fetched.
 
     These requests aren't authenticated yet, so their number, size and waiting time are limited.
     """
@@ -179,10 +186,10 @@ class _HeldRequests:
         self._count = 0
 
     def add(self, fetch: asyncio.Future[None], exchange: Exchange, on_head: OnHead) -> bool:
-        """Pauses a request until ``fetch`` finishes or the wait times out, then calls ``on_head``.
+        """Pauses a request until ``fetch`` finishes or the wait times out.
 
-        Returns False without pausing the request if too many are already waiting, or if its body
-        may be too large.
+        ``on_head`` is then called, unless the client has disconnected. Returns False without
+        pausing if too many requests are already waiting, or if the body may be too large.
         """
         size = exchange.content_length()
         is_small = size <= HELD_BODY_BYTES_MAX if size else exchange.method in _WITHOUT_BODY

@@ -16,10 +16,10 @@ from perdure.node.config.model import Config
 
 
 def open_etcd(config: Config, clock: Clock) -> EtcdMetadata:
-    """Returns an etcd-backed register store, without connecting yet.
+    """Returns a metadata store backed by etcd, without connecting yet.
 
     Raises:
-        InvalidConfiguration: Settings contradict each other, or a file can't be read.
+        InvalidConfiguration: The settings conflict, or a file can't be read.
     """
     return EtcdMetadata(read_settings(config), clock, lambda: read_settings(config))
 
@@ -70,7 +70,7 @@ def read_settings(config: Config) -> EtcdSettings:
 
 
 async def provision_cluster(config: Config, clock: Clock, entropy: Entropy) -> ClusterMeta:
-    """Creates the cluster in etcd if it doesn't exist, and returns the ``cluster`` register.
+    """Returns the cluster's metadata from etcd, creating the cluster if necessary.
 
     Raises:
         InvalidConfiguration: The settings conflict, or a file can't be read.

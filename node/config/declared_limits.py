@@ -33,10 +33,10 @@ class _Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def declared_rules(registry: Registry) -> dict[str, Rule]:
-    """Collects the shared pool limits declared by the latest revision of each service.
+    """Collects the limits that services declare for shared pools.
 
-    The result is keyed by pool pattern, such as ``@embed``. If several handlers declare limits for
-    the same pattern, the strictest values apply.
+    Only the latest revision of each service counts. The result is keyed by pool pattern, such as
+    ``@embed``. If several handlers declare limits for the same pattern, the strictest values apply.
     """
     declarations: dict[str, list[tuple[str, Rule]]] = defaultdict(list)
     for name, deployment in sorted(registry.latest.items()):
@@ -107,7 +107,11 @@ def _read(handler: Handler) -> dict[str, Rule]:
 
 
 def _strictest(declarations: list[tuple[str, Rule]]) -> Rule:
-    """Merges declarations by taking the strictest limits, so deployment order doesn't matter."""
+    """Merges the declarations for one pattern into a single rule.
+
+    The strictest value of each limit wins, so the order in which services were deployed doesn't
+    matter.
+    """
     rules = {rule for _, rule in declarations}
     rates = [rule.rate for rule in rules if rule.rate is not None]
     return Rule(

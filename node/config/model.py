@@ -107,7 +107,7 @@ class Setting(msgspec.Struct, frozen=True):
 
 
 def variable_stem(path: tuple[str, ...]) -> str:
-    """Returns the name of a setting's environment variable, without the prefix."""
+    """Returns the environment variable name for a setting, without the ``PERDURE_`` prefix."""
     return "__".join(part.replace("-", "_").upper() for part in path)
 
 
@@ -494,7 +494,10 @@ class UiConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Config(msgspec.Struct, frozen=True, kw_only=True):
-    """A node's complete, immutable configuration. See ``ResolvedConfig`` for value sources."""
+    """A node's complete, immutable configuration.
+
+    ``ResolvedConfig`` also records where each value came from.
+    """
 
     node_name: str = setting(
         "node-1",

@@ -1,8 +1,8 @@
-"""Layered configuration: merges defaults, the file, environment variables and flags.
+"""Merges the defaults, configuration file, environment variables and flags.
 
 Later sources take precedence. Restate's keys are also accepted, but perdure's keys override them
-within the same source. Each value records its source, so that errors can report the key, where it
-was set and what is allowed. All I/O is left to ``loader``.
+within the same source. Each value records its source, so that an error can show where to fix the
+setting, along with the key and the allowed values. The ``loader`` module does all I/O.
 """
 
 import re
@@ -90,7 +90,7 @@ class ResolvedConfig(msgspec.Struct, frozen=True):
     given: frozenset[str] = frozenset()
 
     def rows(self) -> Iterator[tuple[Setting, object, ValueSource]]:
-        """Yields every setting with its value and source, in the order of ``settings()``."""
+        """Yields every setting with its value and source, in definition order."""
         for setting in SETTINGS.values():
             value: object = self.config
             for name in setting.field_path:
@@ -123,10 +123,10 @@ class _Layers(msgspec.Struct):
 
     @contextmanager
     def applying(self, path: KeyPath) -> Iterator[None]:
-        """Handles ``InvalidConfiguration`` errors from a block that applies one setting.
+        """Skips an invalid setting in lenient mode.
 
-        In lenient mode, the error becomes a notice if the setting is safe to ignore. Otherwise, it
-        propagates.
+        An ``InvalidConfiguration`` error from the ``with`` block is then recorded as a notice. The
+        error still propagates if lenient mode is off, or if the setting is unsafe to ignore.
         """
         try:
             yield
@@ -399,9 +399,9 @@ def build_config(values: Mapping[KeyPath, object]) -> Config:
 def read_variable(text: str) -> object:
     """Parses the value of an environment variable.
 
-    A value enclosed in quotes, brackets or braces is parsed as TOML, because Restate's server does
-    the same and ``docker run --env-file`` doesn't strip quotes. Anything that isn't valid TOML,
-    such as the address ``[::1]``, remains a string.
+    A value enclosed in quotes, brackets or braces is parsed as TOML, as in Restate's server. This
+    also removes the quotes that ``docker run --env-file`` leaves in place. Anything that isn't
+    valid TOML, such as the address ``[::1]``, remains a string.
     """
     text = text.strip()
     if text[:1] + text[-1:] in _TOML_ENDS:

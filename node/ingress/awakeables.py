@@ -1,4 +1,4 @@
-"""Converts a client's request to resolve or reject an awakeable into a ``Signal`` command."""
+"""Builds the ``Signal`` commands that resolve or reject awakeables for clients."""
 
 from codecs import BOM_UTF8
 
@@ -20,11 +20,11 @@ _NO_JSON = (
 
 
 def read_value(body: bytes, content_type: str) -> bytes:
-    """Validates the body of a request to resolve an awakeable, and returns the value to store.
+    """Validates and returns the value that a client sent for an awakeable.
 
-    An awakeable can be resolved only once, so a malformed value would make the handler fail on
-    every retry. Only the handler knows the expected format, but we can at least reject invalid
-    JSON.
+    An awakeable can be resolved only once. A malformed value could never be corrected, and would
+    make the handler fail on every retry. Only JSON syntax is checked, because the server doesn't
+    know what format the handler expects.
 
     Raises:
         BadRequest: The content type is JSON, but the body isn't valid JSON.

@@ -71,9 +71,10 @@ def parse_inputs(exchange: Exchange) -> list[Input]:
 
 
 class _SingleSend(Exchange):
-    """A synthetic request for one input of a bulk send, with no connection behind it.
+    """A synthetic HTTP request that represents one input of a bulk send.
 
-    Requests with the same ``shape`` differ only in their bodies and idempotency keys.
+    The request has no connection. If two requests have the same ``shape`` attribute, they differ
+    only in their bodies and idempotency keys.
     """
 
     __slots__ = ("index", "key", "shape")
@@ -94,7 +95,7 @@ class _SingleSend(Exchange):
 
 
 class PendingBulkSend(Pending):
-    """A bulk send that is waiting for the responses to all of its inputs."""
+    """A bulk send that stays pending until every input has a response."""
 
     __slots__ = ("_bodies", "_remaining", "_template", "_trace", "_unavailable")
 
@@ -142,9 +143,10 @@ class PendingBulkSend(Pending):
     ) -> Invoke:
         """Builds the ``Invoke`` command for one input of the bulk send.
 
-        This is a faster equivalent of ``invoke_request.make_invoke``: it copies an earlier input's
-        command and replaces only the ID, idempotency key and body. The shortcut isn't used for
-        workflows, or if labels, a unique key or a batching group may depend on the input.
+        This is a faster equivalent of ``invoke_request.make_invoke``. It copies an earlier command
+        and replaces only the ID, idempotency key and body. Commands for workflows are always built
+        from scratch. So are commands whose labels, unique key or batching group may depend on the
+        input.
         """
         assert isinstance(request, _SingleSend)
         key = request.key
@@ -162,7 +164,7 @@ class PendingBulkSend(Pending):
         return command
 
     def track(self, kind: type[P], exchange: Exchange, service: str, kind_name: str) -> P:
-        """Creates a pending request for one input. Its response is collected by this bulk send."""
+        """Creates a pending request for one input. This bulk send collects the response."""
         return kind(self, exchange, self.started, service, kind_name)
 
     def wait(
@@ -171,7 +173,7 @@ class PendingBulkSend(Pending):
         raise AssertionError("a send doesn't wait for a result")
 
     def on_closed(self, pending: Pending, response: Response | None, is_invocation: bool) -> None:
-        """Records the response to one input, and responds to the client after the last one."""
+        """Records one input's response. The client is answered once all inputs have one."""
         assert response is not None and isinstance(pending.exchange, _SingleSend)
         self.has_options |= pending.has_options
         self.has_automatic_key |= pending.has_automatic_key

@@ -81,9 +81,10 @@ class InvocationChanges:
         self._gateway.look_up(change.id, on_found)
 
     def _check_caller(self, caller: Caller, permission: Permission) -> None:
-        """Raises ``RightMissing`` unless the caller has the permission for at least one target.
+        """Rejects a caller who may not make this change to any invocation.
 
-        Anonymous callers are also barred from cancelling if the port is open to other machines.
+        Raises ``RightMissing`` if the caller lacks ``permission`` entirely. An anonymous caller
+        gets the same error for cancelling through a port that is open to other machines.
         """
         is_exposed = not (self._gate.is_local or self._gate.is_closed)
         if caller is ANONYMOUS and is_exposed and permission is Permission.ACT:
@@ -131,8 +132,8 @@ def find_rejection(
 ) -> PerdureError | None:
     """Returns the error for a cancel or signal request, or None if the request can proceed.
 
-    ``invocation`` is the result of looking up the target. It must exist, be unfinished, and be
-    covered by the caller's permissions.
+    The target invocation must exist, be unfinished, and be covered by the caller's permissions.
+    ``invocation`` is the result of the lookup. A lookup error is returned unchanged.
     """
     if isinstance(invocation, PerdureError):
         return invocation

@@ -30,7 +30,10 @@ class RequestOwner(Protocol):
     def wait(
         self, invocation: InvocationId, callback: Callable[[Result | PerdureError], None]
     ) -> Callable[[], None]:
-        """Registers a callback for the invocation's result, and returns a cancel function."""
+        """Registers a callback for the invocation's result.
+
+        Returns a function that unregisters the callback.
+        """
         ...
 
     def on_closed(self, pending: "Pending", response: Response | None, is_invocation: bool) -> None:
@@ -87,7 +90,7 @@ class Pending:
         self._close(response, is_invocation)
 
     def reject(self, error: PerdureError) -> None:
-        """Responds with an error raised by the server, as opposed to a failure of the handler."""
+        """Responds with an error that comes from the server rather than the handler."""
         id_text = format_invocation_id(self.id) if self.id is not None else None
         self._close(responses.rejection(error, id_text), False)
 
@@ -105,12 +108,12 @@ class Pending:
         )
 
     def reject_not_running(self) -> None:
-        """Responds with ``NotFound``, because the target reusable workflow isn't running."""
+        """Responds with ``NotFound`` to a call whose reusable workflow isn't running."""
         self.id = None
         self.reject(NotFound(NOT_RUNNING.message))
 
     def on_disconnect(self) -> None:
-        """Stops waiting, because the client has disconnected."""
+        """Closes the request without a response. The invocation is unaffected."""
         self._close(None, False)
 
     def _close(self, response: Response | None, is_invocation: bool) -> None:
@@ -156,9 +159,10 @@ class PendingCall(Pending):
         self._rules = rules
 
     def on_applied(self, outcome: Outcome) -> None:
-        """Responds with the call's rejection or stored result, or starts waiting for the result.
+        """Answers the call if possible, and otherwise starts waiting for the result.
 
-        A result can already exist if an earlier request with the same key started the invocation.
+        A rejected call is answered immediately. So is a duplicate call whose invocation already has
+        a result.
         """
         if isinstance(outcome, Rejected):
             self.reject_to_queue(outcome)
@@ -179,7 +183,7 @@ class PendingCall(Pending):
         self._wait(self.on_result)
 
     def on_result(self, result: Result | PerdureError) -> None:
-        """Responds with the result, or with an error if this node can't obtain it."""
+        """Responds with the invocation's result, or with the error that ended the wait."""
         self._stop_waiting = None
         if isinstance(result, PerdureError):
             self.reject(result)
@@ -234,7 +238,7 @@ class PendingSignal(Pending):
 
 
 class PendingFetch(Pending):
-    """An attach, output, status or lookup request for an existing invocation."""
+    """A request for the result, status or ID of an existing invocation."""
 
     __slots__ = ("_rules_of_target",)
 
@@ -269,7 +273,7 @@ class PendingFetch(Pending):
         self._respond_result(rules, result, expires_at_ms)
 
     def on_result(self, result: Result | PerdureError) -> None:
-        """Responds with the result, or with an error if this node can't obtain it."""
+        """Responds with the invocation's result, or with the error that ended the wait."""
         self._stop_waiting = None
         if isinstance(result, PerdureError):
             self.reject(result)

@@ -99,7 +99,7 @@ def created(response: StreamResponse, location: str) -> Response:
 
 
 def written(reply: StreamResponse, request: Write) -> Response:
-    """Returns the response to an append, or to a request that closes a stream."""
+    """Returns the HTTP response for appending to a stream or closing it."""
     result, producer = StreamResult(reply.result), request.producer
     if result not in (StreamResult.DONE, StreamResult.DUPLICATE):
         response = rejected(reply)
@@ -149,7 +149,7 @@ def read(
     """Returns the response to a catch-up read, which doesn't wait for new data.
 
     ``known_tags`` is the ``If-None-Match`` header. ``is_tail`` is true if the client asked for the
-    current tail, which must not be cached.
+    current end of the stream. The end moves as data arrives, so such a response must not be cached.
     """
     if not response.is_done:
         return rejected(response)

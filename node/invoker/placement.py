@@ -1,8 +1,12 @@
-"""Chooses the worker for an attempt that has placement constraints.
+"""Chooses the worker for an attempt that can't run on just any worker.
 
-In order of precedence, an attempt goes to the worker that owns its running steps, to an isolated
-worker if the invocation is suspected of crashing workers, or to its host if it is sticky. Most
-sessions have no constraints, and never create a ``Placement``.
+The first matching rule applies:
+
+1. If a worker is still running the invocation's steps, the attempt goes to that worker.
+2. An invocation that is suspected of crashing workers (a suspect) gets an isolated worker.
+3. A sticky invocation, which is bound to one host, gets a worker on that host.
+
+Most sessions match none of these rules, and never create a ``Placement``.
 """
 
 from collections.abc import Callable
@@ -77,9 +81,10 @@ class PlacedSession(Session, Protocol):
 
 
 class Placement:
-    """Chooses the worker for each attempt of one session, and counts worker crashes during them.
+    """Chooses the worker for each attempt in an invocation session.
 
-    ``deaths`` is the crash history carried over from an earlier session, if any.
+    It also counts worker crashes, to detect whether the invocation is causing them. ``deaths`` is
+    the crash history from an earlier session, if any.
     """
 
     def __init__(
@@ -100,13 +105,17 @@ class Placement:
 
     @property
     def is_isolated(self) -> bool:
-        """True while the invocation has a worker to itself, to see whether it causes a crash."""
+        """True while the invocation runs alone in a worker, so that crashes can be attributed."""
         return self._permit is not None and self._permit.isolated is not None
 
     def start_attempt(
         self, row: Invoked, route: Route, version: int, is_admitted: bool, has_grant: bool
     ) -> None:
-        """Starts the session's next attempt on a suitable worker, or makes the session wait."""
+        """Starts the next attempt on a suitable worker.
+
+        The session waits if the attempt can't start yet. If the invocation turns out to have
+        crashed its last worker, a failure is reported instead.
+        """
         session, owners, is_remote = self._session, self._owners, route.origin.is_connected
         if (entry := owners.hold_back(session.id, row, is_remote, session.start)) is not None:
             session.wait = AwaitingSteps(entry)
@@ -131,10 +140,10 @@ class Placement:
         session.start_within_limits(row, route, version, step_report, is_admitted, has_grant)
 
     def bind_host(self, route: Route, worker: str) -> bool:
-        """Binds a sticky invocation to the host of ``worker``, which will run its first attempt.
+        """Binds a sticky invocation to the host that runs ``worker``.
 
-        Returns False if the binding can't be proposed now. The attempt can start before the binding
-        is committed, because the attempt's effects come after it in the log.
+        Returns False if the binding can't be proposed now. The first attempt needn't wait for the
+        commit, because the log orders the binding before the attempt's effects.
         """
         if self._unrecorded_host:
             return True
@@ -148,7 +157,11 @@ class Placement:
         return True
 
     def on_effects(self, effects: list[Effect]) -> None:
-        """Stops suspecting the invocation of crashing workers if ``effects`` complete a step."""
+        """Clears the invocation's crash history once a step completes.
+
+        The invocation is then no longer suspected of crashing workers, and gives up its
+        ``RunPermit``.
+        """
         if self._deaths is not None and any(isinstance(each, CompleteRun) for each in effects):
             self._deaths = None
             self._release_permit()
@@ -163,7 +176,7 @@ class Placement:
             self._permit.isolated.is_reusable = end in (AttemptEnd.COMPLETED, AttemptEnd.SUSPENDED)
 
     def on_retry(self) -> None:
-        """Releases the ``RunPermit``, so that a suspect must queue again before it is retried."""
+        """Ends a crash suspect's turn to run, so that the retry has to queue again."""
         self._permit = None
 
     def on_session_end(self) -> None:
@@ -172,7 +185,7 @@ class Placement:
             self._owners.workers.suspects.remember(self._session.id, self._deaths)
 
     def _start_on_worker(self, row: Invoked, worker: Worker, step_report: bytes) -> bool:
-        """Opens an attempt on a specific worker. Returns False if its deployment is gone."""
+        """Starts an attempt on ``worker``. Returns False if the worker's deployment is gone."""
         route = route_to_worker(self._session.ports.catalogue(), row, worker)
         if route is not None:
             self._session.open_attempt(row, *route, step_report, worker.id)
@@ -181,9 +194,10 @@ class Placement:
     def _start_on_host(
         self, row: Invoked, preferred: Route, step_report: bytes, is_admitted: bool, has_grant: bool
     ) -> None:
-        """Starts a sticky invocation's attempt on its host, or on any host if it has none yet.
+        """Starts an attempt on the host that a sticky invocation is bound to.
 
-        If no compatible worker is available there, the session waits for one.
+        An unbound invocation can use any host. If no compatible worker is available, the session
+        waits for one.
         """
         session, workers = self._session, self._owners.workers
         host = row.progress.host or self._unrecorded_host
@@ -202,11 +216,12 @@ class Placement:
         self._unrecorded_host = ""
 
     def _count_death(self, deaths: CrashHistory, row: Invoked) -> bool:
-        """Adds a crash to ``deaths`` if the worker that ran the last attempt has died.
+        """Adds a crash to ``deaths`` if the last attempt's worker has died.
 
-        If the crash identifies this invocation as the cause, the attempt is failed or the
-        invocation is paused. If an isolated worker's exit status isn't known yet, the session waits
-        for it. Returns True in these cases, and False if the next attempt may start.
+        Returns True if the next attempt must not start, which happens in two cases:
+
+        - The invocation is to blame. This method then fails the attempt or pauses the invocation.
+        - An isolated worker's exit status is still unknown. The session then waits for the status.
         """
         session, lost, isolated = self._session, deaths.lost, self._isolated
         if lost is None or not self._owners.workers.has_crashed(lost):
@@ -239,8 +254,8 @@ class Placement:
     def _fail_by_crash(self, deaths: CrashHistory, exit: IsolatedExit) -> None:
         """Fails an attempt whose isolated worker crashed.
 
-        Nothing else was running in that worker, so this invocation must be the cause. It is
-        retried, or paused if it has crashed too often.
+        Nothing else was running in that worker, so this invocation must be the cause. The
+        invocation is retried, or paused after too many crashes.
         """
         session = self._session
         step = exit.steps[0] if len(exit.steps) == 1 else None
@@ -275,8 +290,8 @@ class Placement:
     ) -> bool:
         """Isolates the next attempt if the invocation is suspected of crashing workers.
 
-        Returns True if the attempt was queued for a ``RunPermit`` or started on an isolated worker,
-        and False if the caller should place it as usual.
+        Returns True if the attempt has started on an isolated worker or is queued for its turn.
+        Returns False if the caller should choose a worker as usual.
         """
         session, workers = self._session, self._owners.workers
         host = row.progress.host  # empty unless the invocation is sticky
@@ -302,10 +317,10 @@ class Placement:
         self._permit, self._isolated = permit, permit.isolated
 
     def _is_using_permit(self) -> bool:
-        """Releases the ``RunPermit`` if it isn't needed, and returns whether it is still held.
+        """Returns whether this invocation is still using its turn to run as a crash suspect.
 
-        The permit isn't needed once the session has ended, or while the handler is idle. An idle
-        handler may be waiting for another suspect, which can't run without a permit.
+        The turn is given up first if the session has ended or the handler is idle. An idle handler
+        may be waiting for another suspect, so keeping the turn could block both.
         """
         attempt = self._session.attempt
         if self._has_ended or (attempt is not None and attempt.is_only_waiting):
@@ -313,10 +328,10 @@ class Placement:
         return self._permit is not None
 
     def _release_permit(self) -> None:
-        """Releases the invocation's ``RunPermit``, so that the next suspect can run.
+        """Ends this invocation's turn, so that the next crash suspect can run.
 
-        An attempt in an isolated worker is asked to suspend instead, and keeps the permit until it
-        ends.
+        If an attempt is running in an isolated worker, this only asks the attempt to suspend. The
+        turn then lasts until the attempt ends.
         """
         if not self.is_isolated or self._has_ended:
             self._permit = None

@@ -13,7 +13,10 @@ UNFINISHED_BYTES_SMALL = 64 * KIB
 
 
 class ReceiveBudget:
-    """Tracks the memory that each session has reserved for incomplete messages, oldest first."""
+    """Limits the memory that invocation sessions use for partially received messages.
+
+    Reservations are kept in order of age, because the oldest may exceed the budget.
+    """
 
     def __init__(self) -> None:
         self._reserved: dict[object, int] = {}
@@ -21,7 +24,7 @@ class ReceiveBudget:
 
     @property
     def has_capacity(self) -> bool:
-        """True if at least half the budget is free, so aborted attempts may be retried."""
+        """True if aborted attempts may be retried, which requires half the budget to be free."""
         return self._total <= UNFINISHED_BYTES_MAX // 2
 
     def reserve(self, session: object, size: int) -> bool:

@@ -58,10 +58,10 @@ def choose_route(
 def choose_former(
     catalogue: Catalogue, row: Invoked, has_capacity: Callable[[Route], bool]
 ) -> tuple[Route, int] | None:
-    """Returns a route and protocol version for an older deployment that has spare capacity.
+    """Chooses an older deployment to use while the latest one is busy.
 
-    This is the fallback when the latest deployment is busy. Returns None if no older one has
-    capacity, or if the invocation is already pinned.
+    Returns the route and protocol version. Returns None if no older deployment has spare capacity,
+    or if the invocation is already pinned.
     """
     if row.progress.pin is not None:
         return None
@@ -84,11 +84,11 @@ def route_to_worker(catalogue: Catalogue, row: Invoked, worker: Worker) -> tuple
 def routes_among(
     catalogue: Catalogue, row: Invoked, preferred: Route, deployments: Iterable[str]
 ) -> list[tuple[Route, int]]:
-    """Returns the routes to those ``deployments`` that run the same program as ``preferred``.
+    """Returns the routes that a sticky invocation can use on its host.
 
-    A sticky invocation needs these alternatives because it must use a deployment that its host
-    runs. Each item is a (route, protocol version) pair. ``preferred`` comes first if it is among
-    them, followed by the others from newest to oldest.
+    ``deployments`` lists the deployments on that host. Only those with the same program as
+    ``preferred`` qualify. Each item is a (route, protocol version) pair. ``preferred`` comes first
+    if the host runs it, followed by the others from newest to oldest.
     """
     target, pin, known = row.spec.target, row.progress.pin, catalogue.registry.deployments
     program = known[preferred.deployment_id].metadata.get(PROGRAM)

@@ -1,8 +1,8 @@
 """Reconstructs an invocation's timeline as phases and steps.
 
 The timeline is derived from the invocation's row, journal and events. Consecutive identical
-failures are stored as one event, so the repeats appear as backoff time unless the attempt history
-or the running session still has them.
+failures share one event, so the events don't show when the later attempts ran. Those attempts
+appear as backoff time, unless the attempt history or the running session has recorded their times.
 """
 
 from collections.abc import Iterable, Sequence
@@ -80,8 +80,8 @@ class InvocationTimeline(msgspec.Struct, frozen=True, kw_only=True):
 def phases_of(course: InvocationTimeline) -> list[Phase]:
     """Divides an invocation's lifetime into phases, in chronological order.
 
-    An attempt's phase includes any time that it spent waiting for a call or a sleep, for example.
-    Pass the result to ``with_waits`` to split those waits into their own phases.
+    Waits within an attempt, such as calls and sleeps, count as part of the attempt's phase. Pass
+    the result to ``with_waits`` to separate them.
     """
     row, spec = course.row, course.row.spec
     due_at_ms = max(spec.created_at_ms, spec.execute_at_ms)
@@ -111,9 +111,9 @@ def phases_of(course: InvocationTimeline) -> list[Phase]:
 def _with_recorded(
     phases: list[Phase], course: InvocationTimeline, attempt: EndedAttempt, until_ms: int
 ) -> list[Phase]:
-    """Returns ``phases``, corrected using the recorded start and end of ``attempt``.
+    """Returns ``phases``, corrected to match the recorded times of ``attempt``.
 
-    The phases between the start of ``attempt`` and the start of the next attempt are replaced.
+    The correction covers the attempt itself and the gap before the next attempt.
     """
     began_at_ms, ended_at_ms = attempt.started_at_ms, min(attempt.ended_at_ms, until_ms)
     is_latest = attempt is course.recorded_attempts[-1]
@@ -155,10 +155,10 @@ def _is_from_attempt(entry: Entry) -> bool:
 
 
 def _resumed_at_ms(course: InvocationTimeline, event: Event, latest_ms: int) -> int:
-    """Returns when an invocation resumed after an event, capped at ``latest_ms``.
+    """Estimates when an invocation resumed after ``event``.
 
-    A suspended invocation resumes when the awaited notification arrives. Otherwise, the next entry
-    written by an attempt marks the time.
+    The estimate is the time at which an attempt next wrote to the journal. For a suspended
+    invocation, the awaited notification counts too. The result is at most ``latest_ms``.
     """
     pending = event.awaiting
     for index in range(max(event.after_index + 1 - course.first, 0), len(course.entries)):
@@ -216,7 +216,7 @@ def _with_attempts(phases: list[Phase], course: InvocationTimeline) -> Iterable[
 
 
 def steps_of(entries: Sequence[Entry], until_ms: int) -> list[Step]:
-    """Returns the time span of each step and wait, by pairing journal entries with their results.
+    """Returns the time span of each step and wait in a journal.
 
     Operations that have no result yet are treated as ending at ``until_ms``.
     """
@@ -252,11 +252,13 @@ def steps_of(entries: Sequence[Entry], until_ms: int) -> list[Step]:
 
 
 def idle_waits(course: InvocationTimeline, is_waiting: bool) -> list[Step]:
-    """Returns the periods during which an attempt sat idle before it was suspended.
+    """Returns the idle period before each suspension of an invocation.
 
-    If ``is_waiting`` is true, the running attempt's current wait is included too. Each period
-    starts at the preceding journal entry. This covers waits that ``steps_of`` can't see: those for
-    a signal, or for a call that is older than the loaded entries.
+    Each period starts at the preceding journal entry. If ``is_waiting`` is true, the current wait
+    is included too.
+
+    These periods supplement ``steps_of``, which can't see a pending wait for a signal. Nor can that
+    function see a call that predates the loaded entries.
     """
     ends = [
         (event.after_index - course.first, event.appended_at_ms)
@@ -314,7 +316,7 @@ def with_waits(
 
 
 def _waits_of(steps: Iterable[Step]) -> list[tuple[int, int]]:
-    """Returns the intervals during which a wait was pending and no step was running."""
+    """Returns the intervals that the handler spent waiting with no step running."""
     marks: list[tuple[int, int, int]] = []  # (time, change in waits, change in running steps)
     for _, began_at_ms, ended_at_ms, is_wait in steps:
         wait, run = (1, 0) if is_wait else (0, 1)
@@ -332,8 +334,9 @@ def _waits_of(steps: Iterable[Step]) -> list[tuple[int, int]]:
 def _joined(phases: Iterable[Phase]) -> list[Phase]:
     """Merges adjacent phases of the same kind and drops empty ones.
 
-    Failures are never merged, and failures and interruptions are kept even if empty. Timestamps
-    from different sources may overlap by a few milliseconds, in which case the earlier phase wins.
+    Failed phases are never merged. Failed and interrupted phases are kept even if empty. Phases can
+    overlap by a few milliseconds, because their timestamps have different sources. The overlap is
+    assigned to the earlier phase.
     """
     joined: list[Phase] = []
     for kind, began_at_ms, ended_at_ms in phases:

@@ -19,21 +19,25 @@ class Part(Protocol):
 
 
 class LeaderTask(Part, Protocol):
-    """A leader component provided by another package. Each term gets a new instance."""
+    """A background task that another package runs on a partition's leader.
+
+    A new instance is created each time this node becomes the leader.
+    """
 
     def act(self, action: Action) -> None:
-        """Carries out a side effect of an applied record.
+        """Performs an action that results from applying a log record.
 
-        Every task receives all the actions that ``Leader`` doesn't handle itself, and must ignore
-        those that it doesn't recognize.
+        If ``Leader`` doesn't handle an action itself, every task receives the action. Tasks must
+        therefore ignore actions that they don't recognize.
         """
         ...
 
 
 class Duties:
-    """Starts and stops a leader's ``LeaderTask`` objects as a group, and forwards actions to them.
+    """Manages a leader's background tasks as a group.
 
-    ``make`` is called at the start of each term to create a fresh set of tasks.
+    Each time this node becomes the leader, the ``make`` attribute is called to create new tasks.
+    The tasks start and stop together, and each receives every action.
     """
 
     def __init__(self) -> None:

@@ -1,8 +1,8 @@
-"""Defers the response to a call until a shared pool has admitted or rejected it.
+"""Defers the responses to calls that are awaiting admission to a shared pool.
 
-A shared pool rejects calls when its queue is full, but the invocation already exists by then. All
-clients that share the invocation therefore wait for the pool's decision, so that none of them is
-told that a call was accepted when it may still be rejected.
+A pool with a full queue rejects a call only after the invocation has been created. Responding at
+creation could therefore report success for a call that is later rejected. To prevent this, all
+clients of the invocation wait for the pool's decision.
 """
 
 from collections.abc import Callable
@@ -20,9 +20,10 @@ Waiter = Callable[[Result | PerdureError], None]
 
 
 class UndecidedCalls:
-    """Holds back the responses to calls that a shared pool has yet to admit or reject.
+    """The calls that are awaiting admission to a shared pool.
 
-    Each waiting client is answered exactly once, by ``decide``, ``end`` or ``stop``.
+    Their responses are held back. Each client is answered exactly once, by ``decide``, ``end`` or
+    ``stop``.
     """
 
     def __init__(self, store: PartitionStore) -> None:
@@ -30,7 +31,10 @@ class UndecidedCalls:
         self._held: dict[InvocationId, list[tuple[Outcome, OnApplied, OnLost | None]]] = {}
 
     def hold(self, id: InvocationId, on_applied: OnApplied, on_lost: OnLost | None) -> OnApplied:
-        """Wraps ``on_applied`` so that it isn't called until the pool has decided."""
+        """Returns a wrapper that defers ``on_applied`` while the call is awaiting admission.
+
+        If the leader stops during the wait, ``on_lost`` is called instead.
+        """
 
         def applied(outcome: Outcome) -> None:
             invocation = _joined(outcome) or id
@@ -43,14 +47,17 @@ class UndecidedCalls:
         return applied
 
     def decide(self, id: InvocationId, rejection: Rejected | None) -> None:
-        """Responds to an invocation's clients after the pool has admitted or rejected it."""
+        """Reports the pool's decision to an invocation's waiting clients.
+
+        ``rejection`` is None if the invocation was admitted.
+        """
         for outcome, on_applied, _ in self._held.pop(id, ()):
             on_applied(outcome if rejection is None else rejection)
 
     def end(self, id: InvocationId, result: Result) -> None:
-        """Responds to the waiting clients of an invocation that ended before the pool decided.
+        """Sends ``result`` to the clients if an invocation ends while awaiting admission.
 
-        This happens when the invocation is cancelled or killed. The clients receive ``result``.
+        This happens when the invocation is cancelled or killed.
         """
         for outcome, on_applied, _ in self._held.pop(id, ()):
             on_applied(Existing(0, result, 0, _is_repeat(outcome), _joined(outcome)))
@@ -70,5 +77,5 @@ def _joined(outcome: Outcome) -> InvocationId | None:
 
 
 def _is_repeat(outcome: Outcome) -> bool:
-    """Returns the value for ``Existing.is_repeat``: whether this request created the invocation."""
+    """Returns whether the invocation was created by this request, or an earlier try of it."""
     return not isinstance(outcome, Existing) or outcome.is_repeat

@@ -1,6 +1,6 @@
-"""Errors for callers of invocations that are paused until their code is fixed.
+"""Tells callers when an invocation is paused and needs a code fix.
 
-The reason for a pause is stored in the invocation's last event, so it survives a change of leader.
+The reason for a pause survives a change of leader, because the invocation's last event records it.
 """
 
 from perdure.core.errors import InvocationPaused
@@ -31,7 +31,7 @@ def check_waiting(store: PartitionStore, invocation: InvocationId) -> None:
 
 
 def explain(invocation: InvocationId) -> InvocationPaused:
-    """Builds the error for callers of an invocation that is paused until its code is fixed.
+    """Builds the error that callers get when a paused invocation needs a code fix.
 
     The underlying failure is left out, because the caller may be untrusted.
     """

@@ -75,7 +75,7 @@ class Callee(msgspec.Struct, frozen=True):
 
 
 class Resolver(Protocol):
-    """Looks up the target when one handler calls another, and assigns the new invocation's ID."""
+    """Determines the target and invocation ID for calls between handlers."""
 
     def resolve(self, callee: Callee) -> CallInfo:
         """Looks up the callee, generates an invocation ID, and resolves the call's options.
@@ -286,10 +286,11 @@ def new_invocation_id(
 ) -> InvocationId:
     """Generates the ID of a new invocation.
 
-    The ID is derived from the workflow key (unless the workflow is reusable) or the idempotency
-    key, and is random otherwise. All IDs in a scope share the scope's partition key. If the
-    invocation can run on any partition, ``choose_partition_key`` is called with the service name
-    and a random bucket.
+    For the main handler of a non-reusable workflow, the ID is derived from the workflow key. Other
+    IDs are derived from the idempotency key, or are random if the call has none.
+
+    All IDs in a scope share one partition key. A call without a scope or any key can run on any
+    partition. ``choose_partition_key`` then decides, given the service name and a random number.
     """
     scope = flow.scope if flow is not None else None
     if target.kind == HandlerKind.WORKFLOW_RUN:

@@ -94,11 +94,11 @@ class Template:
 
         The key is normally ``(rendered_text,)``, for compatibility with stored keys. But the text
         can be ambiguous: ``{input:/a}/{input:/b}`` renders as ``x/y/z`` for both ``("x/y", "z")``
-        and ``("x", "y/z")``. If a value contains the separator that follows it, the length of each
-        part is therefore appended. Callers must add the call's target and scope themselves.
+        and ``("x", "y/z")``. In such cases, the key also includes the length of each part. Callers
+        must add the call's target and scope themselves.
 
-        A placeholder without a value is rendered as ``missing``. If there is such a placeholder and
-        ``missing`` is None, the result is None.
+        The ``missing`` argument stands in for absent values. Returns None if a value is absent and
+        ``missing`` is None.
         """
         texts: list[str] = []
         for text in self._resolve(values):
@@ -123,9 +123,10 @@ class Template:
         return texts
 
     def _is_ambiguous(self, texts: list[str]) -> bool:
-        """Returns whether any placeholder's value contains or overlaps the separator after it.
+        """Returns whether the boundaries between values are unclear in the rendered text.
 
-        For example, this is true of ``x/y`` as the first value in ``{input:/a}/{input:/b}``.
+        This happens when a value contains or overlaps the next separator. An example is ``x/y`` as
+        the first value in ``{input:/a}/{input:/b}``.
         """
         variable = [at for at in range(1, len(texts), 2) if self._parts[at] not in _NAMES]
         for start, end in pairwise(variable):

@@ -72,7 +72,10 @@ class Ruleset(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
 
 def with_rows(ruleset: Ruleset, version: int, rows: dict[str, RuleRow]) -> Ruleset:
-    """Rebuilds a ruleset from a partition's rows, preserving the signing key."""
+    """Returns a copy of ``ruleset`` with its rules replaced by a partition's ``rows``.
+
+    The signing key is kept, because partitions don't store it.
+    """
     return msgspec.structs.replace(
         ruleset,
         version=version,

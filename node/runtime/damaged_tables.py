@@ -1,7 +1,8 @@
-"""Quarantines a replica's damaged table file, so that the partition can be copied again.
+"""Quarantines a replica's damaged table file, so that a fresh copy can replace it.
 
-The file is retained for inspection, and in case it is the last copy. Only the latest damaged file
-of each partition is kept, until an operator or an erasure deletes it.
+The damaged file is retained for inspection, and in case no other copy exists. Each partition keeps
+only its latest damaged file. The file remains until an operator deletes it or data is erased from
+the partition.
 """
 
 from perdure.core.structured_logging import logger

@@ -48,11 +48,14 @@ async def prepare_hooks(
 
 
 class HookRepair:
-    """Repairs hooks whose stored target is outdated because their handler has changed.
+    """Repairs hooks that have become outdated because their handler changed.
 
-    Such a hook is switched to forwarding its events through a built-in handler. ``prepare_hooks``
-    normally does this in advance. This class covers the remaining cases: a changed retention, a
-    hook created during a registration, and a hook stored by an older release.
+    A repaired hook forwards its events through a built-in handler. ``prepare_hooks`` normally makes
+    this switch before registration. This class covers the remaining cases:
+
+    - The handler's retention has changed.
+    - The hook was created during a registration.
+    - An older release stored the hook.
     """
 
     def __init__(
@@ -71,7 +74,7 @@ class HookRepair:
         self._is_repairing = False
 
     def start(self) -> None:
-        """Subscribes to changes to the registry and the rules.
+        """Starts checking for outdated hooks whenever the registry or the rules change.
 
         Call this after loading the rules and before loading the registry.
         """

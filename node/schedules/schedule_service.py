@@ -1,7 +1,8 @@
 """The built-in ``perdure.Schedules`` service, which lets handlers in any SDK manage schedules.
 
-Each call is recorded in the caller's journal, so a replay doesn't repeat it. The service is keyed
-by schedule name, so the calls for one schedule run sequentially on its partition's leader.
+Calls are recorded in the caller's journal, so a replay doesn't repeat them. The service is keyed by
+schedule name. Calls for the same schedule therefore run one at a time, on the node that leads the
+schedule's partition.
 """
 
 from collections.abc import Awaitable, Callable
@@ -59,13 +60,16 @@ Verb = Callable[[ScheduleChanges, Call], Awaitable[object]]
 
 
 class Plan(msgspec.Struct):
-    """The result of ``put``: the next run time without jitter, or None if no run is planned."""
+    """The result of the ``put`` handler.
+
+    ``next_at`` is the time of the next run before jitter, or None if no run is planned.
+    """
 
     next_at: str | None
 
 
 class Description(msgspec.Struct):
-    """The result of ``describe``."""
+    """A schedule's definition and current status, as returned by the ``describe`` handler."""
 
     definition: ScheduleFields
     status: Status
@@ -73,14 +77,14 @@ class Description(msgspec.Struct):
 
 
 class TriggerInput(msgspec.Struct, forbid_unknown_fields=True):
-    """The input of ``trigger``."""
+    """The options that the ``trigger`` handler accepts for an immediate run."""
 
     # Overrides the schedule's overlap policy for this run.
     overlap: OverlapName | None = None
 
 
 class TriggeredRun(msgspec.Struct, omit_defaults=True):
-    """The run that ``trigger`` has started, queued or skipped."""
+    """The result of the ``trigger`` handler: whether the run was started, queued or skipped."""
 
     status: RunStatusName
     invocation_id: str | None = None
@@ -134,9 +138,10 @@ class ScheduleService:
         await changes.propose(call.key, PauseSchedule(call.key, is_paused, reason))
 
     async def _trigger(self, changes: ScheduleChanges, call: Call) -> TriggeredRun:
-        """Requests a run now, which the overlap policy may start, queue or skip.
+        """Requests an immediate run of a schedule.
 
-        The run's ID is derived from the call, so a retry doesn't start a second run.
+        The overlap policy decides whether to start, queue or skip the run. The run's ID is derived
+        from the call, so a retry finds the same run instead of starting another.
         """
         name, options = call.key, _decode(call, TriggerInput) if call.input else TriggerInput()
         row, store = changes.find(name), changes.gateway.store(key_partition_key(name))
@@ -185,7 +190,10 @@ def _check_call(gateway: Gateway, call: Call) -> None:
 
 
 def _with_uuid(run: Invoke, uuid: int) -> Invoke:
-    """Replaces the UUID in a run's invocation ID, unless a workflow key determines the ID."""
+    """Returns ``run`` with ``uuid`` in its invocation ID.
+
+    A workflow run is returned unchanged, because the workflow key determines its ID.
+    """
     if run.target.kind == HandlerKind.WORKFLOW_RUN:
         return run
     return msgspec.structs.replace(run, id=make_invocation_id(partition_key_of(run.id), uuid))
@@ -196,7 +204,7 @@ def _find(changes: ScheduleChanges, name: str) -> Schedule | None:
 
 
 def _decode(call: Call, type: type[T]) -> T:
-    """Decodes a call's JSON input."""
+    """Decodes a call's JSON input, raising ``BadRequest`` if the input is invalid."""
     try:
         return msgspec.json.decode(call.input, type=type)
     except msgspec.DecodeError as error:

@@ -27,9 +27,10 @@ INDEX = "the destination's index"
 
 
 def reencrypt_documents(store: ObjectStore) -> int:
-    """Re-encrypts every document that uses an older key, across all generations.
+    """Re-encrypts the snapshot destination's JSON documents with the current key.
 
-    Returns the number of documents that were re-encrypted.
+    All generation folders are included. Documents are skipped if they are damaged or already use
+    the current key. Returns the number that were re-encrypted.
     """
     destination = store.destination if isinstance(store, OwnGeneration) else store
     if not isinstance(destination, SealedStore) or len(destination.key_ids) < 2:
@@ -43,9 +44,10 @@ def reencrypt_documents(store: ObjectStore) -> int:
 
 
 def find_needed_keys(destination: SealedStore) -> dict[str, list[str]]:
-    """Maps the ID of each encryption key in use to the sets and snapshots that need the key.
+    """Finds the encryption keys that are still needed to read the destination.
 
-    The result includes keys that this node doesn't have.
+    The result maps each key ID to descriptions of the data that uses the key, such as snapshot
+    sets. Keys are included even if this node doesn't have them.
     """
     needed: dict[str, dict[str, None]] = {}
     for position, generation in enumerate(_generations(destination)):
@@ -56,9 +58,10 @@ def find_needed_keys(destination: SealedStore) -> dict[str, list[str]]:
 
 
 def _objects_in_use(store: SealedStore, *, is_newest: bool) -> Iterator[tuple[str, str]]:
-    """Yields the object key of each document and manifest, and a description of what needs it.
+    """Yields the documents and manifests that must stay readable.
 
-    Data objects are skipped, because they always share their manifest's encryption key.
+    Each item pairs the object's path with a description for operators, such as ``set NAME``. Data
+    objects are skipped, because they always share their manifest's encryption key.
     """
     in_sets = set[str]()
     for key in _document_keys(store):

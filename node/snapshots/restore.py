@@ -1,8 +1,11 @@
 """Restores a single node's data directory from a snapshot set.
 
-The result is a new cluster with the old state, whose log starts after the snapshots. It gets a new
-fingerprint, so it can't be confused with any nodes of the old cluster that are still running. A
-restore never writes to the destination. The node takes it over later (see ``takeover.py``).
+The result is a new cluster with the old state. Each log starts right after its partition's
+snapshot. The cluster gets a new fingerprint, which distinguishes it from any old nodes that are
+still running.
+
+A restore only reads from the snapshot destination. The restored node takes over the destination
+later (see ``takeover.py``).
 """
 
 import asyncio
@@ -73,9 +76,10 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Backup(msgspec.Struct, frozen=True):
-    """A snapshot set to restore from, together with its location in the destination.
+    """A snapshot set to restore, and the place where it is stored.
 
-    ``store`` is rooted at the folder of the generation that contains the set.
+    A destination has one folder per ``Generation``. ``store`` is rooted at the folder that contains
+    the set.
     """
 
     store: ObjectStore
@@ -84,7 +88,9 @@ class Backup(msgspec.Struct, frozen=True):
 
 
 def find_backup(destination: ObjectStore, name: str | None) -> Backup:
-    """Finds a set by name in any generation, or the newest set if ``name`` is None.
+    """Finds the snapshot set called ``name``, or the newest set if ``name`` is None.
+
+    The search covers all of the destination's generation folders.
 
     Raises:
         SnapshotNotFound: There is no such set.
@@ -108,7 +114,7 @@ def find_backup(destination: ObjectStore, name: str | None) -> Backup:
 
 
 def find_set(destination: ObjectStore, name: str | None) -> SnapshotSet:
-    """Like ``find_backup``, but returns only the set's document."""
+    """Like ``find_backup``, but returns the snapshot set without its location."""
     return find_backup(destination, name).document
 
 

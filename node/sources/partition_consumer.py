@@ -1,9 +1,8 @@
-"""The consumer loop that turns a source partition's records into handler calls.
+"""The consumer loop that turns records from Kafka or an outbox into handler calls.
 
-It runs on a partition's leader, and proposes each batch of calls to the log. Reading is pipelined:
-the next batch is fetched while the previous one is being committed. A proposal takes effect only if
-the batch starts at the stored read position. Otherwise, the consumer starts over from the stored
-position.
+The loop runs on a partition's leader, and proposes each batch of calls to the log. The next batch
+is fetched while the previous one is being committed. A proposal takes effect only if the batch
+starts at the stored read position. Otherwise, the consumer starts over from that position.
 """
 
 import asyncio
@@ -59,7 +58,7 @@ Exactly one callback runs later: the first if the command is applied, or the sec
 
 
 class ReadingPorts(msgspec.Struct, frozen=True):
-    """The dependencies that a consumer needs from its node and its partition's leader."""
+    """The dependencies of a ``PartitionConsumer``, supplied by the node and the leader."""
 
     store: PartitionStore
     propose: Propose
@@ -76,7 +75,7 @@ class _Moved(Exception):
 class PartitionConsumer:
     """Reads a Kafka partition or an outbox, and calls the subscribed handler for each record.
 
-    A consumer serves a single version of the subscription, and is replaced when that changes.
+    Whenever the subscription changes, a new consumer replaces this one.
     """
 
     def __init__(
@@ -139,7 +138,10 @@ class PartitionConsumer:
             await asyncio.sleep(backoff.next_delay_ms() / 1000)
 
     def notify_capacity(self) -> None:
-        """Wakes the consumer if it is waiting for capacity, or for its handler to be registered."""
+        """Makes a waiting consumer check again whether it can read more records.
+
+        The consumer may be waiting for invocations to finish, or for its handler to be registered.
+        """
         self._capacity_freed.set()
 
     def statistics(self) -> SourcePartitionStatistics:
@@ -198,9 +200,10 @@ class PartitionConsumer:
         return position
 
     async def _wait_for_capacity(self) -> tuple[Callee, int]:
-        """Waits until the handler is registered and pending invocations are below the limit.
+        """Waits until the consumer may read another batch.
 
-        Returns the handler and the number of records that may be read.
+        The handler must be registered, and the number of unfinished invocations must be below the
+        limit. Returns the handler and the number of records that may be read.
         """
         while len(self._in_flight) >= SOURCE_BATCHES_IN_FLIGHT_MAX:
             await self._settle_first()
@@ -220,9 +223,10 @@ class PartitionConsumer:
             await self._capacity_freed.wait()
 
     async def _take(self, batch: SourceBatch, callee: Callee) -> None:
-        """Converts a batch of records to calls, and proposes them to the log.
+        """Converts a batch of records to calls, and proposes the calls to the log.
 
-        A record that can't be converted is either parked or stops the source partition.
+        Invalid records are parked if possible. Consumption stops if a record can't be parked, or if
+        too many have been.
         """
         calls: list[Invoke] = []
         parked: list[ParkedRecord] = []
@@ -263,10 +267,11 @@ class PartitionConsumer:
         return ""
 
     async def _stop_at(self, index: int, record: SourceRecord, reason: str) -> None:
-        """Handles a record that can't be converted to a call. Always raises ``_Moved``.
+        """Arranges for consumption to stop at a record that can't become a call.
 
-        If the record is the first in its batch, the source partition is stopped. Otherwise, the
-        batch is read again up to that record, so that the records before it are still delivered.
+        If the record is the first in its batch, the source partition is stopped now. Otherwise, the
+        next read is shortened so that the earlier records are still delivered. Either way, this
+        raises ``_Moved`` to restart from the stored position.
         """
         if index:
             self._count_max = index
@@ -293,7 +298,7 @@ class PartitionConsumer:
     # --- Proposals --------------------------------------------------------------------------------
 
     def _propose(self, command: Ingest, created_at_ms: int = 0) -> None:
-        """Proposes a command, and adds a future for its outcome to ``_in_flight``."""
+        """Proposes a command without waiting. The ``_in_flight`` queue tracks the outcome."""
         applied: asyncio.Future[Outcome | PerdureError] = asyncio.get_running_loop().create_future()
         sample_count = sum(call.sink is not None for call in command.calls)
 

@@ -1,8 +1,8 @@
-"""Appends the stream messages that a running handler sends over its attempt's connection.
+"""Appends a running handler's messages to its streams.
 
-A writer's first frame is handled like an ordinary write request, which finds or creates the stream
-and registers the writer. Later frames are logged as smaller ``Extension`` entries, which refer to
-the registered writer.
+The messages arrive in frames on the attempt's connection. A writer's first frame is handled like an
+ordinary write request: it finds or creates the stream, and registers the writer. Later frames can
+refer to that registration, so they are logged as smaller ``Extension`` entries.
 """
 
 from collections.abc import Callable
@@ -55,10 +55,10 @@ class AttemptWriters:
         self._writers: dict[int, _WriterState] = {}
 
     def publish(self, publication: Publication, on_stored: OnStored) -> None:
-        """Appends a batch of messages from a handler, and tells ``on_stored`` whether it succeeded.
+        """Appends a batch of messages from a handler.
 
-        An empty batch acts as a flush: ``on_stored`` is called once the writer's earlier batches
-        have completed.
+        ``on_stored`` receives whether the messages were stored. An empty batch acts as a flush:
+        ``on_stored`` is called once the writer's earlier batches have completed.
         """
         writer = publication.writer
         if writer is not None:
@@ -86,7 +86,7 @@ class AttemptWriters:
     def _introduce(
         self, state: "_WriterState", publication: Publication, count: int, on_stored: OnStored
     ) -> None:
-        """Registers a writer with its stream, and appends its first messages in this attempt."""
+        """Appends a writer's first batch in this attempt, which also registers the writer."""
         writer = state.writer
 
         def on_response(response: StreamResponse | PerdureError) -> None:
@@ -116,7 +116,7 @@ class AttemptWriters:
 
 
 class _WriterState:
-    """Tracks one stream writer's pending appends during an attempt, and whether any has failed."""
+    """Tracks a stream writer's pending and failed appends during one attempt."""
 
     def __init__(self, invocation: str, writer: Writer) -> None:
         self.writer = writer

@@ -1,7 +1,7 @@
 """Routes stream requests to partition leaders, and assembles the content of forks.
 
-A fork's inherited content stays in its source stream, which may belong to another partition.
-Reading a fork can therefore involve several leaders.
+A fork is a stream that inherits its beginning from another stream. The inherited content isn't
+copied, and may be in another partition. Reading a fork can therefore involve several leaders.
 """
 
 import asyncio
@@ -157,7 +157,7 @@ class StreamAccess:
         return (await self._query_leader(PartitionId(request.partition), request)).growth()
 
     def followers(self, partition: int) -> StreamFollowers:
-        """Returns the tracker for the subscriptions that follow a local partition's streams."""
+        """Returns the object that tracks stream subscriptions for a local partition."""
         return self._local[partition][1].followers
 
     def partition(self, name: str) -> PartitionId:
@@ -173,7 +173,7 @@ class StreamAccess:
         return self._count
 
     def submit(self, request: NamedRequest, respond: Respond) -> Cancel:
-        """Sends a request to the leader of the stream's partition, without waiting for the result.
+        """Sends a stream request to the responsible leader without waiting.
 
         ``respond`` is called with the response or error, possibly before this method returns.
         Returns a function that cancels a waiting read.
@@ -275,7 +275,7 @@ class StreamAccess:
         await cancel_and_wait(*self._tasks)
 
     async def _request(self, partition: PartitionId, request: Request) -> StreamResponse:
-        """Queries the leader, and fills in any content that a fork inherits."""
+        """Returns the leader's response, adding any inherited content for a forked stream."""
         response = await self._query_leader(partition, request)
         if response.part is not None and isinstance(request, Read):
             return await self._join(request, response)
@@ -306,10 +306,10 @@ class StreamAccess:
         )
 
     async def _join(self, request: Read, response: StreamResponse) -> StreamResponse:
-        """Completes a read from a fork by fetching inherited content from its source streams.
+        """Fetches the inherited content that is needed to answer a read of a forked stream.
 
-        The leader's ``response`` only says where that content is stored. Once the inherited content
-        is exhausted, the read continues with the fork's own content.
+        The leader's ``response`` only says which stream stores that content. Once the inherited
+        content is exhausted, the read continues with the fork's own content.
         """
         partition = partition_of(stream_partition_key(request.name), self._count)
         begin, rewound, capacity = response.begin, response.rewound, request.bytes_max

@@ -12,7 +12,7 @@ log = logger("traces")
 
 
 class Sink(Protocol):
-    """The destination for finished spans, implemented in ``otlp``."""
+    """The destination for finished spans. The ``otlp`` module has the implementation."""
 
     def emit(self, span: Span) -> None: ...
 

@@ -210,7 +210,7 @@ class Tracer:
             self._emit(span)
 
     def span_id(self) -> int:
-        """Returns a random span ID, for a span whose ID needn't be reproducible after a restart."""
+        """Returns a random span ID. Use it only if the ID needn't survive a restart."""
         return self._entropy.bits(64) or 1
 
     def now_ns(self) -> int:

@@ -1,7 +1,7 @@
 """Exposes a node's outgoing and incoming webhooks to the admin API and metrics.
 
-Incoming webhooks are implemented in ``node/ingress``, which depends on this package. The receiver
-is therefore described here by a protocol.
+Incoming webhooks are implemented in ``node/ingress``, which depends on this package. Importing the
+implementation would create a cycle, so ``Receiver`` is a protocol.
 """
 
 from collections import Counter

@@ -1,8 +1,10 @@
 """Registration of programs whose workers connect to the server.
 
-Each version of a program is a deployment with a synthetic address, which routes to its connected
-workers. The first program to register a service owns it, so another program can import the
-service's handlers to call them without taking it over.
+Each version of a program is a deployment with a synthetic address. Calls to that address go to the
+version's connected workers.
+
+A service belongs to the first program that registers it. Other programs can therefore import and
+call the handlers without becoming the owner.
 """
 
 import re
@@ -50,7 +52,7 @@ class Announcement(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Announced(msgspec.Struct, frozen=True):
-    """The response to a registration: the version's deployment and the services it may run."""
+    """The response that tells a worker its deployment ID and which services to run."""
 
     deployment: str
     services: tuple[str, ...]
@@ -61,10 +63,10 @@ class Announced(msgspec.Struct, frozen=True):
 
 
 def uri_of(announcement: Announcement, *variant: str) -> str:
-    """Returns the synthetic URL under which a version of a worker's program is registered.
+    """Returns the synthetic URL that identifies a program version in the registry.
 
-    Each version gets its own host name, because connections are pooled by host. ``variant``
-    distinguishes deployments with the same name and version.
+    Connections are pooled by host, so each version gets its own host name to keep the pools
+    separate. ``variant`` distinguishes deployments with the same name and version.
 
     Raises:
         BadRequest: The name or version is invalid.
@@ -110,15 +112,15 @@ def find_owners(
 def announce(
     registry: Registry, announcement: Announcement, claimant: Claimant, candidate: Candidate
 ) -> Registered:
-    """Registers a worker's program as a deployment, or finds the matching existing deployment.
+    """Registers a worker's program, reusing a matching deployment if one exists.
 
-    Services that belong to another program are left out. A deployment's services never change,
-    because any of its workers may receive any of its calls. A known name and version with different
-    services or options therefore becomes a separate deployment.
+    Services that belong to another program are left out. Any worker in a deployment may receive any
+    call, so all of them must have the same services and options. A worker that differs gets a
+    separate deployment, even if the program's name and version match.
 
     Raises:
         BadRequest: The program declares no services.
-        Conflict: All of its services have other owners.
+        Conflict: All of the program's services have other owners.
         ServiceTypeChanged: A service would change its type.
     """
     declared = {each.name: with_digest(each) for each in candidate.discovered.services}
@@ -165,7 +167,7 @@ def _has_declarations(known: Deployment, own: set[str], declared: dict[str, Serv
 def _rejoin(
     registry: Registry, known: Deployment, project: str, declared: dict[str, Service]
 ) -> Registered:
-    """Reuses a known deployment, backfilling the project and digests if they are missing."""
+    """Reuses a known deployment, filling in any missing project name or service digests."""
     metadata = {PROJECT: project, **known.metadata} if project else known.metadata
     services = {
         name: replace(service, digest=declared[name].digest)
@@ -187,8 +189,9 @@ def _identity(
 ) -> dict[str, str]:
     """Returns the metadata that records a new version's owner and project.
 
-    Both are inherited from the previous version. If there is none, or ``announcement.replaces`` is
-    set, the claimant becomes the owner. A project named in the announcement takes precedence.
+    Both are normally inherited from the previous version. A first version inherits nothing, and
+    neither does one that sets ``announcement.replaces``. ``claimant`` then becomes the owner. If
+    the announcement names a project, that project is always used.
     """
     identity = {OWNER: claimant.name}
     previous = next(iter(_latest(registry, own).values()), None)
