@@ -28,7 +28,7 @@ _running = set[CurrentStep]()
 
 
 class _RolledBack(BaseException):
-    """Raised in place of a ``once`` step's commit, to roll its transaction back."""
+    """Aborts the transaction of a ``once`` step just before the commit."""
 
 
 class _DiscardingWriter(StreamWriter):
@@ -44,11 +44,14 @@ class _DiscardingWriter(StreamWriter):
 
 
 def run_locally(invocation: Invocation, command: ReplayedCommand, context: Context) -> Any:
-    """Runs a step with its replayed arguments, and returns its result or raises its exception.
+    """Runs a step in this process with its replayed arguments.
 
-    The step gets the same idempotency key as in production, so an external service can tell that it
-    is a retry. The transaction of a ``once`` step is rolled back, because production would repeat
-    its writes. ``context`` holds the handler's context variables.
+    Returns the step's result, or raises its exception. ``context`` holds the handler's context
+    variables.
+
+    The idempotency key is the same as in production, so external services can recognize the retry.
+    A ``once`` step's transaction is rolled back. Otherwise the writes would be applied twice,
+    because production will still run the step.
     """
     start, current = invocation.start, CurrentStep()
     current.invocation_id, current.name = start.name, command.name
@@ -88,9 +91,9 @@ def _call(command: ReplayedCommand) -> Any:
     results: list[Any] = []
 
     def encode(result: Any) -> bytes:
-        """Serializes the step's result, and saves the original value in ``results``.
+        """Serializes the step's result, and saves the original in the enclosing ``results`` list.
 
-        As in production, this fails if the result doesn't match the step's return type.
+        As in production, serialization fails if the result doesn't match the step's return type.
         """
         assert step._codec is not None, "the step was called"
         content: bytes = step._codec.record(result)[0]

@@ -21,15 +21,19 @@ _EXACT = ("pattern", "format", "multipleOf")
 
 
 def find_narrowing(old: Schema, new: Schema) -> list[str]:
-    """Returns a message for each way in which the schema ``new`` is stricter than ``old``.
+    """Describes how the schema ``new`` is stricter than ``old``.
 
-    An example is ``"address.city is required"``. The list is empty if no breaking change was found.
+    Returns one message per breaking change, such as ``"address.city is required"``. The list is
+    empty if none was found.
     """
     return list(_Comparison(old, new).compare(old, new, "", 0))
 
 
 class _Comparison:
-    """Compares subschemas, resolving their references against the two root schemas."""
+    """Finds the breaking changes between two versions of a schema.
+
+    Both root schemas are kept, so that ``$ref`` pointers can be resolved at any depth.
+    """
 
     def __init__(self, old: Schema, new: Schema) -> None:
         self._old, self._new = old, new

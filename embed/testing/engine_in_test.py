@@ -58,9 +58,10 @@ _WAL_SIZES = WalSizes(first_file=MIB)  # small, because every start reads the un
 
 
 class EngineInTest:
-    """Runs the engine on its own event loop, skipping time whenever it is idle.
+    """Runs the engine in virtual time, on a dedicated event loop.
 
-    ``is_working`` returns whether a service is computing or waiting for I/O in real time.
+    The clock skips ahead whenever the engine is idle. The ``is_working`` callback returns True
+    while a service is computing or waiting for real I/O.
     """
 
     def __init__(self, is_working: Callable[[], bool]) -> None:
@@ -108,10 +109,10 @@ class EngineInTest:
         self.note_repeat(f"{handler} was called")
 
     def keeping_results(self, on_end: Callable[[Termination], None]) -> Callable[..., None]:
-        """Wraps ``on_end``, which the engine calls whenever an invocation finishes.
+        """Wraps ``on_end`` so that the test can read results after the engine discards them.
 
-        The wrapper saves results that the engine won't retain in ``unretained``, so that the test
-        can still read them.
+        The engine calls ``on_end`` whenever an invocation finishes. If the result won't be
+        retained, the wrapper first saves it in ``self.unretained``.
         """
 
         def keep(end: Termination) -> None:
@@ -138,7 +139,10 @@ class EngineInTest:
         await self._is_up.wait()
 
     def start_task(self, work: Coroutine[Any, Any, None]) -> None:
-        """Runs ``work`` in the background. If it fails during ``settle``, ``settle`` fails too."""
+        """Runs ``work`` in the background.
+
+        If ``work`` fails while the ``settle`` method is running, that method fails too.
+        """
         task = self.loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._on_task_done)
@@ -158,9 +162,10 @@ class EngineInTest:
     # --- Time -------------------------------------------------------------------------------------
 
     async def settle(self, is_done: Callable[[], bool], until_ms: int | None) -> None:
-        """Runs the engine, skipping time, until it is idle and ``is_done()`` returns True.
+        """Runs the engine in virtual time until ``is_done()`` returns True.
 
-        This also returns if no timers or retries remain, or the next is due after ``until_ms``.
+        The condition is checked only when the engine is idle. This method returns early if no
+        timers or retries remain, or if the next one is due after ``until_ms``.
         """
         self._is_done, self._until_ms, self._jumps = is_done, until_ms, 0
         self._repeats.clear()
@@ -169,9 +174,10 @@ class EngineInTest:
         await self._quiet
 
     async def pause(self, seconds: float) -> None:
-        """Sleeps for a step's retry delay, in a way that lets ``settle`` skip to its end.
+        """Waits out a step's retry delay in virtual time.
 
-        A plain ``asyncio.sleep`` wouldn't count as pending work.
+        Unlike a plain ``asyncio.sleep``, this delay counts as pending work. The ``settle`` method
+        therefore skips ahead to the retry instead of returning.
         """
         due_ms = self.clock.now_ms() + round(seconds * 1000)
         heapq.heappush(self._pauses, due_ms)
@@ -182,10 +188,11 @@ class EngineInTest:
             heapq.heapify(self._pauses)
 
     async def wait_for_other_events(self) -> None:
-        """Waits until ``settle`` has something other than pool timers to skip ahead to.
+        """Blocks while the clock is advancing only to fire pool timers.
 
-        A step that always fails calls this before it retries. In a rate-limited pool, each retry
-        may set a new timer, so ``settle`` would otherwise keep advancing the clock forever.
+        A step that always fails calls this before each retry. In a rate-limited pool, every retry
+        may set a new pool timer. Without this wait, the timers would never run out, and the
+        ``settle`` method would keep advancing the clock.
         """
         await self._has_other_events.wait()
 
@@ -209,9 +216,10 @@ class EngineInTest:
             self._quiet.set_exception(Stuck(reason))
 
     def shuffled(self, function: Callable[..., None], seed: int) -> Callable[..., None]:
-        """Wraps ``function`` so that calls to it are deferred, and then run in random order.
+        """Wraps ``function`` so that its calls run in random order.
 
-        One deferred call runs each time the engine is idle. ``seed`` determines the order.
+        Each call is deferred. Whenever the engine is idle, one deferred call runs. ``seed``
+        determines the order.
         """
         self._dice = random.Random(seed)
 
@@ -232,9 +240,10 @@ class EngineInTest:
         return set(find_outside_waits(self._node.node.partitions)) if self._node else set()
 
     def name_waits(self) -> str:
-        """Describes the outside input that handlers are waiting for, to complete an error message.
+        """Describes the external input that handlers are waiting for.
 
-        The result looks like ``" for signal paid"``, or is empty if there are no such waits.
+        The result is a fragment of an error message, such as ``" for signal paid"``. It is empty if
+        no handler is waiting for external input.
         """
         return name_outside_waits(self._node.node.partitions) if self._node else ""
 
@@ -242,9 +251,10 @@ class EngineInTest:
         return not self.find_waits() <= known
 
     async def read_ended_journals(self, known: set[RunId]) -> AsyncIterator[tuple[str, Recording]]:
-        """Yields an ``(invocation ID, journal)`` pair for each completed invocation.
+        """Yields an ``(invocation ID, journal)`` pair for each newly completed run.
 
-        Runs that are already in ``known`` are skipped. Other completed runs are added to it.
+        A run is new if it isn't in ``known`` yet, and is then added to that set. Nothing is yielded
+        for a run whose journal wasn't retained.
         """
         assert self._node is not None
         node = self._node.node
@@ -304,7 +314,10 @@ class EngineInTest:
 
 
 def _is_pool_due(partitions: Iterable[LocalPartition], at_ms: int) -> bool:
-    """Returns True if a pool timer, and no other kind of timer, is due by ``at_ms``."""
+    """Returns whether pool timers are the only timers due by ``at_ms``.
+
+    The result is False if no timer is due. Only each partition's two earliest timers are examined.
+    """
     stores = (local.processor.store for local in partitions)
     timers = (split_timer_key(key) for store in stores for key in store.timers.earliest(2))
     return {kind for due_ms, kind, *_ in timers if due_ms <= at_ms} == {TimerKind.POOLS_DUE}

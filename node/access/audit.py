@@ -1,8 +1,9 @@
 """The audit log's line format, hash chain and verification.
 
-Each line is a JSON object whose ``chain`` field is the SHA-256 digest of the previous line, so
-changing, removing or inserting a line breaks the chain. The last line has no successor to protect
-it, so its number and digest (the chain's *head*) are also published outside the log.
+Each line is a JSON object. Its ``chain`` field holds the SHA-256 digest of the previous line, so
+changing, removing or inserting a line breaks the chain. The last line lacks this protection,
+because no line follows it. Its number and digest (the chain's *head*) are therefore also published
+outside the log.
 """
 
 import re
@@ -81,7 +82,7 @@ class Head(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Sealed(msgspec.Struct, frozen=True):
-    """An encoded line, and the log's head once the line has been appended."""
+    """An encoded audit line, together with the new head of the hash chain."""
 
     line: bytes
     head: Head
@@ -124,10 +125,11 @@ def shown_forms(values: Sequence[str]) -> frozenset[str]:
 
 
 def redact(data: bytes, erased: frozenset[str]) -> bytes:
-    """Replaces the object keys and label values listed in ``erased`` with "(erased)" in a line.
+    """Returns a copy of an audit line with erased values masked.
 
-    A changed line keeps its original digest in ``was``, so that the hash chain still verifies.
-    Lines that contain none of the values, or can't be parsed, are returned unchanged.
+    ``erased`` lists the object keys and label values to replace with "(erased)". A changed line
+    keeps its original digest in the ``was`` field, so that the hash chain still verifies. The line
+    is returned unchanged if nothing matches or parsing fails.
     """
     try:
         line = msgspec.json.decode(data, type=Line)

@@ -1,9 +1,11 @@
 """A node's audit log, which records what callers do through the admin API.
 
-A request that changes something doesn't proceed until its audit line is synced to disk. Rejected
-requests and reads are logged in the background, with repeats coalesced. Shortly after each write,
-the last line's number and digest (the *head* of the hash chain) are published to the metadata store
-and the server log. This makes truncation detectable, even if it happens while the node is down.
+A request may change something only after its audit line is synced to disk. Reads and rejected
+requests are logged in the background, and repeats are coalesced.
+
+The last line's number and digest form the *head* of the hash chain. Shortly after each write, the
+head is published to the metadata store and the server log. A truncated audit log no longer contains
+the published head, so even truncation on a stopped node is detectable.
 """
 
 import asyncio
@@ -48,14 +50,17 @@ _DISCONNECTED = 499  # the status that proxies log when a client disconnects bef
 
 
 class AuditStatistics(msgspec.Struct, frozen=True):
-    """The number of audit lines written, and of events that failed to be written, since startup."""
+    """Counts of written audit lines and failed event writes since startup."""
 
     lines: int = 0
     failures: int = 0
 
 
 class AuditLog:
-    """Queues audit events and writes them in order on a thread, syncing once per batch."""
+    """Writes audit events to disk without blocking the event loop.
+
+    A background thread writes the queued events in order, and syncs once per batch.
+    """
 
     def __init__(
         self,
@@ -92,9 +97,9 @@ class AuditLog:
     # --- Recording ------------------------------------------------------------------------------
 
     async def begin(self, audited: AuditedRequest) -> int:
-        """Records that a request is about to make a change, and waits until the line is on disk.
+        """Durably records that a request is about to make a change.
 
-        Returns the line's sequence number, which must be passed to ``end``.
+        Returns the line's sequence number once the line is on disk. Pass that number to ``end``.
 
         Raises:
             AuditUnwritable: The line can't be written, so the change must not be made.
@@ -106,9 +111,10 @@ class AuditLog:
         return await written
 
     def end(self, audited: AuditedRequest, number: int, status: int | None) -> None:
-        """Records the HTTP status of the request for which ``begin`` returned ``number``.
+        """Records the outcome of a request.
 
-        ``status`` is None if the client disconnected before the response.
+        ``number`` is the sequence number that ``begin`` returned. ``status`` is the HTTP status, or
+        None if the client disconnected before the response.
         """
         outcome = _DISCONNECTED if status is None else status
         self._append(replace(self._event(audited), of=number, outcome=outcome))
@@ -136,7 +142,7 @@ class AuditLog:
             self._append(event)
 
     async def redact(self, values: Sequence[str]) -> int:
-        """Redacts the object keys and label values listed in ``values`` throughout the log.
+        """Redacts the given object keys and label values from the whole log.
 
         Returns the number of lines that were changed.
 
@@ -155,7 +161,7 @@ class AuditLog:
     # --- Reading --------------------------------------------------------------------------------
 
     async def run_reader(self, job: Callable[[], T]) -> T:
-        """Runs a blocking read of the audit files on a thread that isn't used for writes."""
+        """Runs a blocking read on a separate thread, so that audit writes aren't delayed."""
         return await run_in_executor(self._reader, job)
 
     @property
@@ -169,10 +175,11 @@ class AuditLog:
     # --- Publishing and closing -----------------------------------------------------------------
 
     async def run(self) -> None:
-        """Runs the log's background work until it is closed.
+        """Performs background maintenance until the log is closed.
 
-        This publishes the head of the hash chain after new lines, writes the counts of repeated
-        events and, after a failed write, checks whether the disk has recovered.
+        Each round writes the counts of repeated events, and publishes the head of the hash chain if
+        there are new lines. After a failed write, each round also checks whether the disk has
+        recovered.
         """
         while not self._is_closed:
             with suppress(TimeoutError):
@@ -268,9 +275,10 @@ class AuditLog:
 
 
 class HeadRegister:
-    """Keeps the head of a node's audit hash chain in the metadata store, under ``audit/<node>``.
+    """Stores the head of a node's audit log in the metadata store.
 
-    No other node writes to that key.
+    The head is the last line's number and digest. The key is ``audit/<node>``, which no other node
+    writes.
     """
 
     def __init__(self, metadata: MetadataStore, node: str) -> None:
@@ -278,7 +286,7 @@ class HeadRegister:
         self._key = f"audit/{node}"
 
     async def read(self) -> Head:
-        """Returns the most recently published head.
+        """Returns the most recently published head, or an empty ``Head`` if there is none.
 
         Raises:
             MetadataUnavailable: The register can't be read.

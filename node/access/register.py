@@ -1,9 +1,11 @@
-"""A cluster's authentication modes, API keys and identity rules, and functions to edit them.
+"""A cluster's access settings, and the functions that edit them.
 
-These settings are kept in the metadata store as a single value, the ``access`` register. Edits are
-pure functions that return a new value, so they can be retried after a compare-and-set conflict. An
-API key has one digest per valid secret, and therefore several during a rotation. Times are in
-milliseconds since the epoch.
+The settings cover authentication modes, API keys and the rules for identifying other callers. The
+metadata store holds them as a single value, the ``access`` register.
+
+Edits are pure functions, so they can be retried after a compare-and-set conflict. An API key has
+one digest per valid secret, and therefore several during a rotation. Times are in milliseconds
+since the epoch.
 """
 
 import re
@@ -28,7 +30,8 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]*", re.ASCII)
 class AuthMode(StrEnum):
     """Whether a port requires authentication (``closed``) or not (``open``).
 
-    With ``auto``, only an admin port that listens on a non-loopback address requires it.
+    With ``auto``, the admin port is closed if it listens on a non-loopback address. Other ports are
+    open.
     """
 
     AUTO = "auto"
@@ -48,7 +51,7 @@ class Port(StrEnum):
 
 
 class KeyDigest(msgspec.Struct, frozen=True, kw_only=True):
-    """An API key secret as it is stored: a SHA-256 digest and its metadata."""
+    """The stored form of an API key's secret: a SHA-256 digest plus metadata."""
 
     sha256: bytes
     # The secret's first characters, which help users recognize it.
@@ -140,12 +143,12 @@ def overlay(register: Access, file: Access) -> Access:
 
 
 def set_auth_mode(access: Access, port: Port, auth_mode: AuthMode) -> Access:
-    """Returns a copy with a port's authentication mode changed."""
+    """Returns a copy of ``access`` with a new authentication mode for ``port``."""
     return replace(access, **{port.value: auth_mode})
 
 
 def add_key(access: Access, name: str, key: ApiKey) -> Access:
-    """Returns a copy with a key added.
+    """Returns a copy of ``access`` that includes a new API key.
 
     Raises:
         BadRequest: The name is invalid.
@@ -204,7 +207,7 @@ def roll_key(access: Access, name: str, digest: KeyDigest, overlap_ms: int) -> A
 
 
 def remove_key(access: Access, name: str) -> Access:
-    """Returns a copy with a key removed.
+    """Returns a copy of ``access`` without the named API key.
 
     Raises:
         NotFound: There is no such key.

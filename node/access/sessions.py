@@ -76,7 +76,11 @@ class Sessions(msgspec.Struct, frozen=True):
 
 
 def renew(sessions: Sessions, secret: int, now_ms: int) -> Sessions:
-    """Returns a copy with a new signing key, dropping keys whose cookies have all expired."""
+    """Returns a copy of ``sessions`` with a new signing key.
+
+    Old keys are dropped once all of their cookies have expired. If the cookie name has no suffix
+    yet, one is generated.
+    """
     new = SigningKey(secret.to_bytes(SECRET_BITS // 8), now_ms)
     needed_since_ms = now_ms - SESSION_KEY_MS - SESSION_MS
     keys = (new, *(key for key in sessions.keys if key.made_at_ms > needed_since_ms))
@@ -85,7 +89,10 @@ def renew(sessions: Sessions, secret: int, now_ms: int) -> Sessions:
 
 
 def end_sessions(sessions: Sessions, caller: str, now_ms: int) -> Sessions:
-    """Returns a copy in which all of a caller's current sessions are revoked."""
+    """Returns a copy of ``sessions`` in which ``caller`` is signed out everywhere.
+
+    Earlier revocations are dropped once the affected cookies have expired.
+    """
     recent = {name: at for name, at in sessions.ended.items() if at > now_ms - SESSION_MS}
     return Sessions(sessions.keys, {**recent, caller: now_ms}, sessions.suffix)
 
@@ -103,9 +110,10 @@ def has_ended(sessions: Sessions, caller: str, value: str) -> bool:
 
 
 def sign(content: bytes, sessions: Sessions, ends_at_ms: int, cookie: str = COOKIE) -> str:
-    """Returns a signed cookie value that contains ``content`` and expires at ``ends_at_ms``.
+    """Signs ``content``, and returns a cookie value that expires at ``ends_at_ms``.
 
-    The signature covers the name ``cookie``, so one kind of cookie can't pass for another.
+    ``cookie`` is the cookie's name. The signature covers that name too, so one kind of cookie can't
+    be passed off as another.
     """
     content += ends_at_ms.to_bytes(_TIME_BYTES)
     return urlsafe_b64encode(content + _signature(content, sessions.keys[0], cookie)).decode()
@@ -126,12 +134,12 @@ def read(value: str, sessions: Sessions, now_ms: int, cookie: str = COOKIE) -> b
 
 
 def find_sessions(headers: Headers, sessions: Sessions, now_ms: int) -> dict[str, str]:
-    """Returns a request's correctly signed, unexpired session cookies, keyed by cookie name.
+    """Returns a request's verified session cookies, keyed by name.
 
-    Two names are checked, in order: this cluster's own, and the legacy name that all clusters used
-    to share. A legacy cookie from another cluster fails verification and is omitted.
+    Signatures and expiry times are checked, but revocation isn't (see ``has_ended``).
 
-    Revocation isn't checked here (see ``has_ended``).
+    This cluster's cookie name is tried first, followed by the legacy name that all clusters used to
+    share. A legacy cookie from another cluster fails verification and is omitted.
     """
     cookies = {name: find_cookie(headers, name) for name in (sessions.cookie, COOKIE)}
     return {
@@ -142,7 +150,10 @@ def find_sessions(headers: Headers, sessions: Sessions, now_ms: int) -> dict[str
 
 
 def find_cookie(headers: Headers, cookie_name: str) -> str | None:
-    """Returns the value of a request cookie, whether or not it has the ``__Host-`` prefix."""
+    """Returns the value of a request cookie, or None if the cookie is absent.
+
+    The name matches with or without the ``__Host-`` prefix.
+    """
     for name, value in headers:
         if name == b"cookie":
             for part in value.decode("latin-1").split(";"):
@@ -180,9 +191,10 @@ def sign_in_cookie(state: str) -> str:
 
 
 def sign_in_cookie_header(state: str, value: str, *, is_secure: bool) -> tuple[bytes, bytes]:
-    """Like ``cookie_header``, but for the cookie of a pending sign-in.
+    """Returns a header that sets the cookie for a pending sign-in.
 
-    The cookie uses ``SameSite=Lax`` so that the browser sends it when the issuer redirects back.
+    An empty ``value`` deletes the cookie. ``is_secure`` indicates HTTPS. The browser must send the
+    cookie when the identity provider redirects back, which requires ``SameSite=Lax``.
     """
     return _set_cookie(sign_in_cookie(state), value, SIGN_IN_MS, "Lax", is_secure=is_secure)
 

@@ -56,10 +56,13 @@ def advertised_cluster_address(config: Config) -> str:
 
 
 def check_ports(config: Config) -> None:
-    """Validates the cluster port and the metadata member's port, which is one higher.
+    """Validates the ports that other nodes connect to.
+
+    Every node needs a fixed cluster port. A node listed in ``cluster.members`` also needs the next
+    port number, for metadata traffic.
 
     Raises:
-        InvalidConfiguration: The cluster port is 0, or the member's port is out of range or
+        InvalidConfiguration: The cluster port is 0, or the metadata port is out of range or
             assigned to another listener.
     """
     bind = config.cluster.bind_address

@@ -1,7 +1,7 @@
-"""Keeps a voter with an empty data directory out of the cluster until an operator replaces it.
+"""Stops a voter from rejoining the cluster when its data directory is empty.
 
-Joining would permanently fence off the node's old disk. That disk may merely be unmounted, and
-fencing it would cost the cluster a vote.
+Joining would permanently fence off the node's old disk, which would cost the cluster a vote. The
+disk may merely be unmounted, so the node waits for an operator to confirm the replacement.
 """
 
 import asyncio
@@ -23,10 +23,11 @@ _LOG_INTERVAL_MS = 60_000
 async def wait_until_replaced(
     store: Registers, profile: NodeProfile, is_running: IsRunning
 ) -> None:
-    """Blocks a voter with an empty data directory from joining until its old disk is given up.
+    """Waits until this node may join the cluster with an empty data directory.
 
-    While waiting, this logs an error every minute, asking an operator to mount the disk or run
-    ``perdure nodes replace``. Nodes that aren't voters don't wait.
+    A voter must wait as long as the cluster still needs the old disk. Meanwhile, an error is logged
+    every minute, asking an operator to mount the disk or run ``perdure nodes replace``. Other nodes
+    don't wait.
     """
     loop = asyncio.get_running_loop()
     log_at = loop.time()

@@ -43,7 +43,7 @@ class AdoptQuorum(Request[QuorumAdopted], frozen=True, tag=0x0334):
     """Asks a surviving node to switch to a new metadata quorum and restart.
 
     ``known`` is the quorum configuration that the node reported in its ``Survey``. The request
-    fails if this has since changed, for example because of a concurrent recovery.
+    fails if the configuration has since changed, for example because of a concurrent recovery.
     """
 
     known: Quorums

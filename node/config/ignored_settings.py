@@ -39,9 +39,9 @@ def server_mode(config: Config) -> Mode:
 def find_ignored(
     loaded: ResolvedConfig, mode: Mode, *, has_program: bool = False
 ) -> Iterator[Ignored]:
-    """Yields the explicitly configured settings that have no effect in the given run mode.
+    """Yields the explicitly configured settings that have no effect in ``mode``.
 
-    Settings that are explicitly set to ``none`` or ``false`` are skipped if that is their default.
+    A setting isn't reported if it merely restates a default of ``none`` or ``false``.
     """
     rows = list(loaded.rows())
     texts = {each.key: each.kind.show(value) for each, value, _ in rows if value not in _EMPTY}
@@ -58,10 +58,11 @@ def find_ignored(
 def check_ignored(
     loaded: ResolvedConfig, mode: Mode, exposure: Risk, *, has_program: bool = False
 ) -> list[str]:
-    """Checks that ignored settings are harmless, and returns the notices to log at startup.
+    """Checks that the ignored settings are harmless.
 
-    ``exposure`` contains the risks that apply to this node: ``DATA`` if it would start empty, plus
-    a flag for each port that it opens.
+    Returns the notices to log at startup. ``exposure`` selects the risks to check. It should
+    include a flag for each port that the node listens on, plus ``Risk.DATA`` if the node has no
+    data yet.
 
     Raises:
         InvalidConfiguration: Ignoring a setting would lose data or leave a port unprotected.
@@ -80,10 +81,11 @@ def check_ignored(
 def find_too_late(
     loaded: ResolvedConfig, fixed: Mapping[str, str], mode: Mode
 ) -> Iterator[Ignored]:
-    """Yields the settings that are ignored because they can't be changed once data exists.
+    """Yields the configured settings that conflict with the existing data.
 
-    ``fixed`` maps the keys of such settings to the values that the existing data was created with.
-    A setting is reported only if the user specified a different value.
+    Some settings can't be changed once data exists, so a new value is ignored. ``fixed`` maps their
+    keys to the values in effect. A setting is reported only if the user specified a different
+    value.
     """
     for setting, value, source in loaded.rows():
         actual = fixed.get(setting.key)

@@ -228,7 +228,10 @@ def is_ignored(path: KeyPath) -> bool:
 
 
 def consequence(path: KeyPath) -> str:
-    """Returns the "is ignored: ..." part of the notice for an ignored key."""
+    """Explains the effect of ignoring a Restate key.
+
+    The result is the end of a notice, and starts with "is ignored:".
+    """
     for length in range(len(path), 0, -1):
         if path[:length] in CONSEQUENCES:
             return f"is ignored: {CONSEQUENCES[path[:length]]}"

@@ -13,8 +13,8 @@ T = TypeVar("T")
 class Declaration(msgspec.Struct, Generic[T], frozen=True):
     """A setting's default value, type, applicable run modes and documentation.
 
-    msgspec fields can't carry custom metadata, so this object is attached to the field as its
-    ``default_factory``. Calling it returns the default value.
+    msgspec fields can't carry custom metadata, so the declaration doubles as the field's
+    ``default_factory``. Calling the declaration returns the default value.
     """
 
     default: T

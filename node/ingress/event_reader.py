@@ -88,8 +88,9 @@ class EventReader:
     def _take(self, response: StreamResponse | PerdureError) -> bool:
         """Sends the result of a read to the client, and returns whether to keep reading.
 
-        A closed stream or an error ends the HTTP response, unless the read can be retried on a new
-        leader. If the client falls behind, reading pauses until the connection is writable again.
+        The HTTP response ends when the stream closes or the read fails. However, a read with an
+        unknown outcome is retried if another node could take over as leader. If the client falls
+        behind, reading pauses until the connection is writable again.
         """
         exchange = self._exchange
         if exchange.is_finished:
@@ -117,8 +118,8 @@ class EventReader:
     def _encode(self, response: StreamResponse) -> bytes:
         """Encodes a response as server-sent events.
 
-        All readers share a cache of the latest result, because the same response is often delivered
-        to many of them in a row.
+        The same response often goes to many readers in a row, so the latest encoding is cached
+        across all readers.
         """
         latest = EventReader._latest
         if latest is None or latest[0] is not response or latest[1] != self._cursor:
@@ -131,9 +132,10 @@ class EventReader:
             self._next(is_pause=False)
 
     def _next(self, *, is_pause: bool) -> None:
-        """Subscribes to the stream, or schedules a poll if a subscription isn't possible.
+        """Arranges to receive more data from the stream.
 
-        Pass ``is_pause=True`` to delay the poll briefly when the reader has already caught up.
+        The reader subscribes if possible, and otherwise schedules a poll. ``is_pause`` delays that
+        poll briefly, and is meant for a reader that has already caught up.
         """
         request = msgspec.structs.replace(self._request, at=self._at)
         self._cancel = self._access.follow(request, self._take)

@@ -1,6 +1,6 @@
-"""Encodes requests and decodes responses in the JSON format of AWS Lambda's HTTP events.
+"""Converts between HTTP messages and AWS Lambda's JSON payloads.
 
-Bodies are base64-encoded, and compressed with Zstandard if the SDK supports it.
+Bodies are base64-encoded. They can also be compressed if the SDK supports Zstandard.
 """
 
 import base64

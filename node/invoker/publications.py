@@ -1,6 +1,7 @@
-"""Decodes and acknowledges publications, the frames that a handler sends to write to a stream.
+"""Decodes and acknowledges a handler's stream writes.
 
-They travel over the attempt's own connection, alongside the service protocol's messages.
+Each write arrives in a frame called a *publication*. These frames share the attempt's connection
+with the messages of the service protocol.
 """
 
 import msgspec
@@ -27,7 +28,7 @@ class ReceivedPublication(msgspec.Struct, frozen=True):
 
 
 def parse_publication(frame: Frame) -> ReceivedPublication:
-    """Decodes a publication frame.
+    """Decodes a handler's request to append to a stream.
 
     Raises:
         AttemptError: The frame is malformed.

@@ -1,13 +1,14 @@
 """Credit-based flow control for workers: attempts start only where a slot is free.
 
-Each worker offers a number of free slots per handler. An attempt holds one credit until it ends, so
-short calls can reuse the same offer indefinitely. The node requests a new offer only when its
-credit has run out and invocations are waiting.
+Each worker reports its free slots per handler. This report is called an *offer*, and gives the node
+one credit per slot. An attempt takes a credit and returns it on finishing, so short calls can reuse
+the same offer indefinitely. When the credits run out, invocations queue on the node. Only then does
+the node request a new offer.
 
-An attempt that leaves this queue must still pass the concurrency limiter. Otherwise a burst would
-keep the limiter full, and other handlers would wait there until the burst was over.
+An attempt leaves the queue only when the concurrency limiter also allows it to start. Otherwise a
+burst would keep the limiter full, and block other handlers until the burst was over.
 
-Steps that are waiting inside a worker share this queue. See ``waiting_steps.py``.
+The same queue also holds steps that are waiting inside a worker. See ``waiting_steps.py``.
 """
 
 import asyncio
@@ -41,9 +42,10 @@ _Line = tuple[str, str]
 
 
 class HeldStep(NamedTuple):
-    """A step that is waiting for a slot both inside a worker and in this node's queue.
+    """A step that is queued both on a worker and on this node.
 
-    ``displace`` recalls the step from the worker, so that it waits only on this node.
+    The ``displace`` callback removes the step from the worker's queue. The step then waits for a
+    slot only on this node.
     """
 
     rank: Rank
@@ -55,8 +57,9 @@ class HeldStep(NamedTuple):
 class WorkerCredit:
     """This node's estimate of a worker's free slots.
 
-    The estimate is the worker's *offer*, which is the number of free slots that it last reported
-    for each handler, minus the attempts that have started since and are still running.
+    The worker reports its free slots per handler, and this report is called an *offer*. The
+    estimate starts from the latest offer. Each attempt started since then counts against the offer
+    while running.
     """
 
     def __init__(self, id: str, is_distant: bool) -> None:
@@ -81,12 +84,14 @@ class WorkerCredit:
     def available(self, handler: str) -> int:
         """Estimates how many more attempts of ``handler`` the worker can accept.
 
-        The estimate is the smaller of:
+        A handler's *offer* is its last reported number of free slots. The estimate is the lower of
+        two bounds:
 
-        - This handler's offer, minus the attempts of every handler with an equal or smaller offer.
-          Those handlers may share a limit with it in the worker. A handler with a larger offer
-          can't, and counting its attempts here would let its backlog starve this handler.
-        - The largest offer among this handler and those with attempts, minus all attempts.
+        - This handler's offer, minus the attempts that may share its limit in the worker. Only
+          handlers with an equal or smaller offer can share that limit. Counting the others would
+          let their backlogs starve this handler.
+        - The largest offer, minus all running attempts. Offers of other handlers count only if
+          those handlers have running attempts.
         """
         if self.free is None:
             return 0
@@ -103,7 +108,7 @@ class WorkerCredit:
         return min(own, largest - len(self.attempts))
 
     def has_slot(self, handler: str) -> bool:
-        """Returns whether a new attempt of ``handler`` could run a step here without waiting."""
+        """Returns whether the worker could run a step of ``handler`` immediately."""
         if self.free is None:
             return False
         free = self.free.get(handler)
@@ -163,8 +168,8 @@ class DeploymentSlots:
         """Chooses the worker that should run a new attempt of ``handler``.
 
         Returns a worker's ID, "" if any worker will do, or None if the attempt must wait for a
-        slot. Set ``has_grant`` if the attempt has already waited its turn, so that it doesn't queue
-        again.
+        slot. Set ``has_grant`` if the attempt has already waited its turn. It may then go ahead of
+        queued attempts.
         """
         if self._waiting and (handler, "") in self._waiting and not has_grant:
             return None
@@ -188,24 +193,30 @@ class DeploymentSlots:
         return best_of(self._usable_workers(host), handler)
 
     def any_on(self, host: str) -> str | None:
-        """Returns the ID of a usable worker on ``host``, full or not, or None if there is none."""
+        """Returns the ID of any worker on ``host`` that accepts new work.
+
+        The worker doesn't need to have a free slot. Returns None if there is no such worker.
+        """
         return next(iter(self._usable(host)), None)
 
     def is_usable(self, worker: str, host: str) -> bool:
         return worker in self._usable(host)
 
     def hold(self, queued: QueuedStart, step: HeldStep) -> None:
-        """Associates a queue entry with a step that is also waiting for a slot inside a worker.
+        """Starts tracking a step that is queued both on a worker and on this node.
 
-        The step may still get a slot there. Until then, ``_review`` periodically checks whether to
-        recall it.
+        ``queued`` is the step's entry in this node's queue. The worker may still give the step a
+        slot. Until then, a timer periodically checks whether to recall the step from that worker.
         """
         self._held[queued] = step
         if not self._review_timer.is_pending:
             self._review_timer.start(SLOTS_POLL_MS / 1000, self._review)
 
     def on_refused(self, worker: str, handler: str) -> None:
-        """Marks a worker as full for ``handler`` after it has refused to reserve a slot."""
+        """Records that a worker has no free slot for ``handler``.
+
+        Call this when the worker refuses a reservation.
+        """
         if (credit := self.workers.get(worker)) is not None and credit.free is not None:
             credit.free[handler] = credit.smallest_offer = 0
             self._maybe_full.add(credit)
@@ -218,7 +229,11 @@ class DeploymentSlots:
         limiter: ConcurrencyLimiter,
         host: str = "",
     ) -> QueuedStart:
-        """Calls ``start`` when a worker has a free slot, and the deployment's limiter allows it."""
+        """Queues an attempt until a worker has a free slot.
+
+        ``start`` is called once there is a slot and ``limiter`` allows another attempt. Returns the
+        queue entry, which can be cancelled.
+        """
         self._limiter = limiter
         queued = QueuedStart(start)
         heap = self._waiting.setdefault((handler, host), [])
@@ -253,10 +268,13 @@ class DeploymentSlots:
         self._tasks.cancel()
 
     def _review(self) -> None:
-        """Periodically recalls steps that should no longer wait inside their current worker.
+        """Periodically recalls waiting steps from unsuitable workers.
 
-        A step is recalled if its worker no longer takes new work, if an invocation with a higher
-        priority is waiting for that worker, or if too many steps are waiting there.
+        A step is recalled in any of these cases:
+
+        - The worker no longer accepts new work.
+        - An invocation with a higher priority is waiting for the worker.
+        - Too many steps are waiting on the worker.
         """
         self._drop_cancelled()
         if not self._held:
@@ -283,8 +301,8 @@ class DeploymentSlots:
     def _drop_cancelled(self) -> None:
         """Removes cancelled entries from the queues.
 
-        They accumulate because most waiting steps get a slot on their current worker, which cancels
-        their entry here.
+        A step's entry is cancelled when the step gets a slot on its current worker. Most steps do,
+        so these entries would otherwise accumulate.
         """
         self._held = {entry: step for entry, step in self._held.items() if not entry.is_cancelled}
         for line, heap in [*self._waiting.items()]:
@@ -299,10 +317,11 @@ class DeploymentSlots:
         return [(handler, queued) for _, _, queued, handler in entries]
 
     def _release(self, lines: list[_Line]) -> None:
-        """Empties queues that have no usable worker, so that their attempts are routed again.
+        """Reroutes the attempts in the given queues, which have no usable worker.
 
         The attempts still pass through the concurrency limiter. A worker may be unusable merely
-        because its connections are saturated, and starting every attempt at once would flood it.
+        because its connections are saturated. Starting every attempt at once would flood such a
+        worker.
         """
         for handler, queued in self._remove(lines):
             limiter = self._limiter
@@ -326,7 +345,7 @@ class DeploymentSlots:
     def _is_admitted(self) -> bool:
         """Returns whether the concurrency limiter allows an attempt to start now.
 
-        If it doesn't, this arranges for ``_on_grant`` to be called once it does.
+        If not, the limiter is asked to call ``self._on_grant`` when capacity becomes available.
         """
         assert self._limiter is not None, "something was enqueued"
         if self._limiter.can_start():

@@ -1,6 +1,6 @@
 """Fires a leader's durable timers, and measures how overdue they are.
 
-A timer is stored either in its handler's queue, or in a queue that the whole partition shares.
+Each timer is stored either in a per-handler queue or in the partition's shared queue.
 """
 
 from collections import Counter
@@ -16,7 +16,10 @@ from perdure.node.partition.timers import Fire, TimerService, TimerWindow
 
 
 class LeaderTimers:
-    """Fires a partition's timers during one leader term, except the ones that expire results."""
+    """Fires a partition's timers during one leader term.
+
+    The expiry of retained results isn't handled here.
+    """
 
     def __init__(
         self, store: PartitionStore, clock: Clock, fire: Fire, get_invoker: Callable[[], Invoker]
@@ -54,11 +57,14 @@ class LeaderTimers:
         return min((at_ms for at_ms in times if at_ms is not None), default=None)
 
     def count_overdue(self) -> int:
-        """Estimates how many due timers are waiting for their turn in the handlers' queues."""
+        """Estimates the number of overdue timers in the per-handler queues."""
         return sum(queue.count for queue in self._overdue())
 
     def delay_ms(self) -> int:
-        """Returns how overdue the oldest unfired timer is, across all queues."""
+        """Returns how overdue the oldest unfired timer is, across all queues.
+
+        The result is 0 if no timer is overdue or the timers are stopped.
+        """
         if self._started_at_ms is None:
             return 0
         now_ms = self._clock.now_ms()
@@ -73,9 +79,10 @@ class LeaderTimers:
         return waiting
 
     def longest_waits(self) -> Iterator[tuple[str, int]]:
-        """Yields (handler, longest wait in ms) for each handler whose due timers are held back.
+        """Reports how long each handler's backlog has delayed its timers.
 
-        This complements ``Invoker.longest_waits``. Handlers with no connected worker are skipped.
+        Yields ``(handler, longest delay in ms)`` pairs, which complement ``Invoker.longest_waits``.
+        Handlers are skipped if they have no delayed timers or no connected worker.
         """
         now_ms = self._clock.now_ms()
         for queue in self._waiting():

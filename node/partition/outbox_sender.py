@@ -1,13 +1,12 @@
 """The sending side of a partition's transactional outbox.
 
-Messages are sent in order and trimmed once acknowledged. The receiver deduplicates by sequence
-number, so it is always safe to resend all unacknowledged messages. The sender does this after a
-restart, after a rejection, and when acknowledgements stall because a session or the receiving
-leader was lost.
+Messages are sent in order, and trimmed once acknowledged. The receiver deduplicates by sequence
+number, so resending is always safe. All unacknowledged messages are resent after a restart, a
+rejection or a stall. A stall occurs when the connection or the receiving leader is lost.
 
-Data loss leaves gaps in the sequence numbers (see engine/data_loss_recovery.py). A sender that lost
-records starts a new era of numbers. A receiver that lost records requests messages that have
-already been trimmed, and is told that they no longer exist.
+Data loss leaves gaps in the sequence numbers (see engine/data_loss_recovery.py). If the sender lost
+records, it starts a new range of numbers, called an *era*. If the receiver lost records, it may
+request trimmed messages. The sender then replies that those messages no longer exist.
 """
 
 from collections.abc import Callable
@@ -111,7 +110,10 @@ class OutboxSender:
         self._send_next(partition)
 
     def on_applied(self, partition: int, sequence: int) -> None:
-        """Handles a cumulative acknowledgement from ``partition``, up to ``sequence``."""
+        """Records that ``partition`` has acknowledged all messages up to ``sequence``.
+
+        The acknowledged messages are scheduled for trimming, and the next ones are sent.
+        """
         channel = self._channels.get(partition)
         if channel is None or self._is_stopped:
             return
@@ -183,9 +185,9 @@ class OutboxSender:
                 self._stall_timer.start(OUTBOX_STALL_MS / 1000, self._resend_stalled)
 
     def _skip_gap(self, partition: int, channel: _Channel) -> None:
-        """Advances ``channel`` past a gap in the sequence numbers, to the next stored message.
+        """Advances ``channel`` to the next stored message, skipping unused sequence numbers.
 
-        A gap appears only after data loss, when numbering restarts in a new range (an *era*).
+        Such a gap appears only after data loss, when numbering restarts in a new range (an *era*).
         """
         rows = self._store.outbox.scan(outbox_key(partition, channel.sent + 1), 1)
         to, first = split_outbox_key(rows[0][0]) if rows else (partition, 0)

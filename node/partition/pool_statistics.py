@@ -33,7 +33,7 @@ _ROWS_MAX = 200
 
 
 class PoolStatistics(msgspec.Struct, frozen=True):
-    """The concurrency limit of one pool, and how many invocations are running or waiting in it."""
+    """A pool's concurrency limit and current load."""
 
     pool: str
     limit: int | None
@@ -44,10 +44,11 @@ class PoolStatistics(msgspec.Struct, frozen=True):
 
 
 def read_pools(partitions: Sequence[LocalPartition], now_ms: int) -> tuple[PoolStatistics, ...]:
-    """Returns statistics for the pools that a rule names without a wildcard.
+    """Returns the current load of each measured pool.
 
-    Only the first ``POOLS_MEASURED_MAX`` pools by name are considered. Those in partitions that
-    this node doesn't lead are omitted.
+    A pool is measured if a rule names it without a wildcard. Only the first ``POOLS_MEASURED_MAX``
+    names in sorted order are considered. A pool is omitted unless this node leads the pool's
+    partition.
     """
     if not partitions:
         return ()

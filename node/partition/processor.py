@@ -57,7 +57,7 @@ OnLost = Callable[[PerdureError], None]
 
 
 class Proposed(msgspec.Struct, frozen=True):
-    """A decoded command, and the callbacks of the caller that proposed it."""
+    """A decoded command, with the callbacks that report its outcome."""
 
     command: Command
     on_applied: OnApplied | None
@@ -88,7 +88,10 @@ class ProcessorStatistics(msgspec.Struct, frozen=True):
 
 
 class LeaderDuties(Protocol):
-    """Carries out the actions of applied records. Implemented by ``Leader``."""
+    """The leader's side of applying records: performing actions and reacting to a halt.
+
+    The ``Leader`` class implements this protocol.
+    """
 
     def act(self, actions: list[Action], command: Command) -> None: ...
 
@@ -330,7 +333,10 @@ class Processor:
             ) from error
 
     def halt_for_repair(self, damage: StoreUnreadable) -> None:
-        """Halts the partition until its damaged tables are replaced and ``halted`` is cleared."""
+        """Halts the partition because its tables are damaged.
+
+        The partition stays halted until the tables are replaced and ``self.halted`` is cleared.
+        """
         if self.halted is None:
             self._halt(InvariantViolation("the tables can be read", {"error": damage.message}))
 
@@ -359,9 +365,9 @@ class Processor:
     def _freeze_for_comparison(self) -> None:
         """Starts a flush, so that replicas can compare their tables at exactly the same LSN.
 
-        Afterwards, ``on_comparison`` receives a snapshot of the flushed tables. If an earlier flush
-        is still running, no more records are applied until it ends. If flushes are held or failing,
-        the comparison is skipped.
+        Afterwards, the ``on_comparison`` callback receives a view of the flushed tables. If an
+        earlier flush is still running, no more records are applied until it ends. The comparison is
+        skipped if flushes are blocked or failing.
         """
         if self._is_held or self._is_closed or self.flush_error is not None:
             self._is_comparison_due = False
@@ -388,18 +394,21 @@ class Processor:
         return self.store.durable_lsn == self.store.applied_lsn
 
     def hold_flushes(self, on_idle: Callable[[], None]) -> None:
-        """Blocks new flushes until ``release_flushes``, and calls ``on_idle`` once none is running.
+        """Blocks new flushes until ``release_flushes`` is called.
 
-        To save all partitions as of the same instant, call this on each of them, and then call
-        ``flush_held`` on each within a single event loop iteration.
+        ``on_idle`` is called as soon as no flush is running.
+
+        To save all partitions at the same instant, first block flushes on every partition. Then
+        call ``flush_held`` on all of them without yielding to the event loop.
         """
         self._is_held = True
         self._when_flushes_idle(on_idle)
 
     def flush_held(self, on_idle: Callable[[], None]) -> None:
-        """Flushes everything applied so far, then calls ``on_idle``.
+        """Flushes all applied changes while ordinary flushes are blocked.
 
-        Call this only while ``hold_flushes`` is blocking ordinary flushes, and none is running.
+        ``hold_flushes`` must be in effect, and no flush may be running. ``on_idle`` is called when
+        the flush ends. A halted partition skips the flush, but still calls ``on_idle``.
         """
         invariant(
             self._is_held and self.store.frozen is None,
@@ -411,7 +420,10 @@ class Processor:
         self._when_flushes_idle(on_idle)
 
     def release_flushes(self) -> None:
-        """Undoes ``hold_flushes``, discarding any pending ``on_idle`` callback."""
+        """Allows ordinary flushes again after ``hold_flushes``.
+
+        If a callback is still waiting for flushes to become idle, it is never called.
+        """
         self._is_held = False
         self._on_flushes_idle = None
         if self._flush_waiters:

@@ -1,7 +1,7 @@
 """Builds the ``Invoke`` command for a call from the ingress, a schedule, a hook or a webhook.
 
-Calls made by handlers are resolved in ``callee`` instead, because they are first recorded in the
-caller's journal.
+Calls between handlers must first be recorded in the caller's journal, so they take a separate path
+through ``callee.py``.
 """
 
 from collections.abc import Callable, Mapping
@@ -77,9 +77,10 @@ def parse_handler_path(path: str, catalogue: Catalogue) -> tuple[str, str | None
 def resolve(
     catalogue: Catalogue, call: HandlerCall, source: Source, clock: Clock, entropy: Entropy
 ) -> Invoke:
-    """Validates a call against its service's latest revision, and builds the ``Invoke`` command.
+    """Validates a call, and builds its ``Invoke`` command.
 
-    Private handlers are allowed here. The ingress enforces visibility for its own requests.
+    The call is checked against the service's latest revision. Private handlers are allowed here,
+    because the ingress enforces visibility for its own requests.
 
     Raises:
         NotFound: There is no such handler.
@@ -176,9 +177,9 @@ def make_invoke(
     """Builds the command for a call that has already been validated.
 
     Args:
-        rule: The handler's debouncing or batching rule, if any. Calls that need their own
-            invocation ID bypass it. These include calls from schedules and sources, and webhook
-            deliveries that the sender may retry.
+        rule: The handler's debouncing or batching rule, if any. A call is never combined with
+            others if it needs its own invocation ID. Examples are calls from schedules, calls from
+            sources, and retryable webhook deliveries.
         choose_partition_key: See ``new_invocation_id``.
 
     Raises:
@@ -216,10 +217,10 @@ def make_invoke(
 
 
 def _has_own_id(call: HandlerCall) -> bool:
-    """Returns whether a call needs its own invocation, and so can't be debounced or batched.
+    """Returns whether a call is exempt from debouncing and batching.
 
-    This is the case if the result goes to a recipient other than a client (``call.sink``), or if
-    the call has an idempotency key that wasn't generated automatically.
+    A call needs a separate invocation if its idempotency key wasn't generated automatically. The
+    same applies if ``call.sink`` is set, which means that the result's recipient isn't a client.
     """
     key = call.idempotency_key
     return call.sink is not None or (key is not None and not is_automatic(key))

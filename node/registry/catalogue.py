@@ -133,10 +133,10 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
         return f"{self.path_prefix}{path}{self.query}"
 
     def declared_input(self, accepted_at_ms: int) -> str | None:
-        """Returns the handler's input declaration as it was when a call was accepted, if known.
+        """Returns the input type that the handler declared at ``accepted_at_ms``.
 
-        It may differ from the current one if new code has been deployed since then. See
-        ``input_history.py``.
+        Newer code may have changed the type since the call was accepted. Returns None if no
+        declaration is recorded for that time. See ``input_history.py``.
         """
         for declaration in self.inputs:
             if accepted_at_ms < declaration.until_ms:
@@ -145,14 +145,18 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_embedded(self) -> bool:
-        """True if the handler runs in this process. A call's requested host is then ignored."""
+        """True if the handler runs in this process.
+
+        If a call asks to run such a handler on a specific host, the host is ignored.
+        """
         return self.origin.host == EMBEDDED_HOST
 
     @property
     def has_workers(self) -> bool:
-        """True if the handler runs on workers or is embedded. Only then may a call name a host.
+        """True if the handler runs on workers or in this process.
 
-        This doesn't indicate whether any workers are currently connected.
+        Only calls to such handlers may request a specific host. The value doesn't depend on whether
+        any workers are currently connected.
         """
         return self.origin.is_connected or self.is_embedded
 
@@ -204,7 +208,10 @@ class Catalogue:
         self.shared_pools: Mapping[str, HandlerPools] = {}
 
     def on_workers_changed(self) -> None:
-        """Clears cached routes, which depend on which code versions have workers connected."""
+        """Clears the cached routing decisions after a worker connects or disconnects.
+
+        Routing depends on which code versions have workers.
+        """
         self._latest.clear()
         self._former.clear()
         self._missing.clear()
@@ -212,8 +219,8 @@ class Catalogue:
     def latest(self, service: str, handler: str) -> Route | None:
         """Returns the route for new calls to a handler, or None if there is no such handler.
 
-        This normally leads to the service's latest revision, but may lead to another version if
-        that one has no workers. See ``find_version``.
+        The route normally leads to the service's latest revision. If that revision has no workers,
+        another may be chosen. See ``find_version``.
         """
         route = self._latest.get((service, handler))
         if route is not None:
@@ -229,11 +236,11 @@ class Catalogue:
         return route
 
     def former(self, service: str, handler: str) -> list[Route]:
-        """Returns routes to older versions that can take calls while the newest is at capacity.
+        """Returns fallback routes to older versions of a handler.
 
-        Older code may not understand a changed input, or state that newer code has written. The
-        list is therefore empty for objects and workflows, and omits versions in which the handler
-        has a different input or output.
+        These routes can take calls while the newest version is at capacity. Versions with a
+        different input or output are omitted as incompatible. Objects and workflows have no
+        fallback routes, because older code may not understand state written by newer code.
         """
         key = (service, handler)
         if key not in self._former:
@@ -246,7 +253,11 @@ class Catalogue:
         return self._former[key]
 
     def is_handler_missing(self, service: str, handler: str) -> bool:
-        """Returns whether the service's program has workers, but none serves this handler."""
+        """Returns whether a handler is missing from the code on all of its program's workers.
+
+        This happens after the handler or service is renamed or removed. The result is False if the
+        program has no workers.
+        """
         key = (service, handler)
         if key not in self._missing:
             self._missing[key] = is_handler_missing(self.registry, *key, self._presence)
@@ -261,10 +272,10 @@ class Catalogue:
         return self.shared_pools.get(f"{service}/{handler}") if self.shared_pools else None
 
     def pinned(self, deployment_id: str, service: str, handler: str) -> Route | None:
-        """Returns the route to a handler in the given deployment, or None.
+        """Returns the route to a handler in a specific deployment.
 
-        Routes are built lazily, because old deployments can have thousands of handlers that are
-        never called.
+        Returns None if the deployment or the handler doesn't exist. Routes are built on first use
+        and cached, because old deployments can have thousands of unused handlers.
         """
         key = (deployment_id, service, handler)
         route = self._routes.get(key)
@@ -275,10 +286,10 @@ class Catalogue:
     def successor(
         self, deployment_id: str, service: str, handler: str, incompatible: Container[str]
     ) -> Route | None:
-        """Returns the route to another version that can take over a pinned invocation, or None.
+        """Returns a route to another deployment that can take over an invocation.
 
-        This is used when the pinned deployment, ``deployment_id``, has no workers left. Deployments
-        in ``incompatible`` are skipped.
+        Use this when the pinned deployment, ``deployment_id``, has no workers left. Deployments in
+        ``incompatible`` are skipped. Returns None if no deployment is suitable.
         """
         successor = find_successor(
             self.registry, deployment_id, service, handler, self._presence, incompatible
@@ -324,7 +335,10 @@ class Catalogue:
         )
 
     def service(self, name: str) -> Service | None:
-        """Returns a service's latest revision, falling back to the built-in services."""
+        """Returns a service's latest revision, or None if the name is unknown.
+
+        Registered services take precedence over built-in ones.
+        """
         return self.registry.service(name) or self._builtin.get(name)
 
 

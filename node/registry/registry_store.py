@@ -60,10 +60,11 @@ class RegistryStore(WatchedRegister[_StoredRegistry]):
         return self.catalogue.registry
 
     async def change(self, edit: Callable[[Registry], Registry]) -> Registry:
-        """Applies ``edit`` to the registry, and stores and returns the result.
+        """Atomically applies ``edit`` to the stored registry, and returns the new value.
 
-        ``edit`` is called again after each compare-and-set conflict. Before returning, this waits
-        until every other live node has reloaded the registry, failed to, or timed out.
+        ``edit`` is called again after each compare-and-set conflict. After the write, this method
+        waits for the other live nodes to reload the registry. A reload that fails or times out
+        doesn't fail the change.
 
         Raises:
             MetadataConflict: Every attempt conflicted with a concurrent change.

@@ -1,7 +1,8 @@
-"""Ranks, which define the order in which an invocation acquires slots in shared pools.
+"""Keeps the ranks of shared pools consistent.
 
-As with lock ordering, a single global order prevents deadlocks. A rank is therefore a property of
-the pool, and all of the pool's rules and memberships must agree on it.
+An invocation that needs several shared pools acquires their slots in *rank* order. As with locks, a
+single global order prevents deadlocks. Each pool must therefore have the same rank in all of its
+rules and memberships.
 """
 
 from msgspec.structs import replace
@@ -30,9 +31,10 @@ class Ranks:
         self._known = ranks_in(ruleset.rules.items(), ruleset.memberships.values())
 
     def choose(self, pool: str, requested: int | None) -> int | None:
-        """Returns the rank to store in a pool's rule or membership, or None if it isn't shared.
+        """Chooses the rank to store in a pool's rule or membership.
 
-        If ``requested`` is given, it becomes the rank of the whole pool.
+        ``requested`` becomes the rank of the whole pool. If no rank is requested, the pool keeps
+        its current rank or gets the default. Returns None if the pool isn't shared.
 
         Raises:
             Unprocessable: ``requested`` is out of range, or is given for a pool that isn't shared.
@@ -49,7 +51,10 @@ class Ranks:
         return requested
 
     def settle(self, ruleset: Ruleset) -> Ruleset:
-        """Returns a copy of the ruleset in which every rule and membership has its pool's rank."""
+        """Returns a copy of ``ruleset`` with the chosen ranks applied.
+
+        In the copy, all rules and memberships of a pool have the same rank.
+        """
         known = self._known
         rules, memberships = dict(ruleset.rules), dict(ruleset.memberships)
         for pattern, rule in ruleset.rules.items():

@@ -39,10 +39,12 @@ async def check_after_crash(folder: Path, partition_count: int) -> None:
 
 
 def record_crashes(folder: Path) -> Callable[[], None]:
-    """Truncates the crash file and directs ``faulthandler`` output to it.
+    """Starts recording crashes, so that the next startup can detect them.
 
-    Returns a function that disables ``faulthandler`` and closes the file. If the file can't be
-    opened, for example because the disk is full, crashes aren't recorded.
+    The crash file in ``folder`` is emptied, and ``faulthandler`` writes stack traces there. Nothing
+    is recorded if the file can't be opened, for example because the disk is full.
+
+    Returns a function that stops recording and closes the file.
     """
     try:
         descriptor = os.open(folder / CRASH_FILE, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)

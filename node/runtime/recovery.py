@@ -1,6 +1,7 @@
-"""Startup recovery for a single node: opens the tables and the log, and starts new segments.
+"""Prepares a single node's tables and log for use at startup.
 
-No records are applied here. ``SingleNodeRuntime`` replays the ones that weren't flushed.
+Recovery opens both, and starts new log segments. It applies no records: the ``SingleNodeRuntime``
+class replays the unflushed ones afterwards.
 """
 
 import asyncio
@@ -51,9 +52,10 @@ class StoragePorts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Recovery:
-    """Opens a standalone node's tables and log at startup, and owns them until ``close``.
+    """Opens a standalone node's tables and log at startup.
 
-    Call ``open`` to read them, then ``take_over`` to make the log writable.
+    Call ``open`` to read them, then ``take_over`` to make the log writable. This object owns the
+    tables and the log until ``close`` is called.
     """
 
     def __init__(
@@ -127,7 +129,9 @@ class Recovery:
         return writer, server
 
     def unapplied(self, partition: PartitionId) -> Iterator[Record]:
-        """Yields, in order, the log records that a partition's flushed tables don't include yet.
+        """Yields the log records that a partition must replay, in order.
+
+        These are the records after the last flush of the tables.
 
         Raises:
             LogDamaged: A record is missing.

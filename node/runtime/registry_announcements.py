@@ -1,8 +1,8 @@
 """Read-your-writes consistency for the registry and API keys across a cluster.
 
-Once a registration or key change returns, clients expect it to work on every node. Ordinary
-register notifications may arrive too late for that, so the node that made the change asks the
-others to reload, and waits for them.
+After changing a deployment or an API key, a client expects every node to see the change. The
+metadata store's ordinary notifications may arrive too late. The node that made the change therefore
+asks the others to reload, and waits for them.
 """
 
 import asyncio
@@ -32,10 +32,11 @@ class ReadRegistry(Request[RegistryRead], frozen=True, tag=0x0421):
 
 
 class RegistryAnnouncements:
-    """Makes the other nodes reload ``stores`` whenever this node changes one of them.
+    """Keeps ``stores`` up to date across the cluster.
 
-    It also serves the same ``ReadRegistry`` requests from those nodes. ``alive`` returns the
-    cluster's live nodes.
+    After a local change, this node sends a ``ReadRegistry`` request to the other nodes. On
+    receiving such a request, it reloads its own copies. The ``alive`` callback returns the live
+    nodes.
     """
 
     def __init__(
@@ -53,7 +54,10 @@ class RegistryAnnouncements:
             store.announce = self.announce
 
     async def announce(self) -> None:
-        """Asks all live nodes to reload the stores, and waits until they finish or time out."""
+        """Asks the other live nodes to reload the stores, and waits for the replies.
+
+        Failures and timeouts are only logged.
+        """
         me = self._transport.me.node
         await asyncio.gather(*(self._request(node) for node in self._alive() if node != me))
 

@@ -269,8 +269,8 @@ class RoutedGateway:
     def on_leader_changed(self, partition: PartitionId) -> None:
         """Immediately resends pending requests to the partition's new leader.
 
-        This includes idempotent requests that are still in flight to the previous leader, because a
-        hung node's sessions take seconds to time out.
+        Idempotent requests are resent even if they are still in flight. The previous leader may be
+        hung, and waiting for its connections to time out would take seconds.
         """
         if (change := self._leader_changes.pop(partition, None)) is not None:
             change.set_result(None)
@@ -307,11 +307,11 @@ class RoutedGateway:
         on_lost: OnLost,
         is_awaited: bool,
     ) -> bool:
-        """Tries to send a command to a remote leader without the overhead of creating a task.
+        """Sends a command to a remote leader on a fast path that creates no task.
 
-        This requires an idempotent command, and a connected leader whose send queue isn't backed
-        up. Otherwise, nothing is sent and False is returned. The caller must then use ``_propose``,
-        which also handles retries.
+        The command must be idempotent, the leader must be connected, and the send queue must not be
+        congested. Otherwise, this method sends nothing and returns False. The caller must then fall
+        back to ``self._propose``, which also handles retries.
         """
         partition = partition_of(partition_key, self._count)
         node = self._leaders.leader_of(partition)
@@ -458,10 +458,11 @@ class RoutedGateway:
     async def _wait(
         self, invocation: InvocationId, partition: PartitionId, waiter: Waiter, push_ticket: int = 0
     ) -> None:
-        """Asks the leader for an invocation's result, and passes it or an error to ``waiter``.
+        """Asks the leader for an invocation's result.
 
-        ``push_ticket`` is set if the leader has already promised to push the result. The first
-        request then reuses that ticket, so that the leader drops the push.
+        ``waiter`` receives the result or an error. ``push_ticket`` identifies the leader's earlier
+        promise to push the result, or is 0 if there was none. The first request reuses that ticket,
+        which tells the leader to cancel the push.
         """
 
         async def call_local(local: LocalPartition) -> Result:

@@ -51,10 +51,10 @@ _OTHERS_WAIT_S = 10.0
 
 
 async def schedule_scrub(gateway: Gateway, delay_ms: int | None) -> None:
-    """Appends a ``ScheduleScrub`` record to every partition's log.
+    """Asks every partition to scrub its erased data within ``delay_ms``.
 
-    The record requests a scrub of erased data within ``delay_ms``. If ``delay_ms`` is None, it
-    requests nothing, and only makes idle partitions eligible for another snapshot.
+    The request is a ``ScheduleScrub`` record in each log. If ``delay_ms`` is None, the record
+    requests no scrub. It then serves only to make idle partitions eligible for another snapshot.
 
     Raises:
         PerdureError: An append failed, so only some partitions may have received the request.
@@ -118,8 +118,8 @@ class Scrubber:
     async def adopt(self, lsns: _Lsns, delay_ms: int) -> None:
         """Schedules a scrub for partitions that this node doesn't replicate.
 
-        The node's log may still hold their records, and it may have tables left from its time as a
-        replica. ``lsns`` maps each partition to the LSN of its ``ScheduleScrub`` record.
+        The node may still have log records of those partitions, or tables left over from a former
+        replica. ``lsns`` gives the LSN of each partition's ``ScheduleScrub`` record.
 
         Raises:
             OSError: The request couldn't be stored.
@@ -136,7 +136,11 @@ class Scrubber:
             self._check()
 
     def scrubs(self) -> dict[int, Scrub]:
-        """Returns each partition's requested scrub, from the local tables or from ``adopt``."""
+        """Returns the latest scrub request for each partition.
+
+        Requests come from the local tables or, for partitions without a local replica, from the
+        ``adopt`` method.
+        """
         scrubs = {
             int(local.processor.partition): local.processor.store.scrubs.get(SCRUB_KEY) or NO_SCRUB
             for local in self._runtime.partitions
@@ -291,14 +295,14 @@ class Scrubber:
     async def _renew_snapshots(
         self, scrub_target: ScrubTarget, is_gone: Callable[[], Awaitable[bool]], pause_s: float
     ) -> None:
-        """Cycles out old snapshots until ``is_gone`` reports that the erased data is gone.
+        """Replaces old snapshots until ``is_gone`` reports that no erased data remains.
 
-        An ordinary scrub waits for the scheduled snapshots. Those skip idle partitions, so it
-        periodically appends a record to every partition's log.
+        An ordinary scrub waits for the scheduled snapshots. The schedule skips idle partitions, so
+        this method periodically appends a record to every partition's log.
 
-        A forced scrub takes snapshots itself, which deletes older ones ahead of schedule. It does
-        so only for a limited time (see ``Scrub.is_urgent``), because a node that joins months later
-        finds the same request in the tables, and must not delete backups because of it.
+        A forced scrub takes extra snapshots, so older ones are deleted early. Forcing lasts only
+        for a limited time (see ``Scrub.is_urgent``). Otherwise, a node that joined months later
+        would find the old request in the tables and delete backups.
         """
         loop, done = asyncio.get_running_loop(), self._scrubbed[scrub_target]
         next_at, forced_lsn, rounds_left = loop.time() + pause_s, 0, 0

@@ -66,12 +66,14 @@ class SnapshotWriter:
         self._prune_at = 0.0
 
     async def load_latest(self, led: Sequence[Processor]) -> list[Processor]:
-        """Reads ``latest.json`` for each partition whose leader epoch changed since the last read.
+        """Refreshes the list of published snapshots after leadership changes.
 
-        Returns the processors of those partitions.
+        A partition's ``latest.json`` is read once per leader epoch, and the archived LSN is
+        reported to the ``on_archived`` callback. Returns the processors of the refreshed
+        partitions.
 
         Raises:
-            SnapshotForeign: This is a single node, but a snapshot is ahead of its tables.
+            SnapshotForeign: A standalone node's tables are older than a published snapshot.
         """
         if self._rejection is not None:
             raise self._rejection
@@ -88,11 +90,14 @@ class SnapshotWriter:
         return fresh
 
     def _check_ours(self, processor: Processor, latest: Latest) -> None:
-        """Raises ``SnapshotForeign`` if a single node's tables are older than its last snapshot.
+        """Checks that a standalone node's tables aren't older than its last snapshot.
 
-        This means that the data directory was replaced with an older copy. The error is permanent,
-        because once the node reached the same LSN again, the old snapshots would be mistaken for
-        its current state.
+        Older tables mean that the data directory was rolled back, or that a copy of the node is
+        running. The error is remembered, because this node will eventually reach the snapshot's LSN
+        with different data. The snapshot would then be mistaken for the current state.
+
+        Raises:
+            SnapshotForeign: The snapshot is ahead of the tables.
         """
         if latest.newest_lsn > processor.store.applied_lsn:
             self._rejection = SnapshotForeign(
@@ -104,7 +109,10 @@ class SnapshotWriter:
             raise self._rejection
 
     def forget(self) -> None:
-        """Makes the next ``load_latest`` reload everything, in case the store has changed."""
+        """Makes the next ``load_latest`` call reread every partition from the object store.
+
+        Use this when the store's contents may have changed.
+        """
         self._loaded_epochs.clear()
 
     async def copy(self, held: Sequence[HeldPartition]) -> dict[int, TableImage]:
@@ -191,9 +199,13 @@ class SnapshotWriter:
             self._unpruned.remove(partition)
 
     def _check_free_space(self, waiting: Sequence[HeldPartition]) -> None:
-        """Raises ``SnapshotsUnavailable`` if copying the tables would use the disk reserve.
+        """Checks that there is enough disk space to copy the tables.
 
-        If the copies used the reserve, the node would reject new work until they were uploaded.
+        The copies must leave the reserved space free. Otherwise, the node would reject new work
+        until the upload finished.
+
+        Raises:
+            SnapshotsUnavailable: The copies wouldn't fit.
         """
         needed, free = sum(item.tables.size for item in waiting), self.ports.free_bytes()
         reserve = self.ports.reserve_bytes()
@@ -220,9 +232,11 @@ class SnapshotWriter:
     async def _store_one(
         self, item: HeldPartition, image: TableImage | None, pinned: frozenset[str]
     ) -> Retained:
-        """Uploads and publishes an image, and returns the resulting snapshot.
+        """Uploads and publishes a copy of one partition's tables.
 
-        If ``image`` is None, the partition is unchanged and its previous snapshot is returned.
+        Returns the resulting snapshot. The local copy is deleted, and superseded snapshots are
+        scheduled for deletion. ``image`` is None for an unchanged partition, in which case the
+        previous snapshot is returned.
         """
         if image is None:
             return self.latest[item.partition].retained[0]
@@ -240,10 +254,10 @@ class SnapshotWriter:
         return upload.snapshot
 
     def _accept_other(self, item: HeldPartition, latest: Latest) -> Retained:
-        """Returns the snapshot that another node published first, to use in place of our upload.
+        """Returns another node's snapshot after this node loses the race to publish.
 
         Raises:
-            SnapshotForeign: This is supposed to be the only node.
+            SnapshotForeign: This node is standalone, so no other node should be publishing.
             SnapshotsUnavailable: The other node's snapshot has a different LSN.
         """
         newest = latest.retained[0]

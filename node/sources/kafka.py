@@ -112,9 +112,10 @@ class KafkaClient:
     # --- Metadata and offsets ---------------------------------------------------------------------
 
     async def parts(self) -> tuple[str, ...]:
-        """Fetches the topic's partition numbers and updates ``topic_id``, connecting if needed.
+        """Fetches the topic's partition numbers, connecting first if necessary.
 
-        If the topic has been deleted and recreated, all open readers fail and must be reopened.
+        This also updates ``self.topic_id``. If the topic has been deleted and recreated, all open
+        readers fail and must be reopened.
         """
         from confluent_kafka import TopicCollection
 
@@ -136,11 +137,12 @@ class KafkaClient:
         return tuple(str(each.id) for each in description.partitions)
 
     async def first_position(self, source_partition: str) -> bytes:
-        """Returns the position at which a new subscription starts reading a Kafka partition.
+        """Returns a new subscription's starting position in a Kafka partition.
 
-        This is the consumer group's committed offset if there is one. Otherwise,
-        ``auto.offset.reset`` decides. Its value ``latest`` means the time at which the subscription
-        was created, so that records produced while the reader starts aren't skipped.
+        The consumer group's committed offset is used if there is one. Otherwise, the
+        ``auto.offset.reset`` option decides. With ``latest``, reading begins at the subscription's
+        creation time rather than at the current end. This avoids skipping records that arrive while
+        the reader is starting.
         """
         await self._find_topic()
         partition = self._partition(source_partition)
@@ -183,7 +185,11 @@ class KafkaClient:
         return int(first), int(end)
 
     async def _run_job(self, job: Callable[[], T]) -> T:
-        """Runs a job on the consumer's thread and returns its result."""
+        """Runs ``job`` on the consumer's thread, and returns the result.
+
+        Raises:
+            SourceUnavailable: The job raised an exception.
+        """
         future: asyncio.Future[T] = self._loop.create_future()
 
         def run() -> None:
@@ -299,10 +305,10 @@ class KafkaClient:
                     reader.end = end
 
     def _poll(self) -> "tuple[list[tuple[int, Message]], dict[int, int]]":
-        """Runs the queued jobs, and then polls for messages, on the consumer's thread.
+        """Runs the queued jobs, and then polls for messages.
 
-        Returns a list of ``(reader's serial number, message)`` pairs, and the high watermarks by
-        partition.
+        This must run on the consumer's thread. Returns the messages, and a mapping from partition
+        to high watermark. Each message is paired with the serial number of its intended reader.
         """
         while self._jobs:
             self._jobs.popleft()()
@@ -400,7 +406,8 @@ class KafkaPartition:
     async def read(self, count_max: int) -> SourceBatch:
         """Waits for the next batch of up to ``count_max`` records.
 
-        The batch is empty if the offset advanced only past Kafka's control records.
+        The batch is empty if only Kafka's control records were found. Such a batch still advances
+        the position.
         """
         while True:
             if self._failure:
@@ -484,7 +491,10 @@ class KafkaPartition:
         self._applied = decode_position(position)[1]
 
     def take_applied(self) -> int | None:
-        """Returns and clears the offset to commit, or returns None if there is no new offset."""
+        """Returns the next offset to commit to Kafka, or None if there is no new one.
+
+        The offset is cleared, so it is returned only once.
+        """
         applied, self._applied = self._applied, None
         return applied
 

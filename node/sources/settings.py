@@ -143,9 +143,10 @@ def is_secret(name: str) -> bool:
 
 
 def redirects(options: Mapping[str, str]) -> bool:
-    """Returns whether a subscription's options could change where or how its client connects.
+    """Returns whether ``options`` could change where or how a subscription connects.
 
-    Any option counts unless it is known to affect only reading, like ``fetch.*`` or ``group.id``.
+    Only known read options, such as ``fetch.*`` and ``group.id``, are assumed not to affect the
+    connection.
     """
     return not all(name.startswith(_READING) for name in options)
 

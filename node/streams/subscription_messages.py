@@ -26,7 +26,10 @@ class Creation(msgspec.Struct):
 
 
 class Paths(msgspec.Struct):
-    """The streams to add to or remove from a subscription, as paths relative to its root."""
+    """A request to add streams to a subscription, or to remove them.
+
+    The paths are relative to the subscription's root.
+    """
 
     streams: list[str]
 
@@ -57,7 +60,7 @@ class Retry(msgspec.Struct):
 class Report(msgspec.Struct):
     """Tells a subscription whether its consumer was notified successfully.
 
-    It is also sent as a heartbeat while a consumer handler is running.
+    If the consumer is a handler, this message also serves as a heartbeat while the handler runs.
     """
 
     wake_id: str

@@ -1,7 +1,8 @@
-"""Tracing for one attempt: its span, a child span per step, and context propagation.
+"""Traces an attempt and its steps, and propagates the trace context.
 
-A retried step doesn't send a new command, because an earlier attempt already recorded it. Steps are
-therefore also detected in the journal entries that are replayed to the service.
+The attempt gets one span, and each step gets a child span. A step's span normally starts when the
+service sends the step's command. On a retry, that command is already in the journal and isn't sent
+again. The span then starts when the command is replayed to the service.
 """
 
 from collections.abc import Sequence
@@ -84,10 +85,10 @@ class AttemptTrace:
         return _TracingResolver(inner, self.context)
 
     def sent(self, entry: Entry) -> None:
-        """Tracks which steps are still to run, given a journal entry sent to the service.
+        """Updates the trace when a journal entry is sent to the service.
 
-        A replayed step command opens a span. The span is discarded if the step's completion is sent
-        too, because the step then won't run again.
+        Replaying a step's command opens a span, because the step may run again. If the step's
+        completion follows, the step won't run, so the span is discarded.
         """
         if not self.context.is_sampled:
             return

@@ -96,10 +96,13 @@ def make_hook(
 
 
 def _find_target(name: str, to: str, catalogue: Catalogue) -> tuple[Target, tuple[int, int]]:
-    """Returns the handler to invoke for each of a hook's events, and its retention periods.
+    """Chooses the handler that receives a hook's events.
 
-    This is the built-in ``deliver`` handler if ``to`` is a URL. Otherwise it is the handler named
-    by ``to``, or the built-in ``forward`` handler if there are call options to apply.
+    Returns the target, and the retention periods for its results and journals.
+
+    Events for a URL go to the built-in ``deliver`` handler. Events for a handler normally go
+    directly to that handler. If per-call options such as debouncing apply, the events pass through
+    the built-in ``forward`` handler first.
     """
     if to.startswith(HANDLER_PREFIX):
         service, key, handler = parse_handler_path(to.removeprefix(HANDLER_PREFIX), catalogue)
@@ -165,9 +168,11 @@ def handlers_with_call_options(services: Iterable[Service]) -> set[str]:
 def forward_outdated(ruleset: Ruleset, catalogue: Catalogue) -> Ruleset:
     """Returns a ruleset in which outdated hooks deliver through ``WebhookDelivery.forward``.
 
-    A hook is outdated if its handler's kind or retention has changed, or if the handler now has
-    call options. The switch is never reversed, so nodes with different registries or defaults can't
-    keep overwriting each other's changes.
+    A hook stores the kind and retention periods of its handler. The hook is outdated if these have
+    changed, or if the handler has gained per-call options such as debouncing.
+
+    A hook is never switched back to direct delivery. Otherwise, nodes with different registries or
+    defaults could keep undoing each other's changes.
     """
     outdated = set[str]()
     for hook in ruleset.hooks.values():

@@ -1,7 +1,8 @@
-"""Service ownership: decides which workers may run a program's services.
+"""Decides which workers may run a program's services.
 
-The program's name isn't enough, because unrelated programs can share a name such as ``main``.
-Deployments therefore also record the credentials that own them and, for Django, the project.
+The program's name isn't enough to decide this, because unrelated programs can share a name such as
+``main``. Each deployment therefore also records which credentials own it. A Django deployment
+records its project too.
 """
 
 from collections.abc import Callable, Iterable
@@ -57,11 +58,11 @@ class Claimant:
             raise Conflict(describe_owner(next(iter(deployment.services)), deployment))
 
     def claim(self, registry: Registry, program: str, services: set[str]) -> Registry:
-        """Returns a registry in which this caller owns a program's previously unowned deployments.
+        """Makes this caller the owner of a program's unowned deployments.
 
-        A deployment is unowned if its owner is empty or is an API key that is no longer valid. It
-        is claimed only if ``services`` includes all of its services. The node's own OS user never
-        becomes an owner.
+        Returns the updated registry. A deployment is unowned if the recorded owner is empty or
+        names an invalid API key. ``services`` must include every service in the deployment, or the
+        deployment is skipped. The OS user that runs the node never becomes an owner.
         """
         claimed = {
             id: replace(deployment, metadata={**deployment.metadata, OWNER: self.name})
@@ -81,7 +82,10 @@ class Claimant:
 
 
 def is_other_project(deployment: Deployment, project: str) -> bool:
-    """Returns whether ``project`` and the deployment's project are both set but differ."""
+    """Returns whether a deployment belongs to a Django project other than ``project``.
+
+    The result is False if either project is unset.
+    """
     return bool(project) and deployment.metadata.get(PROJECT, project) != project
 
 
