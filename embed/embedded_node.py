@@ -128,7 +128,10 @@ class EmbeddedNode:
         return Client(URL, http=self.open_http(name))
 
     def open_http(self, name: Listener) -> HttpClient:
-        """Returns an HTTP client that routes requests for ``URL`` to the ingress or admin API."""
+        """Returns an in-process HTTP client for the ingress or the admin API.
+
+        Address requests to this module's ``URL`` constant.
+        """
         make_codec = partial(make_client_codec, "auto")
         return HttpClient(
             make_codec, SystemEntropy(), in_process={HOST: self._listeners.servers[name]}

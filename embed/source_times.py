@@ -15,9 +15,9 @@ from types import ModuleType
 
 
 class SourceTimes:
-    """A meta path finder that records modification times, and delegates to the other finders.
+    """An import hook that records when each source file was last modified.
 
-    ``on_read`` receives each source file and its modification time before the file is read.
+    ``on_read`` receives the path and the modification time before Python reads the file.
     """
 
     def __init__(self, on_read: Callable[[dict[Path, int]], None]) -> None:
@@ -35,7 +35,11 @@ class SourceTimes:
     def find_spec(
         self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """Finds a module using the other finders, and records its file's modification time."""
+        """Finds a module and records when its file was last modified.
+
+        The search is delegated to the other finders, and returns None if they all fail. Stale
+        bytecode is deleted. Perdure's own modules and installed packages aren't tracked.
+        """
         for finder in sys.meta_path:
             spec = finder.find_spec(name, path, target) if finder is not self else None
             if spec is not None:

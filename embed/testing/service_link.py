@@ -32,11 +32,11 @@ class Interruption(msgspec.Struct):
 
 
 class ServiceLink(InProcessServer):
-    """An in-process connection from the engine to a test's services, which can inject faults.
+    """Connects the engine to a test's services in-process, with optional fault injection.
 
-    A non-zero ``seed`` shuffles the order in which the engine receives messages from concurrent
-    attempts. Handlers whose path starts with ``without_places`` belong to the fixture itself, and
-    their journal entries don't count as crash points.
+    A non-zero ``seed`` shuffles the delivery order of messages from concurrent attempts.
+    ``without_places`` is the path prefix of the fixture's own handlers. Their journal entries don't
+    count as crash points.
     """
 
     def __init__(
@@ -60,7 +60,10 @@ class ServiceLink(InProcessServer):
     def open(
         self, method: str, target: str, headers: Headers, listener: StreamListener
     ) -> RequestStream:
-        """Opens a request to the services, notifying ``on_call`` if it invokes a handler."""
+        """Opens a request to the services.
+
+        If the request invokes a handler, the ``on_call`` callback receives the handler's name.
+        """
         _, is_call, handler = target.partition("/invoke/")
         if is_call:
             self.on_call(handler)
@@ -89,7 +92,10 @@ class ServiceLink(InProcessServer):
             self._held.setdefault(client, []).append(event)
 
     def release(self) -> bool:
-        """Delivers one attempt's held messages to the engine. Returns whether it delivered any."""
+        """Delivers one attempt's delayed messages to the engine.
+
+        Returns False if no messages are waiting, or if the ``is_held`` flag blocks delivery.
+        """
         if not self._held or self.is_held:
             return False
         waiting = [*self._held]
@@ -107,9 +113,9 @@ class ServiceLink(InProcessServer):
         self._is_down = False
 
     def reach_place(self) -> bool:
-        """Advances to the next crash point, and triggers the interruption if it is due there.
+        """Advances to the next crash point.
 
-        Returns True if the interruption was triggered.
+        If the interruption is planned for this point, triggers the interruption and returns True.
         """
         self._place += 1
         if self.interruption is None or self._place != self.interruption.place:
@@ -119,9 +125,9 @@ class ServiceLink(InProcessServer):
         return True
 
     def _find_place(self, data: bytes, is_crash: bool) -> int | None:
-        """Advances through the crash points in ``data``, triggering the interruption if it is due.
+        """Advances through the crash points in ``data`` until one triggers the interruption.
 
-        Returns the offset of the frame that triggered it, or None if no frame did.
+        Returns the byte offset of the triggering frame, or None if there is no such frame.
         """
         at = 0
         while at < len(data):

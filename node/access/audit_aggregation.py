@@ -9,7 +9,7 @@ E = TypeVar("E")
 
 
 class _Kind(msgspec.Struct, Generic[E]):
-    """The most recent event of one kind, and the number of repeats since it was last logged."""
+    """Tracks one kind of event: the latest occurrence, and the number of unlogged repeats."""
 
     since_ms: float
     event: E
@@ -29,10 +29,11 @@ class RepeatedEvents(Generic[E]):
         self._kinds: dict[Hashable, _Kind[E]] = {}
 
     def is_first(self, kind: Hashable, event: E, now_ms: int) -> bool:
-        """Records an event, and returns True if it is the first of its kind and should be logged.
+        """Records an event, and returns whether to log it immediately.
 
-        Repeats are counted, and later reported by ``take_due``. If ``kinds_max`` kinds are already
-        being tracked, an event of a new kind is dropped, and the result is False.
+        Only the first event of a kind is logged immediately. Repeats are counted for ``take_due``
+        to report. Once the limit on tracked kinds is reached, events of new kinds are dropped and
+        the result is False.
         """
         known = self._kinds.get(kind)
         if known is not None:
@@ -45,9 +46,10 @@ class RepeatedEvents(Generic[E]):
         return True
 
     def take_due(self, now_ms: float) -> list[tuple[E, int]]:
-        """Returns the latest event and the repeat count of each kind that is due to be logged.
+        """Collects the repeats that are due to be logged.
 
-        The counts of those kinds are reset. A kind with no repeats in its interval is forgotten.
+        Returns a ``(latest event, repeat count)`` pair per kind, and resets those counts. A kind is
+        forgotten after a whole interval without repeats.
         """
         due = [(key, one) for key, one in self._kinds.items() if self._is_over(one, now_ms)]
         for key, one in due:

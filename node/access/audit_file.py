@@ -44,7 +44,7 @@ _READ_BYTES = 1 * MIB
 
 
 class AuditFiles:
-    """Appends to, rotates and redacts a node's audit log files. It must be their only writer."""
+    """Writes, rotates and redacts a node's audit log. Each log must have only one writer."""
 
     def __init__(
         self,
@@ -57,10 +57,12 @@ class AuditFiles:
     ) -> None:
         """Creates the writer without opening any file.
 
-        ``published`` is the head of the hash chain as last saved in the metadata store. New lines
-        are chained to it unless the files contain later lines. That way, verification still fails
-        if someone truncated the log or edited its last line while the node was down. ``echo`` is
-        called with every line that is written.
+        ``published`` identifies the log's last line according to the metadata store. The hash chain
+        continues from that line unless the files contain later ones. If someone truncated the log
+        or edited the last line while the node was down, the chain therefore breaks and verification
+        fails.
+
+        ``echo`` is called with every line that is written.
         """
         self.head = published
         self.folder = folder
@@ -129,11 +131,11 @@ class AuditFiles:
             self._file = None
 
     def _open(self) -> None:
-        """Opens the newest file for appending after its last complete line.
+        """Ensures that a file is open and ready for the next line.
 
-        If that line doesn't match ``self.head``, for example because the file was truncated, a new
-        file is started instead. Recovery derives sequence numbers from a file's name and line
-        count, so a file must not have gaps.
+        The newest file is reused if its last complete line is the head of the hash chain.
+        Otherwise, for example after a truncation, a new file is started. Appending would leave a
+        gap, and recovery derives sequence numbers from a file's name and line count.
         """
         if self._file is not None:
             if self._file.is_at(self._path, self._size):
@@ -150,10 +152,9 @@ class AuditFiles:
             self._create()
 
     def _find_end(self) -> Head:
-        """Returns the sequence number and digest of the last complete line on disk.
+        """Finds the last complete line on disk, and returns its sequence number and digest.
 
-        This also removes any partial line from the newest file, and stores that file's path and
-        size in ``_path`` and ``_size``.
+        This also makes the newest file the current one, and truncates any partial line at its end.
         """
         paths = list_files(self.folder)
         self._path, self._size = paths[-1] if paths else self.folder, 0
@@ -211,7 +212,7 @@ class AuditFiles:
 
 
 class _Reserve:
-    """A preallocated file that is shrunk to make space for the log when the disk is full."""
+    """A placeholder file that reserves space for the log in case the disk fills up."""
 
     def __init__(self, folder: Path) -> None:
         self._disk = OsDisk(folder)

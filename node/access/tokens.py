@@ -160,7 +160,10 @@ def check_claims(claims: Claims, issuer: str, audience: str, now_s: float) -> No
 
 
 def is_older(token: UnverifiedToken, time_s: float) -> bool:
-    """Returns whether a token's ``iat`` claim is before ``time_s``, allowing for clock skew."""
+    """Returns whether a token claims to have been issued before ``time_s``.
+
+    The difference must exceed the tolerated clock skew. Returns False if there is no ``iat`` claim.
+    """
     issued = token.claims.get("iat")
     return isinstance(issued, int | float) and issued + TOKEN_LEEWAY_S < time_s
 
@@ -183,7 +186,10 @@ def _decode(part: str) -> dict[str, Any]:
 
 
 def read_json(content: bytes) -> object:
-    """Decodes JSON. Unlike the standard library, rejects NaN, which would defeat expiry checks.
+    """Decodes JSON strictly.
+
+    Unlike the standard library, this rejects NaN. A token with an expiry time of NaN would never
+    appear to have expired.
 
     Raises:
         ValueError: The JSON is malformed or nested too deeply.

@@ -1,14 +1,16 @@
-"""Restores a cluster's registers from a backup, into etcd or onto one node's disk.
+"""Restores a cluster's metadata from a backup.
 
-All nodes must be stopped. Nodes and replicas remember the register versions that they have seen,
-and a node refuses to use a backup that predates its own state. A restore to disk therefore checks
-that the backup is recent enough for this node, and raises the versions of the partition registers.
-A restore to etcd imports the registers unchanged.
+All nodes must be stopped. The destination is either etcd or one node's disk. A restore to etcd
+imports the registers unchanged.
 
-On disk, the backup becomes the initial state of a new quorum whose only member is this node. Other
-nodes find it through the ``quorum`` register, as after any change of voters (see
-``metadata_quorum``). The old quorum has no record of being replaced, so its members ask the running
-nodes for the current quorum before they vote again.
+Nodes and replicas remember which register versions they have seen, and a node rejects metadata
+older than its own state. A restore to disk therefore checks that the backup is recent enough for
+this node. It also raises the versions of the partition registers.
+
+On disk, the backup seeds a new quorum with this node as the only member. Other nodes find the new
+quorum through the ``quorum`` register, as after any change of voters (see ``metadata_quorum.py``).
+Members of the old quorum have no record of the replacement. Before voting again, they therefore ask
+the running nodes which quorum is current.
 """
 
 import asyncio
@@ -85,11 +87,11 @@ class Backup(msgspec.Struct, frozen=True):
 
 
 def read_backup(file: Path) -> Backup:
-    """Reads a backup file.
+    """Reads and decodes a metadata backup.
 
     Raises:
         UnreadableConfiguration: The file can't be read.
-        DataDirectoryDamaged: It isn't a backup, or is incomplete.
+        DataDirectoryDamaged: The file isn't a backup, or is incomplete.
     """
     try:
         with file.open("rb") as source:
@@ -126,10 +128,10 @@ def restore_to_etcd(config: Config, backup: Backup) -> None:
 
 
 def check_metadata_location(config: Config) -> None:
-    """Checks that the backup would be restored to a place where other nodes look for metadata.
+    """Checks that other nodes will be able to find the restored metadata.
 
     Raises:
-        InvalidConfiguration: There is no etcd, and this node isn't in ``cluster.members``.
+        InvalidConfiguration: etcd isn't configured, and this node isn't in ``cluster.members``.
     """
     members = dict(config.cluster.members)
     if not config.etcd.endpoints and config.node_name not in members:
@@ -199,7 +201,10 @@ def _check_directory(config: Config, disk: OsDisk, backup: Backup) -> Marker:
 
 
 def _check_start(backup: Backup, marker: Marker) -> Iterable[NodeMeta]:
-    """Checks that the node could start from the backup, and returns every node's ``NodeMeta``."""
+    """Checks that this node could start from the backup.
+
+    Returns all nodes listed in the backup.
+    """
     if CLUSTER_KEY not in backup.registers:
         raise DataDirectoryDamaged(
             "the backup is missing the register `cluster`: choose another file"
@@ -220,10 +225,10 @@ def _check_start(backup: Backup, marker: Marker) -> Iterable[NodeMeta]:
 
 
 def _check_tables(folder: Path, backup: Backup) -> None:
-    """Checks that none of this node's partitions has changed leader since the backup.
+    """Checks that no local partition has changed leader since the backup.
 
-    Such a partition could never elect a leader from the restored registers. Without this check, the
-    problem would surface only after other partitions had resumed.
+    After a leader change, the restored registers would be too old for the partition to elect a
+    leader. Without this check, the problem would surface only after other partitions had resumed.
     """
     for path in sorted(folder.glob("*/data.mdb")):
         partition = int(path.parent.name)
@@ -242,9 +247,10 @@ def _check_tables(folder: Path, backup: Backup) -> None:
 
 
 async def check_nodes_stopped(config: Config, nodes: Iterable[NodeMeta]) -> None:
-    """Raises ``MembershipRefused`` if any other node accepts a connection on its cluster port.
+    """Checks that all other nodes are stopped, since a running node would use the old metadata.
 
-    A running node would keep using the old metadata.
+    Raises:
+        MembershipRefused: Another node accepts connections on its cluster port.
     """
     known = {node.name: node.addresses.fabric for node in nodes if not node.is_removed}
     addresses = {**known, **dict(config.cluster.members)}
@@ -306,7 +312,10 @@ def _create_quorum(
     entropy: Entropy,
     fenced: tuple[str, ...],
 ) -> Quorum:
-    """Creates the new member's storage from the backup, then switches to it atomically."""
+    """Creates and returns a quorum with this node as the only voter.
+
+    The Raft storage is filled from the backup first. The node then switches quorums atomically.
+    """
     disk = open_disk(folder)
     name = config.node_name
     voter = name, dict(config.cluster.members)[name], marker.storage_uuid
@@ -353,7 +362,7 @@ def plan_restored_quorum(
 
 
 def _with_quorum(registers: dict[str, Versioned], quorum: Quorum) -> dict[str, Versioned]:
-    """Returns a copy of a backup's registers, adjusted to be served by ``quorum``.
+    """Returns a copy of ``registers`` adapted to the new quorum.
 
     The ``quorum`` register and each node's role are updated. The versions of partition registers
     are raised by a wide margin, because log replicas may have seen versions newer than the backup.

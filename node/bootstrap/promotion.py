@@ -134,10 +134,10 @@ def undo(config: Config) -> None:
 
 
 async def promoted_registers(disk: Disk, promoted: SingleNodeData) -> dict[str, Versioned]:
-    """Reads a standalone node's metadata, and returns the entries to import into the new cluster.
+    """Returns a standalone node's registers, converted for import into the new cluster.
 
-    The entries are updated with the cluster's replication settings, and with the position at which
-    other nodes should start reading each partition's log.
+    The conversion applies the cluster's replication settings. It also records where other nodes
+    should start reading each partition's log.
     """
     registers = await FileMetadata(disk).scan("")
     return {key: _promote(key, known, promoted) for key, known in registers.items()}
@@ -170,7 +170,7 @@ def find_data_directory(config: Config) -> Path:
     """Returns the path of the node's data directory.
 
     Raises:
-        DataDirectoryForeign: It doesn't exist.
+        DataDirectoryForeign: The directory doesn't exist.
     """
     folder = config.base_dir / config.node_name
     if not folder.is_dir():

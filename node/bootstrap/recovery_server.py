@@ -1,8 +1,10 @@
-"""A surviving node's side of quorum recovery, which ``quorum_recovery`` coordinates.
+"""Lets a surviving node take part in recovering the metadata quorum.
 
-Both running nodes and nodes that are waiting for the metadata serve these requests. API keys can't
-be checked without the metadata, so the sender authenticates with the cluster secret instead. That
-secret already allows editing any register.
+The coordinator is in ``quorum_recovery.py``. A node serves recovery requests whether it is running
+or still waiting for the metadata.
+
+API keys can't be checked without the metadata, so the coordinator authenticates with the cluster
+secret. This grants no extra access, because the secret already allows editing any register.
 """
 
 import asyncio
@@ -27,10 +29,10 @@ from perdure.storage.disk import Disk
 
 
 class RecoveryServer:
-    """Handles the requests that ``perdure cluster recover`` sends to a surviving node.
+    """Serves ``perdure cluster recover`` on a surviving node.
 
-    ``GetSurvey`` returns the node's copy of the metadata, and ``AdoptQuorum`` restarts the node
-    with a new metadata quorum.
+    A ``GetSurvey`` request fetches the node's copy of the metadata. An ``AdoptQuorum`` request
+    restarts the node with a new metadata quorum.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""Reads the configuration file and the process's environment, and resolves the configuration."""
+"""Loads a node's configuration from a file, environment variables and flags."""
 
 import os
 from collections.abc import Mapping
@@ -79,7 +79,10 @@ def read_file(path: Path) -> File:
 
 
 def _apply_zone_file(loaded: ResolvedConfig) -> ResolvedConfig:
-    """Reads the zone from ``cluster.zone-file``. An explicit ``cluster.zone`` takes precedence."""
+    """Returns ``loaded`` with the zone read from ``cluster.zone-file``, if that setting is used.
+
+    An explicit ``cluster.zone`` takes precedence. If the two zones differ, a notice is added.
+    """
     cluster = loaded.config.cluster
     if cluster.zone_file is None:
         return loaded

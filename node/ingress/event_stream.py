@@ -40,8 +40,8 @@ def is_text(content_type: str) -> bool:
 def to_events(response: StreamResponse, cursor: str) -> bytes:
     """Encodes the result of a read as server-sent events.
 
-    Each event's ID is the offset just past its data, which is where a reconnecting ``EventSource``
-    resumes.
+    Each event's ID is the stream offset after that event. A reconnecting browser sends back the
+    last ID, and so resumes at the right place.
     """
     offset, rewind, data = format_offset(response.at), b"", b""
     if response.rewound >= 0:
@@ -61,7 +61,11 @@ def to_events(response: StreamResponse, cursor: str) -> bytes:
 
 
 def _data_lines(response: StreamResponse) -> bytes:
-    """Encodes the payload as ``data:`` lines, so that its line breaks can't terminate the event."""
+    """Encodes a response's payload as the data of a server-sent event.
+
+    Each line gets its own ``data:`` prefix, so that line breaks can't end the event early. Binary
+    content is sent as base64.
+    """
     text = response.payload
     if response.content_type == JSON:
         text = b"[" + text + b"]"

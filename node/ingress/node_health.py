@@ -46,7 +46,7 @@ class SiblingHealth(Protocol):
 
 
 class ClusterHealth(Protocol):
-    """Reports whether this node has caught up with its cluster, or is being removed from it."""
+    """Reports whether this node is still catching up with the cluster or is being removed."""
 
     def readiness_blockers(self) -> Iterable[str]:
         """Returns the reasons why the node hasn't caught up with its cluster yet."""
@@ -58,11 +58,11 @@ class ClusterHealth(Protocol):
 
 
 class NodeHealth:
-    """The node's lifecycle state, shared by every port that reports health or readiness.
+    """Tracks the node's lifecycle for health and readiness probes. All ports share one instance.
 
     Args:
-        workers: The node's own workers, if it was started with a program.
-        siblings: The machine's other engine processes, if it is one of several in a cluster.
+        workers: The supervised workers, if the node was started with a program.
+        siblings: The other engine processes, if this machine runs several nodes of a cluster.
     """
 
     def __init__(
@@ -99,10 +99,11 @@ class NodeHealth:
         return not self.readiness_blockers()
 
     def readiness_blockers(self) -> list[str]:
-        """Returns the reasons why this process isn't ready. If there are none, marks it as ready.
+        """Returns the reasons why this process isn't ready.
 
-        Once ready, the process stays ready until it stops or is removed from the cluster. If
-        readiness were rechecked, a metadata outage would take every node out of its load balancer.
+        If there are none, the process is marked as ready until it stops or is removed from the
+        cluster. Readiness isn't rechecked, because a metadata outage would then make load balancers
+        drop every node.
         """
         if self._phase is Phase.STARTING:
             return [self._progress or "the node is starting"]
@@ -120,9 +121,9 @@ class NodeHealth:
         return blockers
 
     def not_ready_reason(self) -> str:
-        """Returns why the ingress shouldn't receive traffic, or an empty string if it is ready.
+        """Returns why the ingress isn't ready for traffic, or an empty string if it is ready.
 
-        Anyone who can reach the ingress may see the reason, so it omits all details.
+        The reason is deliberately vague, because anyone who can reach the ingress may see it.
         """
         if self.is_stopping or self._is_leaving():
             return "the node is stopping"

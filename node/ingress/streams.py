@@ -100,7 +100,7 @@ class StreamEndpoint:
 
     @property
     def subscriptions(self) -> SubscriptionService:
-        """The stream subscription service.
+        """The service that manages subscriptions to streams.
 
         Raises:
             NotImplementedHere: This node doesn't serve subscriptions.
@@ -158,9 +158,10 @@ class StreamEndpoint:
         proceed()
 
     def _check_invocation(self, exchange: Exchange, name: str, proceed: Callable[[], None]) -> None:
-        """Calls ``proceed`` if the caller may fetch the result of the stream's invocation.
+        """Authorizes access to an invocation's stream.
 
-        Otherwise, the request is rejected.
+        Calls ``proceed`` if the caller may fetch the invocation's result. Otherwise, rejects the
+        request.
         """
         caller: Caller = exchange.caller
         require_any_target(caller, Permission.CALL)
@@ -183,7 +184,7 @@ class StreamEndpoint:
         self._gateway.look_up(owner[0], on_found)
 
     def _write_attempt(self, exchange: Exchange, name: str, token: str) -> None:
-        """Handles a running handler's request to create, append to or inspect its own stream.
+        """Lets a running handler create, append to or inspect its own stream.
 
         The request is authorized by ``token`` instead of an API key. The partition's leader
         verifies the token.
@@ -297,9 +298,9 @@ class StreamEndpoint:
             exchange.on_disconnect = on_disconnect
 
     def _count(self, exchange: Exchange) -> Callable[[], None]:
-        """Counts a request towards its caller's concurrency limit.
+        """Counts a request towards the caller's concurrency limit.
 
-        Returns a function to call when the request ends. Calling it more than once is harmless.
+        Returns an idempotent function to call when the request ends.
         """
         self._gate.throttle.begin(exchange.caller)
         is_open = True
@@ -381,14 +382,17 @@ class StreamEndpoint:
     # --- Responses ------------------------------------------------------------------------------
 
     def reject(self, exchange: Exchange, error: PerdureError) -> None:
-        """Sends an error response, adding ``Retry-After`` for ``TooManyRequests``."""
+        """Sends an error response. A ``TooManyRequests`` error gets a ``Retry-After`` header."""
         response = rejection(error)
         if isinstance(error, TooManyRequests):
             response.headers.append((b"retry-after", b"1"))
         self._respond(exchange, responses.add_browser_headers(response))
 
     def drain(self) -> None:
-        """Ends event streams and fails pending reads with 503, so that clients try another node."""
+        """Ends all pending reads so that clients try another node.
+
+        Event streams are closed, and other reads fail with status 503. Later long polls don't wait.
+        """
         self._is_draining = True
         for reader in list(self._readers):
             if isinstance(reader, EventReader):

@@ -115,22 +115,22 @@ class Failed(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Suspended(msgspec.Struct, frozen=True):
-    """The service suspended the invocation until ``awaiting`` completes."""
+    """The outcome of an attempt that suspended to wait for the future ``awaiting``."""
 
     awaiting: Future
 
 
 class Ended(msgspec.Struct, frozen=True):
-    """The handler finished, and the service sent an ``End`` message.
+    """The outcome of an attempt that ran the handler to completion.
 
-    The invocation's result is in the ``Output`` command that came before it.
+    The service sends the result in an ``Output`` command, followed by an ``End`` message.
     """
 
 
 class Recalled(msgspec.Struct, frozen=True):
-    """The worker ended the attempt at the node's request, so that it can be rescheduled.
+    """The outcome of an attempt that the node took back from a worker for rescheduling.
 
-    The node requests this only if all of the attempt's steps are waiting for a slot in the worker.
+    The node recalls an attempt only if all of the attempt's steps are waiting for a slot.
     """
 
 
@@ -208,9 +208,9 @@ class Attempt:
 
     @property
     def awaiting_on(self) -> Future | None:
-        """The future that the handler has reported waiting for, or None.
+        """The future that the handler last reported waiting for.
 
-        It is reset to None when the handler sends its next command.
+        None if there has been no report since the handler's latest command.
         """
         if isinstance(self._awaiting_on, pb.Future):
             self._awaiting_on = _decode_future(self._awaiting_on)
@@ -229,7 +229,7 @@ class Attempt:
 
     @property
     def timers(self) -> Mapping[int, int]:
-        """The wake-up times of all sleeps so far, replayed or new, by completion id."""
+        """Maps each sleep's completion ID to the wake-up time. Replayed sleeps are included."""
         return self._timers or {}
 
     def sleeps_until_ms(self) -> int | None:
@@ -250,10 +250,10 @@ class Attempt:
         return min(times, default=None)
 
     def send(self, entry: Entry) -> list[bytes]:
-        """Returns the bytes to send to the service for the next journal entry.
+        """Consumes the next journal entry, and returns the bytes to send to the service.
 
-        ``entry`` must be the entry at ``cursor``, which is then advanced. Commands that the service
-        sent during this attempt aren't echoed back, so they produce at most an acknowledgement.
+        ``entry`` must be the entry at the cursor. Commands from this attempt aren't echoed back, so
+        they produce at most an acknowledgement.
         """
         index = self.cursor
         self.cursor = index + 1
@@ -295,11 +295,13 @@ class Attempt:
     def confirm(
         self, effects: list[Effect], flags: list[bool], outcome: Recorded
     ) -> list[bytes] | None:
-        """Advances the cursor past newly recorded ``effects``, and returns the frames to send.
+        """Returns the frames that confirm newly recorded ``effects`` to the service.
 
-        This is a fast path for ``on_recorded`` followed by ``send``: it confirms the effects to the
-        service without reading their entries back. If other unsent entries come before or between
-        the new ones, it does nothing and returns None, and the caller must take the slow path.
+        The cursor advances past the new entries. This is faster than calling ``on_recorded`` and
+        ``send``, because the entries don't have to be read back.
+
+        If other unsent entries come before or between the new ones, this does nothing and returns
+        None. The caller must then use those two methods.
         """
         count = len(effects)
         first = outcome.journal_length - count
@@ -321,10 +323,10 @@ class Attempt:
         return parts
 
     def on_recorded(self, effects: list[Effect], flags: list[bool], outcome: Recorded) -> None:
-        """Notes which of the newly recorded ``effects`` the service asked to have acknowledged.
+        """Queues the acknowledgements for newly recorded ``effects``.
 
-        ``send`` emits each acknowledgement when it reaches the corresponding journal entry, so this
-        must be called before the cursor passes those entries.
+        ``flags`` says which effects need one. The ``send`` method emits each acknowledgement at the
+        corresponding journal entry, so call this before the cursor passes those entries.
         """
         if True not in flags:
             self._commands_recorded += count_commands(effects)[0]
@@ -346,7 +348,10 @@ class Attempt:
     def on_response(
         self, status: int, content_type: str | None, retry_after_ms: int | None
     ) -> Failed | None:
-        """Validates the response status and content type. Returns the failure, if any."""
+        """Validates the response's status and content type.
+
+        Returns None if both are acceptable. Otherwise, ends the attempt and returns the failure.
+        """
         expected = content_type_of(self.version)
         match status:
             case 502 | 504:
@@ -379,7 +384,10 @@ class Attempt:
         return self._end_with(fail(error))
 
     def on_bytes(self, data: bytes, resolver: Resolver) -> Received:
-        """Parses a chunk of the response. Anything after a terminal frame is ignored."""
+        """Parses part of the response into effects.
+
+        Once a frame has ended the attempt, all further data is ignored.
+        """
         effects: list[Effect] = []
         flags: list[bool] = []
         if self._has_ended:
@@ -402,7 +410,10 @@ class Attempt:
         return Received(effects, flags, None)
 
     def on_end(self) -> Failed | None:
-        """Handles the end of the response, which is a failure unless a terminal frame arrived."""
+        """Handles the end of the response.
+
+        Returns a failure if the response was cut short, or None if the attempt had already ended.
+        """
         if self._has_ended:
             return None
         if self.reader.is_between_frames:
@@ -510,7 +521,11 @@ class Attempt:
         flags.append(False)
 
     def _merge_labels(self, changes: Labels) -> Labels:
-        """Returns the invocation's labels with ``changes`` applied, enforcing the count limit."""
+        """Returns the invocation's labels with ``changes`` applied.
+
+        Raises:
+            CommandPrecondition: There are too many labels, or some nodes don't support labels yet.
+        """
         if self.labels is None:
             raise CommandPrecondition(LABELS_NEED_UPGRADE)
         labels = merge_labels(self.labels, changes)
@@ -575,7 +590,7 @@ def fail(
     command_index: int | None = None,
     command_type: int | None = None,
 ) -> Failed:
-    """Builds a ``Failed`` for an error that the node detected itself."""
+    """Builds an attempt's outcome from an error that the node detected itself."""
     code = error.http_status
     failure = AttemptFailure(
         code, error.message, "", error.code, command_index, command_type=command_type
@@ -610,7 +625,7 @@ def _run_ack(completion_id: int) -> bytes:
 
 
 def _read_run_result(payload: bytes) -> CompleteRun:
-    """Parses a step's result (``ProposeRunCompletion``) into the effect that records it.
+    """Converts a ``ProposeRunCompletion`` message into an effect that records the step's result.
 
     Raises:
         AttemptError: The message has no result.
@@ -639,10 +654,11 @@ def _read_run_result(payload: bytes) -> CompleteRun:
 
 
 def _parse_awaiting_on(payload: bytes) -> tuple[pb.Future | Future, bool]:
-    """Parses an ``AwaitingOn`` message, and returns ``(awaited future, is a step running)``.
+    """Parses an ``AwaitingOn`` message.
 
-    Most futures have no nested futures and are never inspected. These are returned in protobuf
-    form, and ``Attempt.awaiting_on`` converts them on demand.
+    Returns the awaited future, and whether a step is running. Simple futures are left in protobuf
+    form, because most are never inspected. The ``Attempt.awaiting_on`` property converts them on
+    demand.
     """
     report = pb.AwaitingOnMessage.FromString(payload)
     message = report.awaiting_on

@@ -26,7 +26,7 @@ _ENTRIES_SEARCHED_MAX = 1_000
 
 
 def record_of_report(report: AttemptReport, worker: Worker | None) -> RecordAttempt:
-    """Returns the effect that adds an attempt reported by the SDK to the attempt history.
+    """Converts an SDK's report into an effect that extends the attempt history.
 
     Long texts are truncated. If ``worker`` is given, its host and PID replace the reported ones.
     """
@@ -86,9 +86,9 @@ def record_of_handler(
 def restore_step_error(
     store: PartitionStore, id: InvocationId, completion: int, failure: AttemptFailure
 ) -> AttemptFailure:
-    """Returns ``failure`` with the step's last error, taken from the step's attempt history.
+    """Returns ``failure`` with the step's last error restored from the attempt history.
 
-    After a restart or failover, the worker no longer has that error, and reports only that the step
+    After a restart or failover, the worker no longer has that error. It reports only that the step
     is "waiting for its next attempt". If the history has no error, ``failure`` is unchanged.
     """
     history = store.attempt_histories.get(id, index_suffix(completion))
@@ -100,11 +100,14 @@ def restore_step_error(
 def find_interruption(
     store: PartitionStore, id: InvocationId, row: Invoked, leader_seen_at_ms: int
 ) -> RecordAttempt | None:
-    """Returns an effect that records the attempt interrupted by a leader change, or None.
+    """Detects whether a leader change interrupted an attempt.
 
-    Attempt starts aren't logged, and an invocation in the ``Invoked`` state may merely have been
-    queued or backing off. We assume that an attempt was running if any activity was recorded after
-    the previous attempt ended.
+    Returns an effect that records the interruption, or None if no attempt seems to have been
+    running.
+
+    This is a heuristic. Attempt starts aren't always logged, and the ``Invoked`` state also covers
+    invocations that are queued or backing off. Any activity recorded since the previous attempt
+    ended is taken as evidence of a running attempt.
     """
     progress, idle_at_ms = row.progress, 0
     if event := store.events.get(id, index_suffix(max(progress.event_count - 1, 0))):
@@ -132,9 +135,9 @@ def find_interruption(
 
 
 def _find_last_entry_time(store: PartitionStore, id: InvocationId, row: Invoked) -> int:
-    """Returns the time at which this run last recorded a command or a step result.
+    """Returns when this run last recorded a command or a step result.
 
-    Returns 0 if there is none among the last ``_ENTRIES_SEARCHED_MAX`` journal entries.
+    Only recent journal entries are searched. Returns 0 if none of them matches.
     """
     length, prefix = row.progress.journal_length, row.spec.prefix
     first = max(prefix.journal_length if prefix is not None else 1, length - _ENTRIES_SEARCHED_MAX)

@@ -35,7 +35,7 @@ class AttemptStatistics(msgspec.Struct, frozen=True):
 
 
 class AttemptStats:
-    """Counts the attempts of one partition since this node became its leader."""
+    """Collects a partition's attempt metrics, starting when this node becomes the leader."""
 
     def __init__(self) -> None:
         self.started = 0  # number of attempts that have started

@@ -1,12 +1,13 @@
-"""Runs one attempt over its HTTP stream, connecting the service to the partition's log.
+"""Runs one attempt by relaying messages between the service and the partition's log.
 
-Journal entries are read only as fast as the service consumes them, so a slow service costs a cursor
-rather than memory. Effects are proposed as they arrive, and reading pauses while too much of a
-connection's data has yet to reach the log.
+Both directions of the HTTP stream have backpressure. Journal entries are read only as fast as the
+service consumes them, so they don't pile up in memory. Effects are proposed as they arrive, and the
+node stops reading a connection while too much received data is waiting for the log.
 
-A step's run command is held back briefly, since the service is waiting only for its result. The
-command and the result are then recorded together, so a step costs one record and one sync. If the
-node dies before that, the service runs the step again, as it would for any missing result.
+The ``Run`` command that starts a step is held back briefly. This doesn't delay the service, which
+waits only for the step's result to be recorded. A quick step's command and result can then share
+one record and one sync. If the node dies before the record is written, the service runs the step
+again, as for any missing result.
 """
 
 import asyncio
@@ -184,10 +185,10 @@ class AttemptStream:
     # --- Requests -------------------------------------------------------------------------------
 
     def open(self, step_report: bytes | None = None) -> None:
-        """Starts the HTTP request, sending the ``Start`` message and as much journal as fits.
+        """Opens the HTTP request and starts replaying the journal to the service.
 
-        For a worker, ``step_report`` is the invocation's last recorded step report, which may be
-        empty. It is None if the service doesn't report its running steps.
+        ``step_report`` is the last recorded report of running steps, and may be empty. Pass None if
+        the service isn't a worker, because only workers report running steps.
         """
         if step_report is not None:
             self.protocol.takes_reports = True
@@ -226,13 +227,16 @@ class AttemptStream:
 
     @property
     def is_unsent(self) -> bool:
-        """True while the request is waiting for capacity on a worker's connections."""
+        """True while the request is queued because the workers' connections are full."""
         stream = self._stream
         is_queued = isinstance(stream, RequestStream) and stream.is_queued
         return is_queued and self.route.origin.is_connected
 
     def find_worker(self) -> str:
-        """Updates ``worker`` from the stream, and returns that ID, or "" if none is assigned."""
+        """Returns the ID of the attempt's worker, or an empty string if none is assigned.
+
+        This also updates the ``worker`` attribute.
+        """
         if isinstance(self._stream, RequestStream) and self._stream.process:
             self.worker = self._stream.process
         return self.worker
@@ -256,7 +260,7 @@ class AttemptStream:
 
     @property
     def can_suspend(self) -> bool:
-        """True if the handler is idle and waiting, and this node has nothing left to send it."""
+        """True if the handler is idle and waiting, with nothing left to receive from this node."""
         return (
             self._has_response
             and self.protocol.can_suspend
@@ -266,17 +270,18 @@ class AttemptStream:
         )
 
     def suspend(self) -> None:
-        """Asks the service to suspend before the inactivity timeout, by ending the request body.
+        """Asks the service to suspend now, without waiting for the inactivity timeout.
 
-        If the service ignores this, the attempt keeps its original abort deadline.
+        The node signals this by ending the request body. If the service doesn't suspend, the
+        attempt keeps its original abort deadline.
         """
         self._is_suspending_early = True
         self._half_close()
 
     def permit_retry(self) -> None:
-        """Tells the service that it may retry one step, in response to a permit request.
+        """Grants the service permission to retry one step.
 
-        Does nothing if the request body has already ended.
+        Does nothing if the request body or the attempt has already ended.
         """
         if not (self._is_half_closed or self._has_ended):
             self._send([encode_frame(PERMIT, b"")])
@@ -311,10 +316,10 @@ class AttemptStream:
         self.pump()
 
     def _add_entries(self, chunk: list[bytes], limit: int) -> bool:
-        """Appends unsent journal entries to ``chunk``, until it holds about ``ENTRY_CHUNK_BYTES``.
+        """Fills ``chunk`` with the next batch of unsent journal entries.
 
-        Only entries with an index below ``limit`` are sent. Returns True if some of them didn't
-        fit.
+        Stops before the journal index ``limit``, or once the batch is about the size of an HTTP/2
+        frame. Returns True if some entries didn't fit.
         """
         protocol = self.protocol
         journal = self.session.ports.store.journal
@@ -356,9 +361,10 @@ class AttemptStream:
             self._on_closed()
 
     def wind_down(self) -> None:
-        """Ends the attempt gracefully, by closing the request body once the replay has been sent.
+        """Ends the attempt gracefully.
 
-        The service then receives no more notifications, so it suspends when it next has to wait.
+        The request body is closed once the replay has been sent. The service then receives no more
+        notifications, so it suspends when it next has to wait.
         """
         self._is_bidirectional = False
         if not (self._is_half_closed or self._has_ended):
@@ -377,11 +383,14 @@ class AttemptStream:
 
     @property
     def is_recording(self) -> bool:
-        """True while any of the attempt's effects have been proposed but not yet applied."""
+        """True while any proposed effects or stream writes have yet to be applied."""
         return self._in_flight > 0
 
     def when_settled(self, callback: Callable[[], None]) -> None:
-        """Calls ``callback`` once ``is_settled`` is true, replacing any earlier callback."""
+        """Calls ``callback`` once the stream is closed and all effects are applied.
+
+        This replaces any earlier callback.
+        """
         if self.is_settled:
             callback()
         else:
@@ -531,9 +540,9 @@ class AttemptStream:
         self.session.on_report(report)
 
     def _take_pool_frames(self) -> None:
-        """Handles the service's requests to pause a pool (holds) and to retry a step (permits).
+        """Handles the service's requests to pause a pool or to retry a step.
 
-        Holds are proposed first, so that they apply to retries requested at the same time.
+        Pauses are proposed first, so that they apply to retries requested at the same time.
         """
         holds, self.protocol.holds = self.protocol.holds, ()
         steps, self.protocol.permit_requests = self.protocol.permit_requests, ()
@@ -547,11 +556,11 @@ class AttemptStream:
                 self.session.request_permit(flow, step)
 
     def _publish(self, size: int) -> int:
-        """Writes the messages that the handler just published to the invocation's output streams.
+        """Writes newly published messages to the invocation's output streams.
 
-        ``size`` is the number of bytes just received from the service. For backpressure, a
-        message's share of them is only reported as consumed once the write has finished. Returns
-        the remainder, which the caller must report.
+        ``size`` is the number of bytes just received from the service. For backpressure, each
+        message's bytes are reported as consumed only after the message is written. Returns the
+        number of remaining bytes, which the caller must report.
         """
         publications, self.protocol.publications = self.protocol.publications, []
         assert self._stream_writers is not None
@@ -604,7 +613,10 @@ class AttemptStream:
             self._hold_timer = self._loop.call_later(RUN_HOLD_MS / 1000, self._check_held)
 
     def _take_held(self) -> tuple[list[Effect], int]:
-        """Removes and returns the effects held back for batching, and their received byte count."""
+        """Removes the effects that were held back for batching.
+
+        Returns the effects and their size on the wire, in bytes.
+        """
         held = self._held_effects
         size = self._held_bytes
         self._held_effects = []
@@ -612,9 +624,9 @@ class AttemptStream:
         return held, size
 
     def _check_held(self) -> None:
-        """Proposes the effects that were held back for batching, once ``RUN_HOLD_MS`` has passed.
+        """Proposes the effects held back for batching once they have waited long enough.
 
-        The timer that calls this may have been set for an earlier batch. In that case, it is
+        The timer may fire early, because it may have been set for a previous batch. It is then
         restarted for the remaining time.
         """
         self._hold_timer = None
@@ -628,7 +640,10 @@ class AttemptStream:
         self._propose(held, [False] * len(held), size)
 
     def _terminate(self, terminal: Terminal, effects: list[Effect]) -> None:
-        """Closes the request and finishes the attempt after a terminal frame or a failure."""
+        """Ends the attempt with the outcome ``terminal``.
+
+        Closes the request body, and passes any unrecorded effects to the invocation session.
+        """
         self._has_ended = True
         self._limiter.mark_idle(self)
         if self._held_effects:
@@ -666,10 +681,10 @@ class AttemptStream:
         self._check_settled()
 
     def _confirm(self, effects: list[Effect], flags: list[bool], outcome: Recorded) -> bool:
-        """Tells the service that ``effects`` were recorded, without reading back the journal.
+        """Tells the service that ``effects`` were recorded, without rereading the journal.
 
-        Most steps take this fast path. Returns False if the stream can't be written to now or other
-        entries must be sent first, in which case the caller falls back to ``pump``.
+        Most steps take this fast path. Returns False if the stream isn't writable, or if other
+        entries must be sent first. The caller must then fall back to the ``pump`` method.
         """
         if self._is_half_closed or not self._is_bidirectional:
             return False
@@ -719,9 +734,9 @@ class AttemptStream:
     def _check_time(self) -> None:
         """Enforces the inactivity and abort timeouts, and schedules the next check.
 
-        A service that is silent for the inactivity timeout is asked to suspend. If it stays silent
-        for the abort timeout as well, the attempt fails. While a worker reports running steps, it
-        isn't asked to suspend, and the attempt fails only if the worker also stops answering pings.
+        A silent service is asked to suspend after the inactivity timeout. If the silence also
+        outlasts the abort timeout, the attempt fails. A worker with running steps is exempt: the
+        attempt then fails only if the worker stops answering pings.
         """
         self._timer = None
         if self.is_closed or self._has_ended:
@@ -768,19 +783,20 @@ class AttemptStream:
 
 
 def _streams_header(url: str, id: InvocationId, token: str) -> tuple[bytes, bytes]:
-    """Returns the header that gives an attempt the URL for writing to the invocation's streams.
+    """Returns the header that tells a handler where to write its streams.
 
-    ``url`` is the ingress URL. The token grants write access until the attempt ends.
+    ``url`` is the ingress URL. ``token`` grants write access until the attempt ends.
     """
     address = f"{url}perdure/streams/{format_invocation_id(id)}~{token}"
     return _STREAMS_HEADER, address.encode()
 
 
 def _protocol_headers(id: InvocationId, object_key: str | None, version: int) -> Headers:
-    """Returns the headers that the service protocol defines.
+    """Returns the request headers that the service protocol defines.
 
-    A long object key is omitted. Services read the key from the Start message anyway, and oversized
-    headers can make an HTTP server close the connection, along with every attempt on it.
+    A long object key is omitted, because oversized headers can make an HTTP server close the
+    connection. Every attempt on that connection would then fail. Services read the key from the
+    ``Start`` message anyway.
     """
     content_type = content_type_of(version).encode()
     headers: Headers = [
@@ -812,11 +828,13 @@ def _inactivity_timeout_ms(route: Route, flow: FlowControl | None, store: Partit
 
 
 def _find_self_call(id: InvocationId, target: Target, effects: list[Effect]) -> SelfCall | None:
-    """Returns a warning if one of the effects is a call that would deadlock its caller.
+    """Looks through ``effects`` for a call that could deadlock the invocation.
 
-    An object runs one exclusive handler at a time, so an exclusive call to the same object starts
-    only after the caller has finished. The call is not rejected, because the handler may never
-    await its result.
+    Returns a warning, or None if there is no such call. An object runs one exclusive handler at a
+    time, so an exclusive call to the same object can't start until the caller finishes. An
+    invocation may also call itself by reusing its own idempotency key.
+
+    These calls aren't rejected, because the handler might never await the result.
     """
     for effect in effects:
         if not isinstance(effect, Append) or effect.type_code != _CALL or effect.call is None:

@@ -1,8 +1,8 @@
-"""Detects and ends cancelled invocations whose handler can't observe the cancellation.
+"""Ends cancelled invocations whose handler can't observe the cancellation.
 
-SDKs raise a cancellation only where the handler waits. A handler that always fails before it waits
-never sees the cancellation and would keep retrying. The same applies if no compatible code is
-connected.
+SDKs raise a cancellation only when the handler waits. If the handler always fails before that
+point, it never sees the cancellation and would keep being retried. A cancellation also goes unseen
+while no worker with compatible code is connected.
 """
 
 import re
@@ -32,7 +32,10 @@ _NUMBER = re.compile(r"[0-9a-fx:.-]*[0-9][0-9a-fx:.-]*", re.IGNORECASE | re.ASCI
 
 
 def cancelled_at(store: PartitionStore, invocation: InvocationId) -> int | None:
-    """Returns the journal index of an unfinished invocation's latest cancel signal, or None."""
+    """Returns the journal index of the latest cancel signal, or None if there isn't one.
+
+    The invocation must be unfinished.
+    """
     signal = store.notifications.get(invocation, signal_suffix(CANCEL_SIGNAL))
     return None if signal is None else unpack_notification(signal)[0]
 
@@ -40,10 +43,10 @@ def cancelled_at(store: PartitionStore, invocation: InvocationId) -> int | None:
 def fails_as_before_cancel(
     store: PartitionStore, invocation: InvocationId, progress: Progress, failure: AttemptFailure
 ) -> bool:
-    """Returns whether a just-cancelled invocation is still failing with the same error as before.
+    """Returns whether ``failure`` shows that the handler never saw its cancellation.
 
-    If the first failure after the cancellation repeats the last one before it, the handler hasn't
-    seen the cancellation, unless it recorded a step or suspended in between. Failures to reach the
+    The evidence is that the handler failed with the same error just before and just after the
+    cancellation. It must not have recorded a command or suspended in between. Failures to reach the
     service don't count, because the handler may still get a chance to clean up.
     """
     signal_index = cancelled_at(store, invocation)
@@ -58,7 +61,10 @@ def fails_as_before_cancel(
 
 
 def has_pending_cancel(store: PartitionStore, invocation: InvocationId, progress: Progress) -> bool:
-    """Returns whether the journal has a cancel signal with no command after it."""
+    """Returns whether the handler has yet to react to a cancellation.
+
+    Any command recorded after the cancel signal counts as a reaction.
+    """
     signal_index = cancelled_at(store, invocation)
     return signal_index is not None and not _has_command_after(
         store, invocation, progress, signal_index
@@ -118,6 +124,6 @@ def mask_numbers(message: str) -> str:
 
 
 def _essence(failure: AttemptFailure) -> tuple[object, ...]:
-    """Returns a key for comparing failures that ignores numbers, times and ids in the message."""
+    """Returns a key for comparing failures. Numbers, times and IDs in the message are ignored."""
     message = mask_numbers(failure.message)
     return failure.code, failure.error_code, failure.command_index, message

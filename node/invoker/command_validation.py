@@ -1,7 +1,7 @@
-"""Validates the journal commands that a handler sends, before they are recorded.
+"""Validates a handler's journal commands before they are recorded.
 
-For a call, this includes looking up the target handler. An invalid command fails the attempt, and
-neither it nor any later frame is stored.
+For a call, validation includes looking up the target handler. An invalid command fails the attempt.
+That command and all later frames are discarded.
 """
 
 from collections.abc import Callable
@@ -75,7 +75,10 @@ def check_command(type_code: int, payload: bytes, kind: int, resolver: Resolver)
 
 @lru_cache(maxsize=1024)
 def _check_short_run(payload: bytes) -> None:
-    """Validates a Run command. Cached because a handler's invocations send identical commands."""
+    """Checks that a short ``Run`` command can be decoded.
+
+    The check is cached, because invocations of the same handler send identical commands.
+    """
     try:
         COMMANDS[_RUN].message.FromString(payload)
     except DecodeError as error:

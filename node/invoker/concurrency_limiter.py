@@ -53,7 +53,7 @@ class LimitedAttempt(Protocol):
 
     @property
     def is_unsent(self) -> bool:
-        """True if the attempt is silent only because its service hasn't received it yet."""
+        """True if the attempt's request is still waiting to be sent to the service."""
         ...
 
 
@@ -97,7 +97,10 @@ class WaitingStarts:
         return queued
 
     def release(self, event: str = "") -> None:
-        """Starts the attempts waiting for ``event``, in order, in the next event loop iteration."""
+        """Starts the attempts that are waiting for ``event``.
+
+        They start in arrival order during the next iteration of the event loop.
+        """
         for queued in self._by_event.pop(event, ()):
             asyncio.get_running_loop().call_soon(queued.start)
 
@@ -121,7 +124,7 @@ class _RemovableStart(QueuedStart):
 
 
 class ConcurrencyLimiter:
-    """Limits how many attempts are busy at one service origin, and queues the excess."""
+    """Limits the number of busy attempts on one HTTP origin, and queues the excess."""
 
     def __init__(self, busy_max: int, read_unsent_bytes: Callable[[], int]) -> None:
         self._loop = asyncio.get_running_loop()
@@ -140,7 +143,7 @@ class ConcurrencyLimiter:
         self._is_start_scheduled = False
 
     def can_start(self) -> bool:
-        """Returns whether an attempt may start now."""
+        """Returns whether there is capacity for a new attempt, with no others queued ahead."""
         if self._waiting.queues:
             return False
         if self._unsent <= UNSENT_BYTES_MAX and len(self._busy) < self._busy_max:
@@ -159,9 +162,10 @@ class ConcurrencyLimiter:
         return self._without_worker.add(start)
 
     def set_workers(self, count: int, busy_max: int) -> None:
-        """Sets the limit to ``busy_max`` attempts per worker, and wakes waiting attempts.
+        """Adjusts the limit to ``count`` workers with ``busy_max`` attempts each.
 
-        If ``count`` is 0, all queued attempts are woken so that they can wait for a worker instead.
+        Queued attempts start if there is now room. If ``count`` is 0, they are all woken so that
+        they can wait for a worker to connect instead.
         """
         self.has_worker = count > 0
         self._busy_max = count * busy_max
@@ -173,12 +177,15 @@ class ConcurrencyLimiter:
                 self._loop.call_soon(self._waiting.pop().start)
 
     def mark_busy(self, attempt: LimitedAttempt) -> None:
-        """Counts an attempt as busy when it starts or its stream becomes active."""
+        """Counts a new or newly active attempt against the limit."""
         attempt.is_busy = True
         self._busy[attempt] = None
 
     def mark_idle(self, attempt: LimitedAttempt) -> None:
-        """Releases the slot of a finished or waiting attempt, so that a queued one can start."""
+        """Stops counting an attempt against the limit, so that a queued one can start.
+
+        Call this when the attempt finishes or starts waiting.
+        """
         if attempt.is_busy:
             attempt.is_busy = False
             del self._busy[attempt]
@@ -188,11 +195,14 @@ class ConcurrencyLimiter:
                 self._loop.call_soon(self._start_waiting)
 
     def add_sent(self, size: int) -> None:
-        """Adds ``size`` to the estimated number of bytes that the service hasn't read yet."""
+        """Adds ``size`` bytes to the estimate of the service's unread data."""
         self._unsent += size
 
     def add_response_time(self, seconds: float) -> None:
-        """Adds the service's response time for a new attempt to the moving average."""
+        """Updates the moving average of the service's response time.
+
+        ``seconds`` is how long a new attempt waited for the response headers.
+        """
         self._response_seconds += (seconds - self._response_seconds) * _SMOOTHING
 
     def _is_backlogged(self) -> bool:
@@ -246,11 +256,12 @@ def _no_unsent_bytes(_: Route) -> int:
 
 
 class ConcurrencyLimiters:
-    """A node's limiters: one per origin, and one shared by all AWS Lambda functions.
+    """A node's limiters: one per HTTP origin, and one shared by all AWS Lambda functions.
 
-    Each Lambda call runs in a separate instance, so Lambda has no limit on busy attempts. Its
-    limiter only bounds the memory of requests that are waiting for a thread. ``unsent_bytes``
-    returns how much data a route's service has yet to read.
+    Each Lambda call runs in a separate instance, so Lambda has no limit on busy attempts. The
+    Lambda limiter only bounds the memory used while requests wait for a thread.
+
+    ``unsent_bytes`` returns how much data a route's service has yet to read.
     """
 
     def __init__(
@@ -281,7 +292,7 @@ class ConcurrencyLimiters:
         return limiter.has_worker and limiter.can_start()
 
     def set_workers(self, host: str, count: int) -> None:
-        """Updates the number of workers that are connected for an origin host."""
+        """Adjusts the limits for the host name ``host`` to ``count`` connected workers."""
         self._worker_counts[host] = count
         for origin, limiter in self._limiters.items():
             if origin is not None and origin.host == host:

@@ -1,4 +1,4 @@
-"""Suspends idle attempts when other invocations are waiting for their slots."""
+"""Suspends idle attempts to free slots for queued invocations."""
 
 import asyncio
 from collections.abc import Callable, Mapping
@@ -18,7 +18,10 @@ CONTENDED_CHECK_MS = 250
 
 
 class SlotReclaimer:
-    """Suspends idle attempts, longest idle first, to free enough slots for queued invocations."""
+    """Frees slots for queued invocations by suspending idle attempts.
+
+    Only as many attempts as needed are suspended, starting with the one that has been idle longest.
+    """
 
     def __init__(
         self,

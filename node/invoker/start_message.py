@@ -1,7 +1,7 @@
-"""Builds the ``StartMessage`` that opens every attempt and describes the invocation.
+"""Builds the ``StartMessage``, which describes the invocation at the start of every attempt.
 
-For objects and workflows, it also carries *eager state*: state entries that are sent up front, so
-that the handler can read them without a round trip.
+For objects and workflows, the message also carries *eager state*. These state entries are sent up
+front, so that the handler can read them without a round trip.
 """
 
 from perdure.core.hashing import random_seed
@@ -46,11 +46,11 @@ def start_frame(
     retry: tuple[int, int],
     step_report: bytes | None = None,
 ) -> bytes:
-    """Encodes the Start frame for an attempt.
+    """Encodes the ``Start`` frame that opens an attempt.
 
     ``retry`` is (failures since the last stored command, milliseconds since the last stored entry).
-    ``step_report`` is the last report of running steps (possibly empty), or None if the attempt
-    doesn't go to a worker.
+    ``step_report`` is the last report of running steps, and may be empty. Pass None if the service
+    isn't a worker.
     """
     target = row.spec.target
     start = pb.StartMessage(
@@ -100,10 +100,10 @@ def start_frame(
 
 
 def pooled_frame(flow: FlowControl, route: Route, store: PartitionStore) -> bytes:
-    """Returns the frame that tells the SDK that the invocation belongs to a pool.
+    """Encodes the frame that marks an invocation as belonging to a pool.
 
-    The SDK then requests a permit before retrying a step. Returns ``b""`` if the SDK or the
-    partition doesn't support permits.
+    The SDK then asks for permission before retrying a step. Returns ``b""`` if the SDK or the
+    partition doesn't support such requests.
     """
     if not route.takes_stream_frames or store.apply_version < RATE_LIMITED_RETRIES:
         return b""
@@ -113,8 +113,8 @@ def pooled_frame(flow: FlowControl, route: Route, store: PartitionStore) -> byte
 def _will_expire(store: PartitionStore, id: InvocationId, row: Started | Completed) -> bool:
     """Returns whether the deadline can still cancel the invocation.
 
-    The deadline is sent to the SDK only in that case, because the SDK will wait for the cancel
-    signal.
+    If not, the deadline must not be sent to the SDK. The SDK would wait for a cancel signal that
+    never comes.
     """
     is_cancelling = cancellation_of(store, id, row.spec, row.progress) is not None
     return not is_cancelling and not is_expired(store, id, row.spec)
@@ -129,10 +129,10 @@ def _seed(id: InvocationId, spec: Spec) -> int:
 def _add_state(
     start: pb.StartMessage, effective: Effective, store: PartitionStore, group: bytes
 ) -> None:
-    """Copies an object's state into ``start``, so that the handler doesn't have to fetch it.
+    """Preloads an object's state into ``start`` to save the handler round trips.
 
-    If the handler lists its eager state keys, only those are copied. Otherwise, entries are copied
-    in key order. Copying stops at the first entry that would exceed the eager state size limit.
+    If the handler lists the keys to preload, only those are copied. Otherwise, entries are copied
+    in key order. Copying stops at the first entry that would exceed the size limit.
     """
     keys, limit = effective.eager_state_keys, effective.eager_state_bytes_max
     entries: list[StateEntry] = []

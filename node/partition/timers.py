@@ -1,8 +1,9 @@
 """A partition's durable timers.
 
-All timers are stored in a table. ``TimerWindow`` caches the earliest ones in a heap and refills it
-when it runs empty, so distant timers use no memory. ``TimerService`` proposes due timers one record
-at a time, so that even a million simultaneous timers don't block other work.
+All timers are stored in a table. ``TimerWindow`` caches only the earliest ones, so distant timers
+use no memory. The cache is refilled when it runs empty. ``TimerService`` fires due timers in
+batches, one log record at a time, so that even a million simultaneous timers don't block other
+work.
 """
 
 import asyncio
@@ -90,7 +91,7 @@ class TimerWindow:
         return due
 
     def put_back(self, keys: list[bytes]) -> None:
-        """Requeues timers from ``take_due`` if the log rejected the record that would fire them."""
+        """Requeues due timers after the log has rejected the proposal to fire them."""
         for key in keys:
             heapq.heappush(self._heap, key)
 
@@ -106,10 +107,11 @@ class TimerWindow:
 
 
 class TimerService:
-    """Sleeps until timers are due, and then fires them by proposing a record to the log.
+    """Fires timers when they are due.
 
-    Only one record is in flight at a time, with at least ``pause_ms`` between records. If the log
-    rejects a record, the service retries after a short delay.
+    Each batch of timers is proposed to the log as one record. Only one record is in flight at a
+    time, with at least ``pause_ms`` between records. A rejected record is retried after a short
+    delay.
     """
 
     def __init__(self, timers: DueTimers, clock: Clock, fire: Fire, *, pause_ms: int = 0) -> None:

@@ -18,7 +18,7 @@ _GROUP_BYTES = 16
 
 
 class CoalescedCall(msgspec.Struct, frozen=True, kw_only=True):
-    """The details of a call that decide which other calls it is debounced or batched with.
+    """The details needed to group a call for debouncing or batching.
 
     Header names must be lowercase.
     """
@@ -47,7 +47,7 @@ class CoalescingRule:
         return self.settings.count > 0
 
     def find_problem(self, *, has_idempotency_key: bool, is_delayed: bool) -> str | None:
-        """Returns the reason why a call can't be coalesced, or None if it can."""
+        """Returns why a call can't be debounced or batched, or None if it can."""
         if has_idempotency_key:
             return (
                 "its calls are gathered, so one run has the inputs of several: call it without an "
@@ -58,7 +58,9 @@ class CoalescingRule:
         return None
 
     def assign_group(self, call: CoalescedCall) -> tuple[int, CoalescingOptions]:
-        """Returns the partition key of a call's group, and the options for joining the group.
+        """Assigns a call to a group for debouncing or batching.
+
+        Returns the group's partition key, and the options for joining the group.
 
         Calls with different scopes or limit keys count against different limits, so they never
         share an invocation. Neither do calls to different hosts.
@@ -94,7 +96,7 @@ class CoalescingRule:
         )
 
     def input_alone(self, body: bytes) -> bytes:
-        """Returns the input for a call that bypasses debouncing or batching and runs by itself.
+        """Returns the handler's input for a call that bypasses debouncing and batching.
 
         A batch handler still expects a JSON array, so ``body`` is wrapped in one unless callers
         already send lists.

@@ -1,7 +1,7 @@
 """Parses and validates manifests, the JSON documents in which endpoints list their services.
 
-Unknown fields are ignored, because an SDK may be newer than the server. The error for an invalid
-field says where it is and what is wrong with it.
+Unknown fields are ignored, because an SDK may be newer than the server. Validation errors identify
+the invalid field and explain the problem.
 """
 
 import re

@@ -1,7 +1,9 @@
-"""Replaces a cluster's retained snapshots when an operator forces a scrub of erased data.
+"""Replaces a cluster's snapshots so that they no longer contain erased data.
 
-Every node scrubs its own files, but a snapshot set covers all partitions, and only one can be taken
-at a time. The nodes therefore delegate this to the controller, which also takes the scheduled sets.
+This happens when an operator forces a *scrub*, which removes erased data from storage. Every node
+scrubs its own files. A snapshot set, however, covers all partitions, and only one set can be taken
+at a time. The nodes therefore leave the snapshots to the controller, the node that also takes the
+scheduled sets.
 """
 
 import asyncio
@@ -19,7 +21,7 @@ from perdure.node.snapshots.messages import ReplaceSnapshots, SnapshotsReplaced
 
 
 class ForcedSnapshots:
-    """Sends ``ReplaceSnapshots`` requests to the cluster's controller, and handles them there.
+    """Lets any node ask the cluster's controller to replace the retained snapshots.
 
     The node that handles a request calls ``replace_here`` to take the new snapshots. Concurrent
     requests share a single call.
@@ -37,7 +39,7 @@ class ForcedSnapshots:
         )
 
     async def replace(self) -> None:
-        """Asks the controller to replace the retained snapshots, and waits until it has finished.
+        """Has the controller replace the retained snapshots, and waits for the result.
 
         If a replacement is already in progress, this waits for it instead of starting another. If
         the controller is unknown or runs a different release, this node takes the snapshots itself.

@@ -1,4 +1,4 @@
-"""Request handling for partitions that this node leads, shared by local and remote callers."""
+"""Handles requests on a partition's leader, for both local and remote callers."""
 
 import msgspec
 
@@ -39,7 +39,9 @@ def invocation_of(command: Invoke, outcome: Outcome) -> InvocationId:
 async def find_confirmed(
     local: LocalPartition, invocation: InvocationId, is_key: bool = False
 ) -> FoundInvocation | None:
-    """Confirms this node's leadership, then looks up an invocation in its tables.
+    """Looks up an invocation after confirming that this node is still the leader.
+
+    Returns None if the invocation is unknown or its result has expired.
 
     Raises:
         PartitionUnavailable: Another node may be the leader, so the tables may be stale.
@@ -51,7 +53,10 @@ async def find_confirmed(
 async def find_confirmed_holder(
     local: LocalPartition, digest: bytes, workflow: InvocationId | None
 ) -> InvocationId | None:
-    """Confirms this node's leadership, then returns the invocation holding a unique key, if any."""
+    """Returns the ID of the invocation that holds a unique key, or None if the key is free.
+
+    This node's leadership is confirmed first, to avoid reading stale tables.
+    """
     await local.leader.confirm()
     return find_holder(local.processor.store, digest, workflow)
 
@@ -85,9 +90,10 @@ def propose_once(
 
 
 def as_outcome_unknown(error: PerdureError) -> PerdureError:
-    """Converts a transient error from a leader that has stepped down into ``OutcomeUnknown``.
+    """Converts a transient error into ``OutcomeUnknown``, and returns other errors unchanged.
 
-    The command may already be in the log, in which case the next leader will apply it.
+    Use this when a leader steps down after accepting a command. The command may already be in the
+    log, so the next leader may still apply it.
     """
     return OutcomeUnknown(error.message) if isinstance(error, TRANSIENT) else error
 
@@ -99,7 +105,7 @@ def not_found(invocation: InvocationId) -> NotFound:
 
 
 def is_repeatable(command: Command) -> bool:
-    """Returns whether a command is idempotent, and so can be resent if its outcome is unknown.
+    """Returns whether a command is idempotent, and therefore safe to resend.
 
     Numbered signals are idempotent, because duplicates are ignored. Named signals are delivered
     every time.
@@ -110,10 +116,11 @@ def is_repeatable(command: Command) -> bool:
 
 
 def make_repeatable(command: Command) -> Command:
-    """Makes an ``Invoke`` command safe to resend, by enforcing a minimum retention for its result.
+    """Makes an ``Invoke`` command safe to resend. Other commands are returned unchanged.
 
-    If the result were deleted immediately, a resent command wouldn't be recognized as a duplicate
-    and would run the invocation again. Other commands are returned unchanged.
+    The returned command retains its result for a minimum time. If the result were deleted
+    immediately, a resent command wouldn't be recognized as a duplicate, and the invocation would
+    run again.
     """
     if not isinstance(command, Invoke):
         return command

@@ -102,12 +102,15 @@ class PartitionFactory:
         return LocalPartition(processor, leader)
 
     def on_catalogue_change(self) -> None:
-        """Makes schedules and subscriptions resolve their handlers again."""
+        """Makes schedules and subscriptions look up their handlers after a registry change."""
         self.schedulers.on_catalogue_change()
         self.sources.on_catalogue_change()
 
     def on_workers_changed(self, host: str, count: int) -> None:
-        """Tells the concurrency limiters how many workers serve the program version ``host``."""
+        """Adjusts the concurrency limits to ``count`` connected workers.
+
+        ``host`` is the host name that identifies the workers' version of the program.
+        """
         self._limiters.set_workers(host, count)
 
     def announcement(self, epoch: int) -> Announce:
@@ -169,7 +172,10 @@ class PartitionFactory:
 
 
 def _respond_to_callers(leader: Leader, invocation: InvocationId) -> None:
-    """Sends an error to the callers of an invocation that is paused until its code is fixed."""
+    """Sends an error to the callers waiting for a stuck invocation.
+
+    An invocation is stuck if it is paused until its code is fixed.
+    """
     from perdure.node.partition.stuck_invocations import explain
 
     for waiter in tuple(leader.waiters.pop(invocation, {}).values()):

@@ -36,12 +36,13 @@ class RunCalls:
         self._entropy = entropy
 
     def make(self, name: str, row: Schedule, planned_ms: int) -> Invoke:
-        """Returns the command that starts the named schedule's run for the time ``planned_ms``.
+        """Returns the command that starts one run of the schedule ``name``.
 
-        The same run always gets the same invocation ID.
+        ``planned_ms`` is the run's planned time. The same run always gets the same invocation ID.
 
         Raises:
-            NotFound, BadRequest: The handler isn't registered, or the call is not valid for it.
+            NotFound: The handler isn't registered.
+            BadRequest: The call isn't valid for the handler.
         """
         catalogue, planned_at = self.catalogue(), _format_time(planned_ms)
         path = row.definition.call.replace(PLANNED_IN_KEY, planned_at)
@@ -71,10 +72,13 @@ class RunCalls:
 
 
 def check_workflow(definition: Definition, kind: int) -> None:
-    """Checks that a recurring schedule that starts a workflow uses a new key for each run.
+    """Checks that a recurring schedule uses a new workflow key for each run.
+
+    Does nothing unless the schedule starts a workflow.
 
     Raises:
-        BadRequest: The key is constant, so every run after the first would be rejected.
+        BadRequest: The key is constant. A workflow runs once per key, so later runs would be
+            rejected.
     """
     times = definition.times
     if kind == HandlerKind.WORKFLOW_RUN and (times.cron or times.every):

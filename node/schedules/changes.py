@@ -26,7 +26,7 @@ CheckInput = Callable[[Handler, str | None, bytes], None]
 
 
 class ScheduleChanges:
-    """Reads and modifies schedules on their partitions' leaders."""
+    """Reads and modifies schedules through the partition leaders."""
 
     def __init__(
         self,

@@ -31,7 +31,10 @@ _SYNTAX = (
 
 
 class Interval(msgspec.Struct, frozen=True):
-    """The sequence of times ``start + n * (months, days, seconds)`` for ``0 <= n < count``."""
+    """A sequence of times that repeat at a regular interval.
+
+    Occurrence ``n`` is at ``start + n * (months, days, seconds)``, where ``0 <= n < count``.
+    """
 
     # A naive datetime, interpreted in ``zone``.
     start: datetime
@@ -55,7 +58,7 @@ class Interval(msgspec.Struct, frozen=True):
         return self._time(number - 1) if number > 0 else None
 
     def _first_after(self, ms: int) -> int:
-        """Returns the index of the first occurrence after ``ms``, ignoring ``count``."""
+        """Returns the index of the first occurrence after ``ms``, ignoring any repeat limit."""
         length = _length(self.months, self.days, self.seconds)
         number = max((ms - self._time(0)) // (1000 * length), 0)  # an estimate, corrected below
         while self._time(number) <= ms:

@@ -24,7 +24,7 @@ NO_SCHEDULES = ScheduleStatistics({}, NO_DURATIONS, {})
 
 
 class ScheduleCounters:
-    """Collects a node's schedule metrics: run counts by status, and how late runs started."""
+    """Collects a node's schedule metrics: the number of runs per status, and their start delays."""
 
     def __init__(self) -> None:
         self._runs: Counter[RunStatus] = Counter()

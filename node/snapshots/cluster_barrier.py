@@ -84,10 +84,10 @@ class SnapshotBarrier:
     async def step(
         self, token: int, step: str, partitions: Sequence[int]
     ) -> tuple[MessageCounters, ...]:
-        """Runs the *hold*, *pause* or *freeze* step of the snapshot identified by ``token``.
+        """Runs the *hold*, *pause* or *freeze* step of the barrier protocol.
 
-        *Freeze* returns the partitions' message counters, which the coordinator checks for
-        consistency. The other steps return an empty tuple.
+        ``token`` identifies the snapshot. *Freeze* returns the partitions' message counters, which
+        the coordinator checks for consistency. The other steps return an empty tuple.
 
         Raises:
             PerdureError: The step failed, which aborts the snapshot.
@@ -125,12 +125,15 @@ class SnapshotBarrier:
             self._writer.is_busy = False
 
     def release(self, token: int) -> None:
-        """Aborts a snapshot and resumes its partitions."""
+        """Aborts the snapshot identified by ``token``, and resumes the partitions.
+
+        Does nothing unless that snapshot is in progress.
+        """
         if self._cut is not None and self._cut.token == token:
             self._end(self._cut)
 
     def close(self) -> None:
-        """Aborts the snapshot in progress, and rejects all further requests."""
+        """Aborts the snapshot in progress, and cancels pending requests from other nodes."""
         if self._cut is not None:
             self._end(self._cut)
         self._replies.close()

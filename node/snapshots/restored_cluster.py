@@ -1,10 +1,12 @@
 """Bootstraps a new cluster from a snapshot set (``cluster.restore-from``).
 
-The new cluster inherits the state but gets a new fingerprint, so surviving nodes of the old cluster
-can't join it. Bootstrapping writes only metadata, in a single entry. That metadata includes a copy
-of the set's document, and makes each partition's log start after its snapshot. Each replica then
-finds a gap between its empty tables and the log, and downloads the tables from the set. As a
-result, no node has to hold every partition.
+The new cluster inherits the state but gets a new ID, or *fingerprint*. This keeps out any surviving
+nodes of the old cluster.
+
+Bootstrapping writes only metadata, in a single entry. The metadata describes the set, and makes
+each partition's log start where the snapshot ends. Each replica then finds a gap between its empty
+tables and the log, and downloads the tables from the set. As a result, no node has to hold every
+partition.
 """
 
 import msgspec
@@ -18,7 +20,10 @@ from perdure.node.snapshots.takeover import Takeover
 
 
 class RestoredFrom(msgspec.Struct, frozen=True):
-    """The value of the ``origin`` register, which identifies the set that was restored."""
+    """Identifies the snapshot set that a cluster was restored from.
+
+    This is stored in the ``origin`` register.
+    """
 
     destination: str
     # The set, without its registers.
@@ -28,7 +33,7 @@ class RestoredFrom(msgspec.Struct, frozen=True):
 
 
 async def read_origin(metadata: MetadataStore) -> RestoredFrom | None:
-    """Returns the set that the cluster was restored from, if any."""
+    """Returns which snapshot set the cluster came from, or None if the cluster wasn't restored."""
     stored = await metadata.get(ORIGIN_KEY)
     return msgspec.msgpack.decode(stored.value, type=RestoredFrom) if stored is not None else None
 
@@ -40,9 +45,10 @@ def restored_registers(
     folder: str = "",
     takeover: Takeover | None = None,
 ) -> dict[str, Versioned]:
-    """Returns the initial registers for a cluster restored from a set.
+    """Returns the initial registers for a restored cluster.
 
-    The cluster uses ``settings``, except that the partition count comes from the set.
+    The partition count comes from the snapshot set ``document``. The other cluster settings come
+    from ``settings``.
     """
     bare: SnapshotSet = msgspec.structs.replace(document, registry=b"", registers=None)
     cluster: ClusterMeta = msgspec.structs.replace(settings, partition_count=len(document.members))

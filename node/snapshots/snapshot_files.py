@@ -1,8 +1,8 @@
-"""Blocking primitives for writing, reading, listing and restoring snapshots in an object store.
+"""Blocking operations that write, read, list and restore snapshots in an object store.
 
-``policy.py`` determines their order and resolves conflicts with other nodes. Everything that is
-read is verified: each document contains its cluster's fingerprint (I-23) and the checksums of the
-objects that it references.
+``policy.py`` orders these operations and resolves conflicts with other nodes. Every read is
+verified. For that purpose, each document contains the cluster's fingerprint (invariant I-23 in
+``DESIGN.md``) and a checksum for each referenced object.
 """
 
 import threading
@@ -119,9 +119,10 @@ def put_chunk(
 
 
 def put_data(store: ObjectStore, key: str, content: bytes) -> Chunk:
-    """Uploads a file chunk or a pack, and returns its sizes and checksum for the manifest.
+    """Uploads a file chunk or a pack.
 
-    The content is stored compressed if that saves at least 10%.
+    The content is compressed if that saves at least 10%. Returns a manifest entry with the original
+    size, stored size and checksum.
     """
     size = len(content)
     with _compressing:
@@ -167,7 +168,10 @@ def make_manifest(
 
 
 def put_manifest(store: ObjectStore, manifest: Manifest) -> Retained:
-    """Completes a snapshot by writing its manifest and reading it back.
+    """Completes a snapshot by writing its manifest.
+
+    The manifest is read back for verification. Returns the snapshot's entry for the ``latest.json``
+    index.
 
     Raises:
         SnapshotDamaged: The store returned different content.
@@ -184,7 +188,7 @@ def put_manifest(store: ObjectStore, manifest: Manifest) -> Retained:
 
 
 def retained_of(manifest: Manifest, content: bytes) -> Retained:
-    """Builds a snapshot's ``latest.json`` entry from its manifest.
+    """Builds the entry that lists a snapshot in the ``latest.json`` index.
 
     ``content`` is the encoded manifest, whose checksum is recorded in the entry.
     """
@@ -201,13 +205,16 @@ def retained_of(manifest: Manifest, content: bytes) -> Retained:
 
 
 def put_set(store: ObjectStore, document: SnapshotSet) -> None:
-    """Writes a snapshot set's document, unless it already exists."""
+    """Saves the description of a snapshot set. An existing description is never overwritten."""
     with suppress(ConditionFailed):
         store.put(set_key(document.name), encode(document), ABSENT)
 
 
 def delete_snapshot(store: ObjectStore, partition: int, lsn: int, id: str) -> None:
-    """Deletes a snapshot, but not its packs, which may be shared (see ``pack_pruning.py``)."""
+    """Deletes a snapshot's manifest and file chunks.
+
+    Packs are kept, because other snapshots may share them (see ``pack_pruning.py``).
+    """
     # Delete the manifest first, so that a partly deleted snapshot never looks complete.
     store.delete(manifest_key(partition, lsn, id))
     failpoint("snapshot.manifest.deleted")
@@ -230,7 +237,7 @@ def delete_upload(store: ObjectStore, partition: int, lsn: int, id: str) -> None
 
 
 def read_owner(store: ObjectStore) -> ClusterDocument | None:
-    """Reads ``cluster.json``, which names the cluster that owns the store's snapshots.
+    """Reads the store's owner from the ``cluster.json`` document.
 
     Returns None if no cluster has claimed the store yet.
     """
@@ -239,7 +246,7 @@ def read_owner(store: ObjectStore) -> ClusterDocument | None:
 
 
 def decode_latest(content: bytes, partition: int, fingerprint: str) -> Latest:
-    """Decodes and checks the ``latest.json`` of a partition.
+    """Decodes and validates ``latest.json``, the index of a partition's published snapshots.
 
     Raises:
         SnapshotDamaged, SnapshotForeign: The document is invalid, or belongs to another cluster.
@@ -319,8 +326,8 @@ def _get_data(store: ObjectStore, key: str, chunk: Chunk) -> bytes:
 def get_image(store: ObjectStore, manifest: Manifest) -> Iterator[ImagePart]:
     """Downloads and verifies a snapshot's data, one object at a time.
 
-    For a format 1 snapshot, this yields consecutive pieces of the table file as bytes. For an
-    incremental snapshot, it yields a list of rows for each pack.
+    A full snapshot (format 1) yields consecutive pieces of the table file as bytes. An incremental
+    snapshot yields a list of rows for each pack.
     """
     for number in range(len(manifest.chunks)):
         yield get_chunk(store, manifest, number)
@@ -332,7 +339,9 @@ def get_image(store: ObjectStore, manifest: Manifest) -> Iterator[ImagePart]:
 def install_snapshot(
     store: ObjectStore, partition: int, retained: Retained, fingerprint: str, folder: Path
 ) -> Meta:
-    """Durably writes a snapshot's tables to ``folder``, which must not exist.
+    """Durably writes a snapshot's tables to ``folder``, and returns their metadata.
+
+    The folder must not exist yet.
 
     Raises:
         SnapshotDamaged, SnapshotForeign: The snapshot is unusable. The folder isn't created.
@@ -349,7 +358,7 @@ def install_snapshot(
 def read_usable_manifest(
     store: ObjectStore, partition: int, retained: Retained, fingerprint: str
 ) -> Manifest:
-    """Like ``read_manifest``, but also checks that this release supports the table format.
+    """Reads a snapshot's manifest, and checks that this release supports the table format.
 
     Raises:
         SnapshotDamaged, SnapshotForeign: The manifest or the tables can't be used.

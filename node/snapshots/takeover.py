@@ -1,9 +1,11 @@
-"""Lets a restored cluster take over a snapshot destination from the cluster that it replaces.
+"""Lets a restored cluster take over the old cluster's snapshot destination.
 
-A restore doesn't write to the destination. It only records the destination's *head*: its newest
-generation and snapshot set. When the new cluster first starts without ``read-only``, it begins its
-own generation there, provided that the head hasn't moved. This protects the backups of an old
-cluster that is still running.
+Each cluster writes to its own namespace in a destination, called a *generation*. The newest
+generation and snapshot set together form the destination's *head*.
+
+A restore only records the head, and doesn't write to the destination. When the new cluster first
+starts without the ``read-only`` setting, it begins its own generation. The takeover is refused if
+the head has moved, because the old cluster may still be running and saving backups there.
 
 Functions that access the store do blocking I/O.
 """
@@ -35,9 +37,10 @@ class Head(msgspec.Struct, frozen=True):
     set_name: str
 
     def covers(self, other: "Head") -> bool:
-        """Returns whether ``other`` is in the same generation, and is no newer than this head.
+        """Returns whether ``other`` shows no writes since this head was recorded.
 
-        An older head is accepted because an object store's listings can be stale.
+        Both heads must be in the same generation. ``other`` may name an older snapshot set, because
+        an object store's listings can be stale.
         """
         is_same = (other.fingerprint, other.generation) == (self.fingerprint, self.generation)
         return is_same and other.set_name <= self.set_name
@@ -70,7 +73,10 @@ class Survey(msgspec.Struct, frozen=True):
         return Head(generation.fingerprint, generation.number, name)
 
     def newer_than(self, document: SnapshotSet) -> SnapshotSet | None:
-        """Returns the latest snapshot set if it is newer than the set ``document``, or None."""
+        """Returns the destination's newest snapshot set if it is newer than ``document``.
+
+        Otherwise, returns None.
+        """
         newest = self.newest
         if newest is None or newest.name == document.name:
             return None
@@ -87,10 +93,10 @@ def survey(destination: ObjectStore) -> Survey:
 
 
 def plan_takeover(document: SnapshotSet, replaced: list[Survey]) -> Takeover:
-    """Builds the record that will let a restored cluster take over snapshot destinations.
+    """Plans which snapshot destinations a restored cluster may take over.
 
-    ``document`` is the set being restored, and ``replaced`` describes the current contents of those
-    destinations.
+    ``document`` is the snapshot set being restored. ``replaced`` describes the current contents of
+    the destinations.
     """
     bare: SnapshotSet = msgspec.structs.replace(document, registry=b"", registers=None)
     return Takeover(bare, tuple(dict.fromkeys(each.head for each in replaced if each.head)))

@@ -1,7 +1,8 @@
-"""Adds, changes and removes the connections and subscriptions in the cluster rules.
+"""Edits the connections and subscriptions in the cluster rules.
 
-Each edit returns a new ruleset. Pausing, resuming or seeking gives a subscription a new version.
-Readers watch for that change, so an admin request doesn't have to find the nodes they run on.
+Each edit returns the updated ruleset. Pausing, resuming or seeking gives a subscription a new
+version. The subscription's readers watch for new versions, so an admin request doesn't have to
+locate the readers.
 """
 
 from collections.abc import Mapping
@@ -19,7 +20,9 @@ _COMMANDS = {"cluster": "perdure kafka-clusters create", "database": "perdure da
 
 
 def add_connection(ruleset: Ruleset, address: str, connection: Connection) -> Ruleset:
-    """Adds a connection under an address of the form ``scheme/name``, such as ``kafka/main``.
+    """Adds a connection to a Kafka cluster or a database.
+
+    ``address`` has the form ``scheme/name``, such as ``kafka/main``.
 
     Raises:
         Conflict: The connection already exists.
@@ -70,7 +73,7 @@ def find_connection(ruleset: Ruleset, address: str) -> Connection:
 
 
 def subscriptions_to(ruleset: Ruleset, address: str) -> dict[str, Subscription]:
-    """Returns the subscriptions that use a connection, by id."""
+    """Returns a connection's subscriptions, keyed by subscription ID."""
     return {
         id: row for id, row in ruleset.subscriptions.items() if address_of(row.source) == address
     }
@@ -179,9 +182,10 @@ def _with_connection(ruleset: Ruleset, address: str, connection: Connection) -> 
 
 
 def _check_rows(ruleset: Ruleset, id: str, subscription: Subscription) -> None:
-    """Raises ``Conflict`` if another subscription sends the same outbox rows to the same handler.
+    """Checks that a subscription won't cause duplicate calls.
 
-    The handler would otherwise be called twice for each row.
+    Raises:
+        Conflict: Another subscription sends the same outbox rows to the same handler.
     """
     other = find_other_reader(ruleset, id, subscription)
     if other is not None:

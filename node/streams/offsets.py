@@ -18,9 +18,9 @@ def format_offset(at: StreamRewrite) -> str:
 
 
 def parse_offset(text: str) -> StreamRewrite | None:
-    """Parses an offset, where ``-1`` is the start of the stream and ``now`` is its end.
+    """Parses a stream offset sent by a client.
 
-    Returns None for ``now``.
+    ``-1`` means the start of the stream. ``now`` means the current end, and is returned as None.
 
     Raises:
         BadRequest: The offset is malformed.

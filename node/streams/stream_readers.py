@@ -1,8 +1,7 @@
-"""Serves stream reads, long polls and live readers on a partition's leader.
+"""Serves stream reads on a partition's leader, including long polls and live tailing.
 
-A reader is a cursor rather than a queue: it requests the content after an offset, and gets a
-response either immediately or when the stream changes. Nothing is buffered for a slow reader,
-because it can catch up from the tables.
+A reader requests the content after an offset, and gets a response either immediately or when the
+stream changes. Nothing is buffered for slow readers, because they can catch up from the tables.
 """
 
 import asyncio
@@ -41,7 +40,7 @@ _EARLY_SECONDS = _PAUSE_SECONDS / 4
 
 
 def nothing() -> None:
-    """The no-op cancel function for a request that isn't waiting."""
+    """Does nothing. Serves as the cancel function for a request that was answered immediately."""
 
 
 class _Reader:
@@ -82,10 +81,10 @@ class _Follower:
         self.taken_at = 0.0
 
     def on_change(self, responses: "ResponseCache", stream: Stream | None = None) -> None:
-        """Delivers new content to the reader, after a delay if the last delivery was too recent.
+        """Delivers any new content to the reader.
 
-        ``responses`` is a cache shared with the stream's other readers. ``stream`` is the stream's
-        current row, which saves a lookup if the caller already has it.
+        The delivery is deferred if the previous one was too recent. ``responses`` is a cache shared
+        with the stream's other readers. Passing the current row as ``stream`` saves a lookup.
         """
         now = self._loop.time()
         pause = self.taken_at + _PAUSE_SECONDS - now
@@ -154,10 +153,11 @@ class StreamReaders:
             follower.fail(error)
 
     def follow(self, request: Read, take: Take) -> Cancel | None:
-        """Tails a stream from the requested offset, calling ``take`` whenever content arrives.
+        """Tails a stream, calling ``take`` whenever content arrives.
 
-        Returns a function that stops the deliveries. Returns None if the request has no offset, or
-        if the offset lies in content that a fork inherits from another stream.
+        Returns a function that stops the deliveries, or None if tailing can't start. To start, the
+        request must have an offset. In a forked stream, that offset must be past the inherited
+        content.
         """
         key = stream_key(request.name)
         stream = self._find(key)
@@ -175,7 +175,7 @@ class StreamReaders:
     def read_after(
         self, key: bytes, request: Read, at: StreamRewrite, stream: Stream | None
     ) -> StreamResponse:
-        """Returns the next content for a reader that is tailing a stream and has reached ``at``."""
+        """Returns a live reader's next content, starting at the offset ``at``."""
         if stream is None or stream.outcome or stream.state == StreamState.FORKING:
             return self._read_response(key, request, at)
         return self._stream_response(stream, request, at)
@@ -230,8 +230,8 @@ class StreamReaders:
     def proceed(self, key: bytes, stream: Stream | None = None) -> None:
         """Wakes the readers of a stream that has changed.
 
-        Passing the stream's row saves a lookup. Omit it if the stream may have expired or may
-        belong to an earlier invocation.
+        Passing the current row as ``stream`` saves a lookup. Omit the row if it may have expired or
+        may belong to an earlier invocation.
         """
         responses: ResponseCache = {}
         if key in self._followers:
@@ -382,9 +382,10 @@ class StreamReaders:
         return StreamResponse(StreamResult.DONE, JSON, is_closed=True, is_end=True, outcome=outcome)
 
     def _find(self, key: bytes) -> Stream | None:
-        """Looks up a stream, ignoring one left over from an earlier invocation with the same id.
+        """Returns the stream stored under ``key``, or None if it is missing or stale.
 
-        If the stream has expired, this proposes its deletion and returns None.
+        A stream is stale if it has expired, or if it belongs to an earlier invocation with the same
+        ID. For an expired stream, this also proposes deletion.
         """
         stream = self._lifetimes.find(key)
         if stream is None or not stream.outcome:
@@ -406,7 +407,10 @@ def _is_at_end(stream: Stream, at: StreamRewrite | None) -> bool:
 
 
 def is_empty(response: StreamResponse) -> bool:
-    """Returns whether a response contains nothing new, so that the reader can keep waiting."""
+    """Returns whether a read succeeded but found nothing new.
+
+    In that case, the reader can keep waiting.
+    """
     has_news = response.payload or response.part or response.is_closed or response.rewound >= 0
     return response.is_done and not has_news
 

@@ -1,7 +1,8 @@
-"""End-to-end detection of dead workers, which also works through proxies.
+"""Detects dead workers, even behind a proxy.
 
 A worker answers pings while its event loop is running, and sends heartbeats while the loop is
-blocked (``sdk/serving/heartbeat.py``). A connection with neither is dead.
+blocked (see ``sdk/serving/heartbeat.py``). If the worker does neither, its connection is considered
+dead.
 """
 
 from collections.abc import Callable
@@ -46,7 +47,7 @@ class Liveness:
 
 
 class _WatchedConnection:
-    """Adapts a connection for ``watch_silence``, counting heartbeats as received data."""
+    """Wraps a connection so that the silence check counts heartbeats as received data."""
 
     def __init__(
         self, connection: ClientConnection, are_heartbeats_forwarded: Callable[[], bool]

@@ -1,7 +1,7 @@
-"""The invokers' view of a node's workers: which are present, expected back, or gone.
+"""Tells the invokers whether each worker is connected, expected to reconnect, or gone.
 
-This implements ``invoker.interfaces.Workers``. Services in the node's own process count as a worker
-with an empty id, which is always present.
+This implements the ``invoker.interfaces.Workers`` protocol. Services in the node's own process
+count as one worker. That worker has an empty ID and is always connected.
 """
 
 import asyncio
@@ -147,7 +147,7 @@ class Workers:
         return not known.has_capacity(worker.id) and not known.has_said_goodbye(worker.id)
 
     def send_freeze_limits(self) -> None:
-        """Tells every worker how long it may be frozen before its supervisor replaces it.
+        """Tells every worker how long it may be unresponsive before being replaced.
 
         Call this after a registry change, because the limit depends on the handlers' timeouts.
         """
@@ -193,10 +193,11 @@ class Workers:
         self._is_listening.set()
 
     def on_connected(self, id: str) -> None:
-        """Handles a new connection from a worker, which may be returning after an outage.
+        """Puts a newly connected or reconnected worker to use.
 
-        Asks the worker for its running steps, sends its freeze limit, starts tracking its slots,
-        and wakes the attempts that were waiting for the worker or its host.
+        The worker is asked for its running steps, and told how long it may be unresponsive. The
+        node starts tracking the worker's slots. Attempts waiting for this worker or its host are
+        woken.
         """
         self._absent_since.pop(id, None)
         self._run(self._request_claims(id, self._subscribers))
@@ -243,10 +244,10 @@ class Workers:
             return {}
 
     async def _send_freeze_limit(self, id: str) -> None:
-        """Tells a worker how long it may be frozen before its supervisor replaces it.
+        """Tells a worker how long it may be unresponsive before being replaced.
 
-        Any of its handlers could be holding the GIL, so the limit is based on the handler with the
-        longest timeouts.
+        Any handler can freeze the whole process by holding the GIL. The limit is therefore based on
+        the handler with the longest timeouts.
         """
         worker, catalogue = self.describe(id, ""), self._catalogue()
         if (deployment := catalogue.registry.deployments.get(worker.deployment)) is None:
@@ -264,8 +265,8 @@ class Workers:
     async def _isolate(self, deployment: str, machine: str) -> IsolatedWorker | None:
         """Starts a separate worker process for an invocation suspected of crashing workers.
 
-        An existing worker spawns it, preferably on ``machine``. Returns the new worker once it has
-        connected, or None if it couldn't be started.
+        An existing worker spawns the process, preferably on ``machine``. Returns the new worker
+        once it has connected, or None if the process couldn't be started.
 
         Raises:
             ConnectionError: No worker is currently available to spawn the process.
@@ -322,14 +323,17 @@ class Workers:
         self._poll_later()
 
     def _wake(self) -> None:
-        """Wakes the attempts whose worker has either returned or is now considered gone."""
+        """Wakes waiting attempts once their worker has reconnected or is considered gone."""
         for key in [*self._waiting]:
             if self.state_of(*key) is not WorkerState.ABSENT:
                 for queued in self._waiting.pop(key):
                     queued.start()
 
     async def _collect_claims(self, on_claims: OnClaims) -> None:
-        """Asks all workers for their running steps, and waits briefly for the responses."""
+        """Asks all workers which invocations they are running steps for.
+
+        Each response is passed to ``on_claims``. This waits only briefly for the responses.
+        """
         await self._is_listening.wait()
         connected = self.processes.all() if self.processes is not None else []
         requests = {
@@ -346,14 +350,14 @@ class Workers:
     def _is_any_expected_back(self) -> bool:
         """Returns whether any recently disconnected worker is expected to reconnect.
 
-        This happens, for example, if the previous leader was relaying the worker's connection.
+        For example, a worker has to reconnect if the previous leader was relaying its connection.
         """
         departed = self.processes.departed() if self.processes is not None else []
         expected = (self.describe(id, "") for id in departed if not self._is_stranded(id))
         return WorkerState.ABSENT in (self.state_of(each, CONNECTED_RETURN_MS) for each in expected)
 
     def _is_stranded(self, id: str) -> bool:
-        """Returns whether a worker can reach this node only through a node that has died."""
+        """Returns whether a worker is cut off because the node relaying its connection died."""
         worker = self.processes.find(id) if self.processes is not None else None
         return worker is not None and worker.is_reserve and self.is_node_dead(worker.relay_node)
 
@@ -384,9 +388,10 @@ class Workers:
             await asyncio.sleep(WORKER_POLL_MS / 1000)
 
     async def _request_stop(self, worker: Worker, invocation: InvocationId) -> bool:
-        """Sends one request to stop an invocation's steps, and returns False if it needs a retry.
+        """Sends one request to stop an invocation's steps.
 
-        A retry is needed if the connection broke before the worker responded.
+        Returns False if the connection broke before the response, so the caller should retry.
+        Returns True once the worker responds or is found to be unresponsive.
         """
         request = self._run(self._request(worker, "POST", STOP_PATH, invocation))
         while not request.done():
