@@ -1,6 +1,6 @@
 """The client behind ``durable.client`` and ``durable_async.client``.
 
-A test's engine doesn't run in the background, so each request runs it until it is idle.
+A test's engine doesn't run in the background. Instead, each request runs the engine until idle.
 """
 
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
@@ -20,12 +20,15 @@ RunBlocking = Callable[[Callable[[], Any]], Awaitable[Any]]
 
 
 async def run_here(function: Callable[[], Any]) -> Any:
-    """Calls the function directly. Synchronous tests use this as their ``RunBlocking``."""
+    """Calls ``function`` on the current thread, where a synchronous test runs its engine."""
     return function()
 
 
 class FixtureClient(Client):
-    """Sends requests to the ingress of the test's current engine, or to its admin API."""
+    """A client that sends requests to the test's current engine.
+
+    Requests go to the ingress, or to the admin API if ``is_admin`` is True.
+    """
 
     def __init__(self, durable: "Durable", run: RunBlocking, *, is_admin: bool = False) -> None:
         super().__init__(URL, codec=durable._services.payloads)

@@ -73,7 +73,9 @@ class Run(Generic[R]):
 
     @property
     def result(self) -> R:
-        """The handler's result. If it hasn't completed yet, time is skipped until it does.
+        """The handler's result.
+
+        Reading this property fast-forwards time until the handler has completed.
 
         Raises:
             TerminalError: The handler failed.

@@ -46,12 +46,15 @@ class VirtualClock:
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
-    """An event loop that fast-forwards a ``VirtualClock`` instead of sleeping until a timer is due.
+    """An event loop that fast-forwards a ``VirtualClock`` instead of sleeping.
 
-    No time is skipped while ``is_working()`` is true, which means that real work is in progress
-    outside the loop. Otherwise, the loop skips short waits by itself. Before a longer wait, it
-    calls ``on_idle`` with the seconds until the next timer, or None if there is no timer. The loop
-    only sleeps if that call returns False.
+    The loop skips short waits automatically, and leaves longer waits to ``on_idle``.
+
+    Args:
+        is_working: Returns True while real work is in progress outside the loop. No time is skipped
+            during such work.
+        on_idle: Called before a long wait. Receives the seconds until the next timer, or None if
+            there is no timer. The loop sleeps only if this callback returns False.
     """
 
     def __init__(

@@ -28,7 +28,7 @@ class _AuthModes(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class _Key(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A ``[keys.NAME]`` table."""
+    """The settings of one API key, from a ``[keys.NAME]`` table."""
 
     # A key has several digests while it is being rotated.
     digest: str | list[str]
@@ -45,7 +45,7 @@ class _Key(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True
 class _Issuer(
     msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, rename="kebab"
 ):
-    """An ``[issuers.NAME]`` table."""
+    """The settings of one trusted token issuer, from an ``[issuers.NAME]`` table."""
 
     url: str
     audience: str

@@ -1,7 +1,7 @@
-"""The wire format for callers, so that a remote node can filter responses by permission.
+"""The wire format for passing a caller's name and permissions to another node.
 
-Roles are expanded into individual permissions, because role definitions may differ between
-releases.
+The receiving node uses the permissions to filter its response. Roles are expanded into individual
+permissions, because role definitions may differ between releases.
 """
 
 import msgspec

@@ -1,6 +1,7 @@
-"""Lazy loading of token, client certificate and proxy authentication.
+"""Defers importing the code for identity rules until a rule is configured.
 
-Few nodes have identity rules, so deferring these imports speeds up startup for the rest.
+Identity rules apply to callers that authenticate with a token, a client certificate or a proxy.
+Most nodes have no such rules, and start faster without the imports.
 """
 
 from collections.abc import Callable, Coroutine, Sequence
@@ -19,9 +20,9 @@ Start = Callable[[Coroutine[Any, Any, None]], object]
 
 
 class LazyIdentities:
-    """Installs identity rules on a node's authenticators as soon as any are configured.
+    """Enables identity rules on a node's authenticators once the first rule is configured.
 
-    ``start`` is called to spawn the task that fetches issuers' keys.
+    ``start`` spawns the background task that fetches keys from token issuers.
     """
 
     def __init__(
@@ -39,10 +40,10 @@ class LazyIdentities:
         return self._rules.issuers if self._rules is not None else None
 
     def replace(self, access: Access) -> None:
-        """Applies the identity rules in ``access``.
+        """Replaces the current identity rules with those in ``access``.
 
-        The first time there are any, this imports their implementation, installs it on the
-        authenticators and starts the task that fetches issuers' keys.
+        The first call with any rules also enables them on the authenticators, and starts fetching
+        keys from token issuers.
         """
         if self._rules is None:
             if not access.has_identity_rules:

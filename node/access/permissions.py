@@ -99,10 +99,10 @@ class Grant(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return permissions - UNLIMITED_ONLY if self.is_limited else permissions
 
     def reaches(self, service: str | None, handler: str | None, key: str | None) -> bool:
-        """Returns whether the grant's restrictions allow a target.
+        """Returns whether the grant covers the given service, handler and object key.
 
-        None means all services, handlers or keys, so it matches only if the grant is unrestricted
-        in that dimension. ``key`` is also None for an unkeyed service.
+        An argument of None means "all". For example, ``handler=None`` is covered only if the grant
+        doesn't restrict handlers. ``key`` is also None for an unkeyed service.
         """
         return (
             _fits(self.services, service)

@@ -1,16 +1,15 @@
 """Cluster bootstrap: opens the metadata store, joins the cluster and prepares the transport.
 
-The metadata consists of small versioned values called *registers*. It is replicated with Raft by
+The metadata consists of small versioned values called *registers*. They are replicated with Raft by
 *metadata members*, one on each voter. A new cluster is formed in three steps:
 
-1. The first node in ``cluster.members`` generates the cluster's fingerprint and a storage ID for
-   each metadata member, saves them, and sends them to the other members. A member never creates
-   storage on its own initiative, because it might have lost a disk, and with it its Raft votes.
-2. Each of these nodes runs its metadata member in a separate process, and forwards other nodes'
-   requests to it.
-3. The first node writes the ``cluster`` register, or imports all of its registers if it was
-   promoted from a single node (see ``promotion``). Every node then joins, which increments its
-   generation (the counter that fences off its earlier runs).
+1. The first node in ``cluster.members`` generates and saves the cluster's fingerprint and a storage
+   ID for each member. It then asks the other members to create their Raft storage. A member never
+   creates storage unasked, because after losing a disk it could vote twice in one election.
+2. Each voter starts its member in a separate process, and forwards metadata requests to the member.
+3. The first node writes the ``cluster`` register. If that node used to run standalone, it imports
+   its existing registers instead (see ``promotion.py``). Every node then joins. Joining increments
+   a node's generation, which fences off the node's earlier processes.
 
 With etcd, there are no metadata members, so the first two steps are skipped.
 """
@@ -123,7 +122,10 @@ class OpenRegisters(Registers, Protocol):
 
 
 class BootstrapResult(msgspec.Struct, frozen=True):
-    """The metadata, identity and transport of a node that has joined but isn't listening yet."""
+    """A node's identity and connections after joining the cluster.
+
+    The transport, ``fabric``, isn't listening yet.
+    """
 
     registers: OpenRegisters
     joined: Joined
@@ -269,11 +271,10 @@ class ClusterBootstrap:
     async def _obtain_storage(self, guest: Fabric, number: int) -> None:
         """Waits until this node has Raft storage as member ``number`` of the initial quorum.
 
-        Member 1 tells the other members to create their storage, and they wait for that request.
+        Member 1 asks the other members to create their storage, and they wait for that request.
 
-        If the cluster already exists but this node has no storage, the storage must have been lost.
-        In that case, this method returns without creating it, and the node can't vote in that
-        quorum.
+        Returns without creating storage if the cluster already exists. In that case, this node must
+        have lost its storage, and can no longer vote in the initial quorum.
         """
         self._disk.make_folder(MEMBER_FOLDER)
         disk = OsDisk(self._member_folder)
@@ -315,10 +316,10 @@ class ClusterBootstrap:
     async def _distribute_storages(
         self, guest: Fabric, disk: Disk, plan: PromotionPlan | None
     ) -> None:
-        """Asks every other voter to create its Raft storage, then creates this node's own.
+        """Creates the initial Raft storage on every voter, ending with this node.
 
-        Only the first node in ``cluster.members`` does this. If ``plan`` is None, new storage IDs
-        are generated and saved first, so that a retry after a restart sends the same IDs.
+        Only the first node in ``cluster.members`` does this. ``plan`` holds the storage IDs to
+        assign. If ``plan`` is None, new IDs are generated and saved, so that a restart reuses them.
         """
         if plan is None:
             fingerprint = f"{self._entropy.bits(128):032x}"
@@ -338,9 +339,9 @@ class ClusterBootstrap:
         log.info("cluster.formed", fingerprint=plan.cluster, members=list(self._members))
 
     def _wrong_member_count(self, storages: dict[int, str], advice: str) -> InvalidConfiguration:
-        """Returns the error for a ``cluster.members`` list whose length has changed.
+        """Builds the error to raise when the length of ``cluster.members`` has changed.
 
-        With a different number of members, the metadata quorum might never reach a majority.
+        The change is rejected because the metadata quorum might never reach a majority.
         """
         return InvalidConfiguration(
             f"cluster.members has {len(self._members)} nodes, but the metadata of this cluster was "
@@ -352,7 +353,11 @@ class ClusterBootstrap:
             await self._create_storage_at(guest, address, plan)
 
     async def _create_storage_at(self, guest: Fabric, address: str, plan: PromotionPlan) -> None:
-        """Retries ``CreateStorage`` until the member at ``address`` confirms it."""
+        """Asks the member at ``address`` to create its Raft storage, retrying until it does.
+
+        Raises:
+            DataDirectoryForeign: The member already has storage that doesn't match ``plan``.
+        """
         waiting = WaitReporter(self._clock)
         request = CreateStorage(plan.cluster, plan.storages)
         while True:
@@ -382,10 +387,11 @@ class ClusterBootstrap:
                 waiting.report(next(iter(self._members.values())), diagnosis)
 
     async def _unless_storage_lost(self, work: Coroutine[None, None, T]) -> T:
-        """Runs ``work``, but raises ``_StorageLost`` if the cluster turns out to exist.
+        """Awaits ``work`` while checking whether this node has lost its Raft storage.
 
-        A cluster is created only after every member has storage. If it exists and this node has
-        none, the storage must have been lost.
+        Call this only on a member without storage. Every member has storage before a cluster is
+        created, so finding an existing cluster proves the loss. In that case, this method cancels
+        ``work`` and raises ``_StorageLost``.
         """
         task = asyncio.create_task(work)
         check = asyncio.create_task(self._detect_lost_storage())
@@ -401,8 +407,8 @@ class ClusterBootstrap:
     async def _detect_lost_storage(self) -> None:
         """Polls the other members, and raises ``_StorageLost`` if the cluster already exists.
 
-        Before raising, this adopts the cluster's current quorum if possible (see ``_skip_to``).
-        It returns immediately if there are no other members.
+        Before raising, this method adopts the cluster's current quorum, unless this node is a
+        member of that quorum. Returns immediately if there are no other members to poll.
         """
         if not (members := self._other_members()):
             return  # there is no other member to ask
@@ -422,9 +428,10 @@ class ClusterBootstrap:
         raise _StorageLost
 
     def _skip_to(self, current: Quorum | None) -> None:
-        """Adopts the cluster's current quorum directly, unless this node is one of its members.
+        """Saves ``current`` as the quorum that this node uses.
 
-        A member must instead follow the steps in ``metadata_quorum``, which create its storage.
+        Does nothing if ``current`` is None or includes this node. A member needs Raft storage
+        first, so it must go through the full procedure in ``metadata_quorum.py``.
         """
         if current is not None and self._config.node_name not in current.members:
             self._metadata_member.save(Quorums(current))
@@ -439,9 +446,10 @@ class ClusterBootstrap:
     # --- Joining --------------------------------------------------------------------------------
 
     async def _ensure_provisioned(self, registers: OpenRegisters) -> None:
-        """Waits until the ``cluster`` register exists, creating it if this node is responsible.
+        """Waits until the cluster has been created in the metadata store.
 
-        That is the first metadata member's job. With etcd, any node may create the register.
+        If the ``cluster`` register is missing, the first metadata member creates it here. With
+        etcd, any node may do so.
         """
         has_etcd = bool(self._config.etcd.endpoints)
         is_first = self._member_number == 1 and self._metadata_member.quorums.current is None
@@ -530,10 +538,10 @@ class ClusterBootstrap:
     # --- Transport ------------------------------------------------------------------------------
 
     def make_guest_fabric(self) -> Fabric:
-        """Creates a transport that connects to other nodes as a guest, without a node ID.
+        """Creates a guest transport, which connects to other nodes without a node ID.
 
-        It is used before this node has joined, and to ask other nodes whether it has been removed.
-        The transport isn't listening yet.
+        This node acts as a guest before joining, and when checking whether it has been removed from
+        the cluster. The returned transport isn't listening yet.
         """
         guest = self._make_fabric(Peer(GUEST, 0, self._entropy.bits(60), b""), b"")
         guest.serve(Identify, lambda _, probe, respond: respond(guest.me), guests=True)
@@ -557,11 +565,12 @@ class ClusterBootstrap:
 
 
 async def _hold_upgrade(registers: Registers) -> None:
-    """Implements ``hold-upgrade``: keeps the cluster on its oldest node's apply version.
+    """Puts the cluster's upgrade on hold, as requested by the ``hold-upgrade`` setting.
 
-    The apply version determines how log records are applied. Nothing happens unless this release
-    supports a newer one. Call this before joining, because joining publishes the node's new
-    release.
+    The hold keeps the apply version (the version of the state machine) at that of the oldest
+    release in use. Nothing happens unless this release supports a newer version.
+
+    Call this before joining, while the metadata still lists this node's previous release.
     """
     nodes = decode_nodes(await registers.scan(NODES_PREFIX))
     await place_hold(registers, oldest_version(nodes.values(), APPLY_VERSION), APPLY_VERSION)

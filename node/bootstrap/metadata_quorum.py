@@ -95,9 +95,10 @@ class _OwnMember:
 
 
 class _MemberProxy:
-    """Forwards other nodes' metadata requests to this node's member process.
+    """Forwards metadata requests from other nodes to the local member process.
 
-    If this node has no member process, it redirects the requests to the current quorum.
+    If there is no such process, the sender is redirected to the current quorum. Requests are
+    rejected while the cluster is being recovered.
     """
 
     def __init__(self, owner: "MetadataMember") -> None:
@@ -182,7 +183,10 @@ class MetadataMember:
             self._wakeup.set()
 
     def open_registers(self) -> RaftMetadata:
-        """Returns a client for the metadata store. ``run`` reconnects it when the voters change."""
+        """Creates this node's client for the metadata store.
+
+        The ``run`` method reconnects the client whenever the voters change.
+        """
         self._registers = RaftMetadata([], self._clock, self._entropy)
         self._registers.on_redirect = self._on_redirect
         self._registers.check_voters = self._ports.check
@@ -230,9 +234,10 @@ class MetadataMember:
         self.quorums = quorums
 
     async def adopt_restored_quorum(self, find_fenced: FindFenced) -> None:
-        """Asks running nodes for their quorum, and adopts it if it was restored from a backup.
+        """Switches to the restored quorum if the metadata has been restored from a backup.
 
-        Call this before the member can vote, because a restore doesn't stop the previous quorum.
+        This node finds out by asking the running nodes. A restore doesn't stop the previous quorum,
+        so call this before the member process starts and can vote there.
 
         Raises:
             MetadataForked: The running nodes disagree, or use an older quorum than this node.
@@ -263,7 +268,10 @@ class MetadataMember:
             self.save(Quorums(restored))
 
     def start_member(self) -> None:
-        """Starts the member process, if this node is in the current quorum and has its storage."""
+        """Starts the member process if this node is a voter in the current quorum.
+
+        If the voter's Raft storage is missing, an error is logged instead.
+        """
         current = self.quorums.current
         members = current.members if current is not None else self._seeds
         folder = self._root / folder_of(self.quorums.number)
@@ -279,7 +287,7 @@ class MetadataMember:
         self.own_member.inner = process.pipe
 
     def serve(self, transport: Transport) -> None:
-        """Serves other nodes' metadata requests, and their queries about this node's quorum."""
+        """Registers handlers on ``transport`` for metadata requests and quorum queries."""
 
         def send_initial(_: Peer, request: GetInitialRegisters, respond: Respond) -> None:
             identity = self._identity(request.quorum)
@@ -331,7 +339,7 @@ class MetadataMember:
             unwatch()
 
     def _on_redirect(self, register: bytes) -> None:
-        """Follows a stopped quorum's redirect to its successor."""
+        """Starts moving to the quorum that a redirect names, if that quorum is newer."""
         following = decode_quorums(register).following
         if following is not None:
             self._follow(following)
@@ -362,7 +370,10 @@ class MetadataMember:
         await self._finish_change(seen)
 
     async def _read(self) -> Versioned | None:
-        """Reads the ``quorum`` register with a short timeout, as the quorum may have stopped."""
+        """Reads the ``quorum`` register. Returns None if the register doesn't exist.
+
+        The quorum may have stopped, so this raises ``MetadataUnavailable`` after a short timeout.
+        """
         try:
             async with asyncio.timeout(_READ_TIMEOUT_S):
                 return await self._registers.get(QUORUM_KEY)
@@ -370,10 +381,10 @@ class MetadataMember:
             raise MetadataUnavailable("the metadata quorum isn't responding yet") from None
 
     async def _is_ready(self, following: Quorum) -> bool:
-        """Prepares for the next quorum, and returns whether this node can switch to it.
+        """Returns whether a majority of the next quorum's members have created their Raft storage.
 
-        If this node is a member, it first creates its own Raft storage, which may stop the current
-        quorum. The next quorum is ready once a majority of its members have storage.
+        If this node is one of those members, it first creates its own storage. Doing so may stop
+        the current quorum, whose registers have to be copied.
         """
         await self._ensure_storage(following)
         return await self._count_storages(following) >= following.majority
@@ -408,8 +419,8 @@ class MetadataMember:
     async def _finish_change(self, seen: Quorums) -> None:
         """Cleans up after a change of voters, once the new quorum is responding.
 
-        This removes the old quorum from the ``quorum`` register, publishes every node's role, and
-        deletes the storage of old quorums. ``seen`` is the register's latest value.
+        This marks the move as finished, publishes every node's role, and deletes obsolete Raft
+        storage. ``seen`` is the latest value of the ``quorum`` register.
         """
         number = self.quorums.number
         if seen.following is not None and seen.following.number == number:
@@ -432,9 +443,9 @@ class MetadataMember:
             self._remove_old_storages(number)
 
     async def _publish_roles(self) -> None:
-        """Records in each node's register whether that node is a member of the current quorum.
+        """Records every node's role, voter or standby, in the metadata store.
 
-        This updates all nodes, because a node that is down can't update its own register.
+        Other nodes are included because they may be down and unable to record their own roles.
         """
         current = self.quorums.current
         names = current.members if current is not None else self._seeds
@@ -451,9 +462,10 @@ class MetadataMember:
     # --- Recovery from the loss of a majority ---------------------------------------------------
 
     def newest_storage(self) -> tuple[int, Disk] | None:
-        """Returns ``(quorum number, storage)`` for the newest Raft storage on this node, or None.
+        """Returns this node's newest Raft storage as ``(quorum number, storage)``.
 
-        Storage for a quorum that this node hasn't begun switching to is ignored.
+        Storage for a future quorum counts only once this node has started moving to that quorum.
+        Returns None if no storage qualifies.
         """
         latest = (self.quorums.following or self.quorums).number
         folders = self._root.glob("metadata-[0-9]*")
@@ -462,18 +474,18 @@ class MetadataMember:
         return (max(stored), self._storage(max(stored))) if stored else None
 
     def withdraw(self) -> None:
-        """Rejects other nodes' metadata requests until this process restarts.
+        """Rejects metadata requests from other nodes until this process restarts.
 
-        Recovery needs this because the quorum being replaced may still be able to respond. For
-        example, the lost nodes may be frozen while their member processes keep running.
+        This keeps nodes from using the old quorum while recovery replaces it. The old quorum may
+        still work: for example, a node can be frozen while its member process keeps running.
         """
         self.is_withdrawn = True
 
     def replace_quorum(self, quorum: Quorum, base: bytes | None) -> None:
-        """Saves a restored quorum, which this node will use after it restarts.
+        """Saves a restored quorum for this node to use after the next restart.
 
-        If this node is the quorum's only voter, ``base`` contains the encoded initial registers.
-        Otherwise, it is None.
+        On the quorum's only voter, pass the encoded registers as ``base`` to create the Raft
+        storage. On every other node, pass None.
         """
         if base is not None:
             create_only_member(self._disk, self._root, quorum, base, self._entropy)
@@ -516,10 +528,11 @@ class MetadataMember:
     async def _catch_up(self) -> None:
         """Polls the other voters to learn of changed addresses or a newer quorum.
 
-        A changed address restarts the member process, and a newer quorum starts a move to it.
+        If an address has changed, this node restarts its member process. If there is a newer
+        quorum, this node starts moving to that quorum.
 
-        The voters are asked directly because the metadata store may be unavailable in both cases:
-        members can't form a majority using outdated addresses, and the newer quorum may need this
+        The voters are asked directly because either change can make the metadata store unavailable.
+        Members can't form a majority using outdated addresses, and a newer quorum may need this
         node's vote.
         """
         before = dict(self._new_addresses)
@@ -608,9 +621,9 @@ class MetadataMember:
 def create_only_member(
     disk: Disk, root: Path, quorum: Quorum, base: bytes, entropy: Entropy
 ) -> None:
-    """Creates the Raft storage for the only voter of a quorum restored from a backup.
+    """Creates the Raft storage for a restored quorum, which has a single voter.
 
-    ``base`` is the encoded metadata that the quorum starts with.
+    ``base`` contains the encoded initial registers. Storage left by an earlier attempt is deleted.
     """
     folder = folder_of(quorum.number)
     if disk.exists(folder):
@@ -621,10 +634,10 @@ def create_only_member(
 
 
 def with_member_state(node: NodeMeta | None, members: Container[str]) -> NodeMeta | None:
-    """Returns a copy of ``node`` marked as a voter if it is in ``members``, or else as a standby.
+    """Returns a copy of ``node`` with an up-to-date role.
 
-    Returns None if nothing needs to be written: the role is already correct, or the node is missing
-    or has been removed.
+    Nodes named in ``members`` are voters, and the rest are standbys. Returns None if the role is
+    already correct, or if the node is missing or has been removed.
     """
     if node is None or node.is_removed:
         return None

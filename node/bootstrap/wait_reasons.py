@@ -38,7 +38,10 @@ class WaitReporter:
 
     @property
     def is_due(self) -> bool:
-        """True if ``report`` would log now, so callers can skip an unneeded diagnosis."""
+        """True if it is time to log another warning.
+
+        Check this before diagnosing a wait, because ``report`` discards the reason otherwise.
+        """
         return self._clock.monotonic() - self._logged_at >= self._backoff.delay_ms / 1000
 
     def report(self, address: str, reason: str) -> None:
@@ -61,10 +64,10 @@ class WaitReasons:
         self._clock = clock
 
     async def of_storage_wait(self, transport: Transport, usual: str) -> str:
-        """Returns the reason why this node is still waiting for its Raft storage to be created.
+        """Explains why this node is still waiting for Raft storage.
 
-        If connections to other members are being rejected, the reason describes that problem.
-        Otherwise, it defaults to ``usual``.
+        If connections to other members are being rejected, the result describes that problem.
+        Otherwise, the result is the default explanation, ``usual``.
         """
         return await self._find_rejection(transport) or usual
 
@@ -88,7 +91,10 @@ class WaitReasons:
         return await self._find_rejection(transport) or describe_missing(names, is_new=is_new)
 
     async def _find_rejection(self, transport: Transport) -> str | None:
-        """Explains why connections to other members are rejected. Returns None if they aren't."""
+        """Explains why this node's connections are being rejected, or returns None if they aren't.
+
+        This checks the local TLS certificate, and then probes the other members.
+        """
         if self._tls is not None:
             fault = find_certificate_fault(self._tls, self._clock.now_ms())
             if fault is not None:

@@ -31,9 +31,10 @@ _CANCELED = TerminalError(409, "canceled")
 
 
 class BuiltinStream:
-    """One attempt of a built-in handler, which starts once the whole journal has arrived.
+    """Runs one attempt of a built-in handler.
 
-    The listener is always called from a separate task, never from within ``write``.
+    The handler starts once the whole journal has arrived. ``listener`` receives the response from a
+    separate task, never during a call to ``write``.
     """
 
     http_version = ""

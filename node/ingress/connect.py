@@ -1,13 +1,14 @@
 """The ``/perdure/connect`` endpoint, where workers register their program and connect.
 
 A worker first announces its program and manifest with a ``POST``. It then opens each connection
-with a ``GET`` and an ``Upgrade``, either plain or to WebSocket. The roles are then reversed, and
-the node sends requests over the connection. A worker whose event loop is blocked sends heartbeats
-as a ``POST`` to the connection's path. A supervisor fetches ``/perdure/connect/hash-seed`` before
-it starts a worker.
+with a ``GET``, upgrading to either the ``perdure-handlers`` protocol or WebSocket. After the
+upgrade, the node sends the requests and the worker responds.
+
+While its event loop is blocked, a worker posts heartbeats to the connection's path. A supervisor
+fetches ``/perdure/connect/hash-seed`` before starting a worker.
 
 A worker runs code on behalf of every caller, so it always needs an API key to connect over TCP.
-Even a loopback port may be behind a reverse proxy.
+This includes loopback ports, because a reverse proxy may expose them.
 """
 
 import asyncio
@@ -234,7 +235,7 @@ class ConnectEndpoint:
     ) -> None:
         """Makes a worker's connection available to the invoker.
 
-        ``gate`` is used to recheck the worker's credentials later.
+        ``gate`` rechecks the worker's credentials periodically. Pass None to skip those checks.
         """
         admit = None if gate is None else _reauthenticator(gate, worker.caller, deployment)
         origin, _, _ = locate(deployment.uri, deployment.http_version)
@@ -269,17 +270,20 @@ class ConnectEndpoint:
 
 
 def check_connect(caller: Caller, services: Iterable[str]) -> None:
-    """Checks that a caller is allowed to connect as a worker for all of the given services.
+    """Checks that a caller may connect as a worker for ``services``.
 
     Raises:
-        RightMissing: The caller lacks the ``connect`` permission for one of them.
+        RightMissing: The caller lacks the ``connect`` permission for one of the services.
     """
     for service in services:
         check_permission(caller, Permission.CONNECT, service)
 
 
 def _reauthenticator(gate: Authenticator, caller_name: str, deployment: Deployment) -> Admit:
-    """Returns the periodic credential check for a connection that ``caller_name`` opened."""
+    """Returns a callback that rechecks a connected worker's credentials.
+
+    The callback raises an error if the worker may no longer serve ``deployment``.
+    """
 
     def admit(request: Exchange | None) -> None:
         nonlocal caller_name

@@ -59,12 +59,13 @@ def is_workflow_key(body: bytes) -> bool:
 
 
 def parse_target(body: bytes) -> InvocationId | ByUniqueKey:
-    """Parses a JSON body that identifies an invocation, and returns its ID or unique key.
+    """Parses a JSON reference to an invocation.
 
-    This doesn't check that the invocation exists.
+    Returns a ``ByUniqueKey`` if the body gives a unique key, and the invocation ID otherwise. The
+    invocation doesn't have to exist.
 
     Raises:
-        BadRequest: The body or its scope is malformed.
+        BadRequest: The body is malformed, or names an invalid scope.
     """
     try:
         target = _DECODER.decode(body.removeprefix(BOM_UTF8))

@@ -38,9 +38,10 @@ def read_event(fields: dict[str, str], body: bytes) -> tuple[dict[str, str], byt
 def check_readable(
     webhook: Webhook, handler: Handler | None, fields: dict[str, str], body: bytes
 ) -> None:
-    """Checks that a webhook's templates and handler can read an event.
+    """Checks that a webhook can process an incoming event.
 
-    ``handler`` is None if the event completes an awakeable.
+    If the webhook takes a key from the body, the body must be JSON. The body must also suit the
+    handler's content type. ``handler`` is None if the event completes an awakeable.
 
     Raises:
         BadRequest: The event is too large or in the wrong format.
@@ -84,7 +85,10 @@ def _why_no_json(fields: dict[str, str], body: bytes) -> str:
 
 
 def _has_json(body: bytes) -> bool:
-    """Returns whether a body is valid JSON, assuming so if it is too large or deep to parse."""
+    """Returns whether a body is valid JSON.
+
+    A body is assumed to be valid if it is too large or too deeply nested to parse.
+    """
     if len(body) > TEMPLATE_INPUT_BYTES_MAX:
         return True
     try:

@@ -1,7 +1,7 @@
-"""A partition's backlog: invocations that are ready to run but have no session yet.
+"""A partition's backlog: ready invocations that the invoker hasn't started yet.
 
-Only the front of each queue is kept in memory. The rest stays in the ``invoked`` index, so memory
-use doesn't grow with the backlog, and a new leader doesn't have to read all of it.
+Only the front of each queue is kept in memory, and the rest stays in the ``invoked`` index. A large
+backlog therefore takes no extra memory, and a new leader doesn't have to read every entry.
 """
 
 from collections.abc import Callable, Iterator
@@ -22,17 +22,17 @@ _BEFORE_ALL_IDS = InvocationId(b"")
 
 
 class Backlog:
-    """Picks the next ready invocation to start, taking turns between handlers.
+    """Picks the next ready invocation to start, alternating between handlers.
 
-    Invocations come from the ``invoked`` index, which has one queue per handler and host. A queue's
-    *window* is its front part, which is cached in memory. If the queue is longer than its window,
-    its *horizon* is the position in the index at which reading continues.
+    Invocations come from the ``invoked`` index, which has one queue per handler and host. The front
+    of each queue, called the *window*, is cached in memory. A longer queue also has a *horizon*:
+    the index position where reading continues.
 
-    Invariant: a waiting invocation is in its queue's window, or in the index at or after the
-    queue's horizon. A queue with a horizon always has a non-empty window. During an upgrade, while
-    the index doesn't exist yet, windows are unbounded.
+    Invariant: every waiting invocation is either in the window, or at or beyond the horizon. A
+    queue with a horizon always has a non-empty window. During an upgrade, windows are unbounded
+    until the index exists.
 
-    ``count_sessions`` returns how many of a queue's invocations have a session.
+    ``count_sessions`` returns how many of a queue's invocations the invoker has already started.
     """
 
     def __init__(self, store: PartitionStore, count_sessions: Callable[[str], int]) -> None:
@@ -48,7 +48,7 @@ class Backlog:
         return len(self._windows)
 
     def load(self) -> None:
-        """Queues every ``Invoked`` invocation. Called when this node becomes the leader."""
+        """Rebuilds the backlog from the partition's tables when this node becomes the leader."""
         store = self._store
         if store.apply_version >= INVOKED_INDEX:
             for position in sorted(store.invoked.oldest()):
@@ -75,10 +75,10 @@ class Backlog:
             self._windows.put(queue, (session, id))
 
     def reopen(self, queue: str) -> None:
-        """Reloads a queue from the index, starting at its oldest invocation.
+        """Reloads a queue from the ``invoked`` index.
 
-        Only one invocation is cached at first, because the queue will be dropped again if its host
-        has no worker.
+        At first, only the oldest invocation is cached. Reading more could be wasted work, because
+        the queue is evicted again if its host has no worker.
         """
         self.drop(queue)
         self._refill(queue, (0, _BEFORE_ALL_IDS), 1)
@@ -97,10 +97,11 @@ class Backlog:
         return queue_name(row.spec.target.handler_name(), host)
 
     def take(self, can_start: Callable[[str], bool]) -> tuple[str, InvocationId, Invoked] | None:
-        """Removes the next invocation, and returns its queue, ID and row, or None if there is none.
+        """Dequeues the next invocation to start.
 
-        Queues for which ``can_start`` returns False are skipped. The same invocation may be
-        returned twice, so the caller must check whether it already has a session.
+        Returns ``(queue, ID, row)``, or None if nothing can start. A queue is skipped if
+        ``can_start`` returns False for it. The same invocation may be returned twice, so the caller
+        must check for an existing session.
         """
         while taken := self._windows.take(can_start):
             queue, position = taken
@@ -123,7 +124,10 @@ class Backlog:
                 yield queue, len(window)
 
     def oldest(self, queue: str) -> Invoked | None:
-        """Returns the queue's oldest invocation without removing it. The queue must exist."""
+        """Peeks at the oldest invocation in ``queue``, which must exist.
+
+        Returns None if only stale entries are found.
+        """
         rows = filter(None, map(self._row_at, self._windows.queues[queue]))
         if (row := next(rows, None)) is not None or queue not in self._horizons:
             return row
@@ -142,9 +146,9 @@ class Backlog:
             self._windows.put(queue, position)
 
     def _row_at(self, position: Position) -> Invoked | None:
-        """Returns the row of the invocation at a queue position, or None if the entry is stale.
+        """Looks up the invocation that is queued at ``position``.
 
-        An entry becomes stale if, for example, its invocation is killed or paused while queued.
+        Returns None if the entry is stale, for example because the invocation was killed or paused.
         """
         row = self._store.invocations.get(position[1])
         return row if isinstance(row, Invoked) and row.session == position[0] else None

@@ -1,8 +1,8 @@
 """An adapter that presents AWS Lambda calls as HTTP request streams.
 
-Lambda doesn't stream, so the request body is buffered until it ends. The call then queues for a
-thread, which blocks until the function returns. Leadership may change while a call is queued, so it
-is checked again just before the call is made.
+Lambda doesn't stream, so the whole request body is buffered. The call then queues for a thread,
+which blocks until the function returns. This node may lose leadership while a call is queued, so
+leadership is rechecked just before the call is sent.
 """
 
 import asyncio
@@ -61,7 +61,10 @@ class FunctionStream:
         self._is_ended = False
 
     def write(self, data: bytes) -> None:
-        """Buffers a chunk of the request body, or discards it if the body is over the limit."""
+        """Buffers a chunk of the request body.
+
+        Chunks are discarded once the body exceeds the size limit for Lambda calls.
+        """
         if self.is_closed or self._is_ended:
             return
         self._size += len(data)
@@ -95,7 +98,11 @@ class FunctionStream:
         return self._size > FUNCTION_BODY_BYTES_MAX
 
     def deliver(self, outcome: _Outcome) -> None:
-        """Passes the outcome to the listener, which may reset the stream from any callback."""
+        """Reports the call's response or failure to the listener, and closes the stream.
+
+        Does nothing if ``outcome`` is None. Once the stream has been reset, the listener receives
+        no further callbacks.
+        """
         if self.is_closed or outcome is None:
             return
         if isinstance(outcome, StreamFailure):
@@ -121,10 +128,13 @@ class _Call(msgspec.Struct, frozen=True):
 
 
 class FunctionCaller:
-    """Opens streams to Lambda functions, running up to ``calls_max`` calls on ``threads``.
+    """Calls Lambda functions through request streams.
 
-    Request bodies of at least ``compression_threshold`` bytes are compressed if the SDK supports
-    it.
+    Args:
+        threads: Runs the blocking calls.
+        calls_max: The maximum number of concurrent calls.
+        compression_threshold: The smallest request body to compress, in bytes. Applies only if the
+            function's SDK supports compression.
     """
 
     def __init__(
@@ -147,9 +157,10 @@ class FunctionCaller:
         listener: StreamListener,
         may_call: Callable[[], bool] = lambda: True,
     ) -> FunctionStream:
-        """Opens a request stream. The function is called when the request body ends.
+        """Opens a request stream to a Lambda function.
 
-        ``may_call`` is checked once a thread is free. The call stays queued until it returns True.
+        Ending the request body queues the call. The call is sent once a thread is free and
+        ``may_call`` returns True.
         """
         compression_threshold = (
             self._compression_threshold if function.compression is not None else None
@@ -185,13 +196,16 @@ class FunctionCaller:
         return sum(call.size for call in self._waiting)
 
     def close(self) -> None:
-        """Cancels queued calls, without waiting for running functions."""
+        """Drops queued calls and closes the client, without waiting for running functions."""
         self._waiting.clear()
         self._threads.close()
         self._functions.close()
 
     def _start_waiting(self) -> None:
-        """Starts queued calls while threads are free, deferring any that ``may_call`` rejects."""
+        """Starts as many queued calls as there are free threads.
+
+        If a call's ``may_call`` callback returns False, the call stays queued for a later check.
+        """
         denied: list[_Call] = []
         while self._waiting and self._running_count < self._calls_max:
             call = self._waiting.popleft()

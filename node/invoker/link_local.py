@@ -1,8 +1,8 @@
 """Protection against server-side request forgery (SSRF) through link-local addresses.
 
-Cloud providers serve machine credentials at these addresses, so a user of the admin API could
-otherwise read them through the node. Addresses are checked after DNS resolution, and the client
-connects only to the addresses that were checked.
+Cloud providers serve machine credentials at these addresses. Without this protection, a user of the
+admin API could make the node fetch those credentials. Addresses are checked after DNS resolution,
+and the HTTP client connects only to checked addresses.
 """
 
 from ipaddress import IPv6Address, ip_address

@@ -1,4 +1,7 @@
-"""Holds back sticky invocations, which must run on one host, while that host has no worker."""
+"""Holds back sticky invocations until their host has a connected worker.
+
+A *sticky* invocation must run on one particular host.
+"""
 
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -18,9 +21,10 @@ PARKED_SESSIONS_MAX = 1_000
 
 
 class HostWait(msgspec.Struct, frozen=True):
-    """A group of invocations waiting for a worker to connect from ``host``, for status reports.
+    """Describes the invocations that are waiting for a worker on ``host``.
 
-    The group is either everything in ``queue``, or the single invocation ``id``.
+    Used in status reports. An instance covers either a whole ``queue`` or the one invocation
+    ``id``.
     """
 
     host: str
@@ -30,7 +34,11 @@ class HostWait(msgspec.Struct, frozen=True):
     id: InvocationId | None = None
 
     def read_example(self) -> tuple[InvocationId, FlowControl | None]:
-        """Returns the oldest waiting invocation's ID and ``FlowControl`` (its scope and pools)."""
+        """Returns the ID and flow control settings of the oldest waiting invocation.
+
+        The settings give the scope and pools. They are None if the invocation has no such settings
+        or no longer exists.
+        """
         id = self.id or self.store.invoked.first(self.queue)
         row = self.store.invocations.get(id)
         return id, row.spec.flow if row is not None else None
@@ -55,10 +63,11 @@ class MissingHosts:
             self.closed[queue] = workers.wait_for_host(host, partial(self._open, queue))
 
     def park(self, session: InvocationSession) -> InvocationSession | None:
-        """Adds a session to those that are waiting for a worker on their host.
+        """Records that ``session`` is waiting for a worker on its host.
 
-        Returns a session that the caller must end to save memory: ``session`` itself if it has made
-        no attempts, or the oldest one if too many are waiting. Otherwise, returns None.
+        Returns a session that the caller must end to save memory, or None. If ``session`` has made
+        no attempts, it has no state to lose and is returned immediately. Otherwise, the oldest
+        waiting session is returned when there are too many.
         """
         self.parked[session] = None
         if not session.attempt_count and not session.retry_state.retries:
@@ -68,8 +77,8 @@ class MissingHosts:
     def open_connected(self, workers: Workers) -> None:
         """Reopens every closed queue whose host has a connected worker.
 
-        Call this after the deployments change, since those workers may now be able to serve the
-        queue.
+        Call this after the deployments change. A worker that couldn't serve a queue before may now
+        be able to.
         """
         for queue in [*self.closed]:
             if workers.deployments_on(split_queue(queue)[1]):

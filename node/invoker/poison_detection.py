@@ -60,7 +60,10 @@ worker is connected.
 
 
 class CrashHistory:
-    """The worker crashes that an invocation was involved in since it last completed a step."""
+    """Tracks the worker crashes that have interrupted one invocation.
+
+    Only crashes since the last completed step count.
+    """
 
     def __init__(self, age_ms: int) -> None:
         # How long the attempt had been running at the first crash.
@@ -87,7 +90,10 @@ class CrashHistory:
         self.last = worker
 
     def add_crash(self, cause: str, step: RunningStep | None) -> None:
-        """Counts an isolated worker's crash. ``step`` is set if exactly one step was running."""
+        """Records that the invocation crashed an isolated worker.
+
+        If exactly one step was running, pass it as ``step``. Otherwise, pass None.
+        """
         self.has_crashed_alone = True
         self.count += 1
         self.count_as_suspect += step is None or not step.has_limit
@@ -95,11 +101,11 @@ class CrashHistory:
             self.crash = StepCrash(step.completion, step.name, step.attempts, cause)
 
     def release(self, worker: str) -> bool:
-        """Clears the invocation of suspicion if its latest crash was on ``worker``.
+        """Clears this invocation of suspicion after another is found to have crashed ``worker``.
 
-        Call this once another invocation is known to have caused that crash. Returns whether the
-        invocation was cleared. It can be cleared only once, because otherwise a series of culprits
-        could keep interrupting it.
+        Returns whether this invocation was cleared. Its latest crash must have been on ``worker``,
+        and it must never have crashed an isolated worker. An invocation is cleared at most once, so
+        that a series of culprits can't keep interrupting it.
         """
         if self.was_released or self.has_crashed_alone or not self.last or self.last.id != worker:
             return False
@@ -108,9 +114,9 @@ class CrashHistory:
 
 
 class RunPermit(NamedTuple):
-    """Permission for an invocation that is suspected of crashing workers to run one attempt.
+    """Allows one attempt of an invocation that is suspected of crashing workers.
 
-    ``isolated`` is the worker to run it in, or None to use an ordinary worker.
+    The attempt runs in the ``isolated`` worker, or in an ordinary worker if that field is None.
     """
 
     isolated: IsolatedWorker | None
@@ -154,11 +160,16 @@ class PoisonDetector:
         give: Callable[[RunPermit], None],
         is_using_permit: Callable[[], bool],
     ) -> QueuedStart | None:
-        """Queues a suspect, or returns None if it has been cleared of suspicion.
+        """Queues a suspected invocation to run apart from other suspects.
 
-        When its turn comes, ``give`` is called with a permit, followed by ``start``. The turn lasts
-        until ``is_using_permit`` returns False. If ``start`` is called without a permit, the
-        suspect must choose its route again.
+        Returns a handle for cancelling the wait, or None if the invocation is cleared of suspicion.
+
+        Args:
+            deaths: The invocation's crash history.
+            start: Called when the wait ends. If no permit was given, the invocation must decide
+                again where to run.
+            give: Receives the permit to run, just before ``start`` is called.
+            is_using_permit: Returns False once the next suspect may run.
         """
         last = deaths.last
         if last is not None and last.id in self._explained and deaths.release(last.id):
@@ -171,9 +182,9 @@ class PoisonDetector:
         return queued
 
     def on_culprit(self, deaths: CrashHistory) -> None:
-        """Clears the other suspects of a worker crash once its cause is known, and lets them run.
+        """Releases the other suspects once a crash has been traced to one invocation.
 
-        ``deaths`` is the crash history of the invocation that was found to be the cause.
+        ``deaths`` is the culprit's crash history. Suspects that are cleared start immediately.
         """
         if deaths.last is None or deaths.last.id in self._explained:
             return
@@ -187,9 +198,9 @@ class PoisonDetector:
                     queue.waiting.append(suspect)
 
     def remember(self, invocation: InvocationId, deaths: CrashHistory) -> None:
-        """Saves a culprit's crash history for its next session.
+        """Saves an invocation's crash history, so that later sessions also run in isolation.
 
-        The invocation then stays isolated after a long retry delay, a suspension or a pause.
+        Otherwise, a long retry delay, a suspension or a pause would discard the history.
         """
         self.culprits[invocation] = deaths
         if len(self.culprits) > CULPRITS_REMEMBERED_MAX:
@@ -221,10 +232,10 @@ class PoisonDetector:
 
 
 async def _run_next(queue: _Queue, permit: RunPermit) -> None:
-    """Gives ``permit`` to the next suspect, and waits until the suspect has finished with it.
+    """Lets the next suspect run with ``permit``, and waits until the permit is free again.
 
-    The likeliest culprit goes first: the suspect that had been running for the shortest time when
-    its worker first crashed.
+    The likeliest culprit goes first. Suspects are ranked by how soon after starting they saw their
+    first crash.
     """
     waiting = queue.waiting = [each for each in queue.waiting if not each.queued.is_cancelled]
     if not waiting:

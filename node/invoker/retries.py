@@ -63,9 +63,10 @@ class RetryState:
         self._last_failure: AttemptFailure | None = None
 
     def on_progress(self, has_commands: bool) -> None:
-        """Resets the count of lost connections when an attempt makes progress.
+        """Resets failure counters after an attempt makes progress.
 
-        If the progress includes new commands, the counts of consecutive failures are reset too.
+        Any progress resets the count of lost connections. If the attempt added commands to the
+        journal (``has_commands``), the counts of consecutive failures are reset too.
         """
         self._silent_retries = 0
         if has_commands:
@@ -129,10 +130,10 @@ def back_off(
     now_ms: int,
     known_entries: int,
 ) -> BackOff | None:
-    """Decides whether a failed invocation should release its pool slots until it is retried.
+    """Decides whether an invocation should release its slots while waiting to retry.
 
-    Returns a ``BackOff`` effect, which releases them, if the retry delay is long or the retry must
-    queue for a rate limit. Returns None if the invocation should keep its slots.
+    The slots are released if the delay is long, or if the retry must queue for a rate limit.
+    Returns the ``BackOff`` effect that releases the slots, or None to keep them.
     """
     needs_start = (
         failed.failure.error_code in _HANDLER_FAILURES
@@ -155,9 +156,10 @@ def _fail_invocation(failure: AttemptFailure) -> Fail:
 
 
 def retry_after_ms(value: bytes, now_ms: int) -> int | None:
-    """Parses a ``Retry-After`` header, in seconds or as a date, into a delay in milliseconds.
+    """Converts a ``Retry-After`` header to a delay in milliseconds.
 
-    Returns None if the value is malformed or the date is in the past.
+    The header may hold a number of seconds or a date. Returns None if the value is malformed or the
+    date is in the past.
     """
     text = value.decode("latin-1").strip()
     if not text:

@@ -4,8 +4,9 @@ Counts, failures and durations are tracked per handler and deployment. Durations
 whose buckets grow by a factor of 1.41, so quantiles are approximate. Handlers beyond
 ``HISTORY_HANDLERS_MAX`` share a single entry.
 
-A time breakdown requires reading the journal, which is expensive, so breakdowns are sampled. The
-sampling interval grows with the size of the journal and the number of handlers.
+A *time breakdown* shows where an invocation spent its time. Computing one takes an expensive read
+of the journal, so only a sample of invocations get one. Samples are taken less often when journals
+are large or there are many handlers.
 """
 
 from array import array
@@ -134,7 +135,7 @@ class HandlerHistory:
         self._sampled_until_ms = 0
 
     def add(self, ended: EndedInvocation) -> None:
-        """Adds a finished invocation to the totals and, if it qualifies, to ``slowest``."""
+        """Adds a finished invocation to the totals, and updates the list of the slowest ones."""
         self.fine.add(ended)
         self.coarse.add(ended)
         slowest = self.slowest
@@ -165,8 +166,7 @@ class HandlerHistory:
 class InvocationHistory:
     """Statistics on finished invocations, keyed by service, handler and deployment.
 
-    They are kept only in memory, so they go back no further than ``since_ms``, when this process
-    started.
+    The statistics are lost on restart. ``since_ms`` is the time when this process started.
     """
 
     def __init__(self, since_ms: int) -> None:

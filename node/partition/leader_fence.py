@@ -2,12 +2,12 @@
 
 A process that wakes from a long pause still believes that it is the leader. Its commits would fail,
 but it could call a service and repeat steps that its successor has already recorded. Attempts
-therefore start only if leadership was confirmed within the last ``FENCE_FRESH_MS``. A commit
-confirms leadership as of the time its record was appended. Without a recent commit, the fence asks
-the replicas.
+therefore start only if leadership was confirmed within the last ``FENCE_FRESH_MS``. A committed
+record proves that this node was the leader when the record was appended. Without a recent commit,
+the fence asks the replicas for confirmation.
 
-``FENCE_FRESH_MS`` is shorter than the timeout after which other nodes declare this node dead, even
-if its connections were reset. They act sooner only if its port is closed, which means that the
+This is safe because other nodes wait longer than ``FENCE_FRESH_MS`` to declare a leader dead, even
+after a connection reset. They act sooner only if the leader's port is closed, which means that the
 process has exited.
 """
 
@@ -40,9 +40,10 @@ class Fence:
         self._confirming: asyncio.Task[None] | None = None
 
     def on_append(self) -> None:
-        """Timestamps the next record, so that its commit confirms leadership as of now.
+        """Notes the time at which the next record is appended.
 
-        Call this just before the append. At most one record is sampled per ``FENCE_SAMPLE_MS``.
+        If the record commits, this node must still have been the leader at that time. Call this
+        just before the append. At most one record is sampled per ``FENCE_SAMPLE_MS``.
         """
         now = self._clock.monotonic()
         if not self._appended or now - self._appended[-1][1] >= FENCE_SAMPLE_MS / 1000:
@@ -56,9 +57,10 @@ class Fence:
         return self._clock.monotonic() - self._confirmed_at < FENCE_FRESH_MS / 1000
 
     def wait(self, start: Callable[[], None]) -> QueuedStart:
-        """Calls ``start`` once leadership has been confirmed or the log has stopped.
+        """Asks the replicas to confirm leadership, and then calls ``start``.
 
-        ``start`` must therefore check ``is_fresh`` again.
+        ``start`` is also called if the log stops before confirmation, so the callback must check
+        ``is_fresh`` again. Returns a handle for cancelling the wait.
         """
         queued = QueuedStart(start)
         self._waiting.append(queued)

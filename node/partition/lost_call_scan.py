@@ -1,9 +1,10 @@
-"""A recovery scan that re-requests the results of cross-partition calls after data loss.
+"""Recovers cross-partition calls after a partition loses log records.
 
-The lost records may have included a call or its result. The scan reads all invocations and
-schedules, and proposes ``RequestResults`` for any that are waiting for a result. The list of
-affected partitions stays in the tables until the scan completes, so that a new leader can restart
-it. See engine/data_loss_recovery.py.
+The lost records may have included a call or its result. A background scan therefore finds the
+invocations and schedules that are waiting for results, and requests those results again.
+
+The list of affected partitions stays in the tables until the end, so that a new leader can restart
+an interrupted scan. See ``engine/data_loss_recovery.py``.
 """
 
 from collections.abc import Callable
@@ -33,9 +34,10 @@ _SCAN_COUNT = 256
 
 
 class LostCallScan:
-    """A background scan that asks other partitions to resend results that may have been lost.
+    """Asks other partitions to resend results that may have been lost.
 
-    An instance lasts for one leadership term, and proposes one ``RequestResults`` record at a time.
+    The scan runs in the background, and proposes one ``RequestResults`` record at a time. An
+    instance lasts for one leadership term.
     """
 
     def __init__(self, store: PartitionStore, partition_count: int, propose: Propose) -> None:
@@ -49,7 +51,10 @@ class LostCallScan:
         self._is_stopped = False
 
     def start(self) -> None:
-        """Starts a scan if a data loss requires one and none is running."""
+        """Starts scanning if any results need to be requested again.
+
+        Does nothing while a scan is running, or after ``stop`` has been called.
+        """
         if self._since_lsn or self._is_stopped:
             return
         if partitions_to_query(self._store, self._partition_count):
@@ -78,9 +83,9 @@ class LostCallScan:
             self._continue_at(lower)
 
     def _step_schedules(self, lower: bytes) -> None:
-        """Re-requests the results of unfinished runs for the next batch of schedules.
+        """Scans the next batch of schedules, and requests the results of their unfinished runs.
 
-        Schedules are scanned after invocations, so the last batch also marks the scan as complete.
+        Schedules are the final phase of the scan, so the last batch marks the scan as complete.
         """
         table = self._store.schedules
         rows = table.scan(lower, _SCAN_COUNT)

@@ -1,4 +1,4 @@
-"""Helpers for editing hooks and webhooks, which the ruleset stores by name."""
+"""Helpers for editing hooks and webhooks, which are stored by name in the cluster rules."""
 
 import re
 from collections.abc import Mapping
@@ -15,10 +15,10 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}", re.ASCII)
 
 
 def check_name(name: str) -> None:
-    """Validates the name of a hook or webhook, which must be safe to use in a URL path.
+    """Checks that a hook or webhook name is safe to use in a URL path.
 
     Raises:
-        Unprocessable: The name is too long or contains invalid characters.
+        Unprocessable: The name is empty, is too long or contains invalid characters.
     """
     if not _NAME.fullmatch(name):
         raise Unprocessable(

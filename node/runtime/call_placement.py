@@ -85,8 +85,8 @@ class CallPlacement:
     def choose_partition_key(self, service: str, bucket: int) -> int:
         """Returns the partition key for a new call, preferring partitions that this node leads.
 
-        ``bucket`` is one of the service's buckets, picked at random by the caller. It is used
-        unchanged if the node leads no suitable partition, or is too busy to keep this call.
+        Pass a random bucket of the service as ``bucket``. The call goes to that bucket if this node
+        leads no suitable partition, or is shifting the call elsewhere to reduce load.
         """
         if bucket % _SHARES < self._placed:
             buckets = self._buckets.get(service) or self._list_buckets(service)
@@ -103,10 +103,11 @@ class CallPlacement:
         return service_bucket_partition_key(service, bucket)
 
     def advise(self, service: str, partition_key: int) -> bytes:
-        """Returns a routing hint: the buckets that a client's next idempotency keys should map to.
+        """Returns a hint that steers a client's future calls to preferred partitions.
 
-        ``partition_key`` belongs to the client's current call. The hint is empty if this node leads
-        that partition and isn't shifting load to other nodes.
+        The hint lists buckets, and the client generates idempotency keys that map to them.
+        ``partition_key`` locates the client's current call. The hint is empty if this node already
+        leads that call's partition and isn't shifting load to other nodes.
         """
         if self._placed == _SHARES and self._leads(partition_of(partition_key, self._count)):
             return b""
@@ -119,9 +120,9 @@ class CallPlacement:
         return advice
 
     def _find_next(self, buckets: dict[PartitionId, list[int]]) -> PartitionId | None:
-        """Advances the round-robin cursor to the next locally led partition in ``buckets``.
+        """Picks the next partition that this node leads, in round-robin order.
 
-        Returns that partition, or None if this node leads none of them.
+        Only partitions in ``buckets`` are considered. Returns None if this node leads none of them.
         """
         for number in range(self._cursor, self._cursor + self._count):
             partition = PartitionId(number % self._count)

@@ -1,6 +1,7 @@
-"""Decides whether a node or cluster without data starts empty, restores, or refuses to start.
+"""Decides how a node or cluster starts when it has no data.
 
-These functions block on the object store.
+The outcome is to start empty, restore a backup, or refuse to start. These functions make blocking
+requests to the object store.
 """
 
 import shlex
@@ -41,10 +42,10 @@ def check_first_start(config: Config) -> None:
 
 
 def plan_restore(config: Config) -> tuple[Backup, Takeover]:
-    """Finds and validates the backup named by ``cluster.restore-from``.
+    """Finds and validates the backup named by the ``cluster.restore-from`` setting.
 
-    Returns the backup, and a plan for the restored cluster to take over the snapshot destination
-    from the cluster that it replaces.
+    Returns the backup and a takeover plan. The restored cluster later uses the plan to claim its
+    predecessor's snapshot destination.
 
     Raises:
         NewerSnapshotsExist: The node's destination holds a newer snapshot set.
@@ -75,9 +76,9 @@ def plan_restore(config: Config) -> tuple[Backup, Takeover]:
 
 
 def _command(config: Config) -> str:
-    """Returns a ``perdure snapshots restore`` command line to suggest in an error message.
+    """Returns a ``perdure snapshots restore`` command to suggest in an error message.
 
-    The relevant settings are spelled out, so it works without the node's configuration file.
+    The command includes the relevant settings, so it works without the node's configuration file.
     """
     snapshots = config.snapshots
     settings = {

@@ -1,4 +1,4 @@
-"""Sets up a node to take snapshots and to load tables from them, based on its configuration."""
+"""Sets up a node to take snapshots and to seed replicas from them."""
 
 import asyncio
 from collections.abc import Callable, Iterator
@@ -67,9 +67,10 @@ _WITH_SNAPSHOTS = (DurabilityMode.SNAPSHOT, DurabilityMode.BALANCED, DurabilityM
 
 
 def open_store(config: SnapshotsConfig) -> SealedStore | None:
-    """Returns a client for the object store at ``snapshots.destination``, or None if it is unset.
+    """Creates a client for the snapshot destination, without sending any requests.
 
-    The client encrypts snapshots if a key file is configured. Creating it sends no requests.
+    Returns None if ``snapshots.destination`` is unset. The client encrypts snapshots if a key file
+    is configured.
 
     Raises:
         InvalidConfiguration: The encryption keys can't be read.
@@ -170,10 +171,10 @@ async def wait_for_store(job: Callable[[], T], destination: str | None) -> T:
 async def _take_over_destination(
     config: Config, metadata: MetadataStore, context: SnapshotContext
 ) -> bool:
-    """Claims the snapshot destination for a restored cluster, on its first startup.
+    """Claims the snapshot destination when a restored cluster first starts.
 
-    This starts a new generation, which keeps new snapshots apart from the original cluster's.
-    Returns True if that was postponed because the node is read-only, and False in all other cases.
+    The claim creates a new namespace (a *generation*), so the original cluster's snapshots stay
+    separate. A read-only node postpones the claim. Returns True only if the claim was postponed.
     """
     url = config.snapshots.destination
     stored = await metadata.get(TAKEOVER_KEY) if url is not None else None
@@ -204,12 +205,13 @@ def _owner_of(identity: Identity) -> SnapshotOwner:
 
 
 class NodeSnapshots:
-    """A node's snapshot subsystem, which takes snapshots and provides replicas with tables.
+    """Takes a node's snapshots, and seeds replicas from stored snapshots.
 
     Args:
-        origin: The snapshot set that the cluster was restored from, if any. It serves as an
-            additional source of tables.
-        is_copy: True for a restored node that is still read-only, and so schedules no snapshots.
+        origin: The snapshot set that the cluster was restored from, if any. Replicas can also be
+            seeded from this set.
+        is_copy: True if the node was restored and is still read-only. Such a node takes no
+            scheduled snapshots.
     """
 
     def __init__(
@@ -238,7 +240,10 @@ class NodeSnapshots:
             self._writer = self._make_writer(self._store, destination.key_id)
 
     def add_snapshot_ports(self, ports: "ClusterPorts") -> "ClusterPorts":
-        """Returns a copy of ``ports`` set up to trim logs and seed new replicas using snapshots."""
+        """Returns a copy of the cluster runtime's dependencies with snapshot support added.
+
+        The runtime can then write snapshots, and use them to trim logs and seed new replicas.
+        """
         return replace(
             ports,
             trim_policy=trim_policy(self._config),
@@ -289,7 +294,10 @@ class NodeSnapshots:
             await self.scheduler.aclose()
 
     def close(self) -> None:
-        """Stops the threads. Close the runtime first, because its replicas may still use them."""
+        """Stops the threads that copy and transfer snapshots.
+
+        Close the runtime first, because its replicas may still be using these threads.
+        """
         self._transfer_threads.close()
         self._copy_thread.close()
 

@@ -1,10 +1,11 @@
-"""Puts an upgrade on hold, so that it can still be rolled back to the previous release.
+"""Puts an upgrade on hold, so that the cluster can still roll back to the previous release.
 
-All irreversible changes are gated on the apply version (the version of the partitions' state
-machine), which increases only once every node announces a newer one. During a hold, nodes keep
-announcing the previous release's version. The ``hold-upgrade`` setting saves the hold in the
-metadata store, and only ``finalize`` clears it, so restarting a node without the setting can't end
-the hold by accident.
+The *apply version* is the version of the partitions' state machine. Every irreversible change
+requires a new apply version, which takes effect only once all nodes announce it. During a hold,
+nodes keep announcing the previous release's version.
+
+The ``hold-upgrade`` setting saves the hold in the metadata store. Only ``perdure cluster finalize``
+ends the hold, so restarting a node without the setting is safe.
 """
 
 from collections.abc import Callable, Iterable
@@ -25,7 +26,10 @@ log = logger("node")
 
 
 class _Hold(msgspec.Struct, frozen=True):
-    """The value of the register: the apply version to stay at, or 0 after ``finalize``."""
+    """The stored form of an upgrade hold.
+
+    ``version`` is the apply version to stay at, or 0 once the upgrade has been finalized.
+    """
 
     version: int
 
@@ -33,8 +37,9 @@ class _Hold(msgspec.Struct, frozen=True):
 class UpgradeHold(WatchedRegister[_Hold]):
     """Tracks whether an upgrade is on hold, and which apply version this node may announce.
 
-    ``known`` is the latest apply version of this release. ``reached`` returns the highest version
-    among this node's tables.
+    Args:
+        known: The latest apply version that this release supports.
+        reached: Returns the highest apply version that any local partition has reached.
     """
 
     def __init__(self, metadata: MetadataStore, known: int, reached: Callable[[], int]) -> None:
@@ -45,23 +50,27 @@ class UpgradeHold(WatchedRegister[_Hold]):
 
     @property
     def held_version(self) -> int:
-        """The apply version at which the upgrade is held, or 0 if there is no hold.
+        """The apply version at which the upgrade is held, or 0 if no hold is in effect.
 
-        A hold has no effect if the tables have already reached this release's version, because they
-        can't return to an earlier one.
+        Tables can't return to an earlier version. A hold is therefore ignored once the tables have
+        reached this release's version.
         """
         version = self._stored and max(self._stored, self._reached())
         return version if version < self._known else 0
 
     @property
     def announced_version(self) -> int:
-        """The apply version to announce: the held version if any, otherwise the latest."""
+        """The apply version that this node offers to the cluster.
+
+        This is the latest supported version, unless the upgrade is held at an earlier one.
+        """
         return self.held_version or self._known
 
     def check(self, version: int, feature: str) -> None:
-        """Raises ``NotImplementedHere`` if a hold keeps the apply version below ``version``.
+        """Raises ``NotImplementedHere`` if an upgrade hold makes a feature unavailable.
 
-        ``feature`` is the plural noun to use in the error message, such as "schedules".
+        ``version`` is the apply version that the feature needs. ``feature`` is a plural noun for
+        the error message, such as "schedules".
         """
         if 0 < self.held_version < version:
             raise NotImplementedHere(
@@ -93,9 +102,9 @@ class UpgradeHold(WatchedRegister[_Hold]):
 
 
 def oldest_version(nodes: Iterable[NodeMeta], known: int) -> int:
-    """Returns the apply version of the oldest release in use among ``nodes``.
+    """Returns the highest apply version that all of ``nodes`` support.
 
-    Removed nodes are ignored. If no others remain, this returns ``known``.
+    Removed nodes are ignored. Returns ``known`` if that leaves no nodes.
     """
     releases = (node.software for node in nodes if not node.is_removed)
     return min(map(version_of_release, releases), default=known)
@@ -104,8 +113,8 @@ def oldest_version(nodes: Iterable[NodeMeta], known: int) -> int:
 async def place_hold(metadata: MetadataStore, version: int, known: int) -> None:
     """Puts an upgrade on hold at apply version ``version``.
 
-    Nothing changes if a hold already exists, or if ``version`` isn't older than ``known``, the
-    latest version that this release supports.
+    ``known`` is the latest version that this release supports. A hold is placed only if ``version``
+    is older than ``known``. An existing hold is left unchanged.
 
     Raises:
         MetadataConflict, MetadataUnavailable: See ``edit_register``.

@@ -51,10 +51,13 @@ def prune_expired(own: OwnGeneration, now_ms: int) -> None:
 
 
 def prune_erased(own: OwnGeneration, lsns: Mapping[int, int]) -> bool:
-    """Deletes other generations that may hold erased data. Returns True once none is left.
+    """Deletes old or abandoned generations that may contain erased data.
 
-    ``lsns`` maps each partition to the LSN before which data was erased. Manually pinned sets are
-    retained and don't affect the result. See ``read_erased_pins``.
+    ``lsns`` maps each partition to the LSN before which data was erased. Nothing is deleted until
+    the current generation, ``own``, contains a snapshot set.
+
+    Returns True once nothing is left to delete. Manually pinned sets are kept and don't affect the
+    result. Use ``read_erased_pins`` to find them.
     """
     own.check_newest()
     current, destination = own.find(), own.destination
@@ -72,7 +75,7 @@ def prune_erased(own: OwnGeneration, lsns: Mapping[int, int]) -> bool:
 
 
 def read_erased_pins(own: OwnGeneration, lsns: Mapping[int, int]) -> list[Pin]:
-    """Returns the pins in older generations whose snapshot sets may contain erased data.
+    """Returns the pins that may be keeping erased data in older generations.
 
     ``lsns`` maps each partition to the LSN before which data was erased.
     """
@@ -130,11 +133,12 @@ def _is_clean(
 ) -> bool:
     """Returns True if an older generation is known to contain none of the erased data.
 
-    Restored tables still record their last erasure, even if it finished long before the restore, so
-    the older generation may already be free of that data. Only the generation that ``current`` was
-    restored from can be checked, and only for erasures up to the restored set, because the two
-    generations' LSNs diverge after it. A partition created by a split continues its parent's LSNs,
-    so it is checked against the parent's objects.
+    Restored tables still record their last erasure, even one that finished long before the restore.
+    This check avoids deleting an older generation for such an erasure.
+
+    The check compares LSNs, so it needs a shared history. ``current`` must have been restored from
+    ``generation``, and the erasure must be no later than the restored snapshot set. A partition
+    created by a split inherits its parent's LSNs, so the parent's objects are checked instead.
     """
     if generation.fingerprint != current.source:
         return False

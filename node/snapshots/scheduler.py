@@ -166,9 +166,10 @@ class SnapshotScheduler:
             await asyncio.sleep(pause_ms / 1000)
 
     async def create(self) -> SnapshotSet:
-        """Takes a snapshot set on demand, after any that this scheduler is already taking.
+        """Takes a snapshot set on demand.
 
-        The snapshot continues even if the caller is cancelled.
+        If this scheduler is already taking a set, the request waits for that set to finish.
+        Cancelling the calling task doesn't cancel the request.
 
         Raises:
             PerdureError: The set couldn't be taken.
@@ -184,10 +185,11 @@ class SnapshotScheduler:
         return self._repository.retain
 
     async def delete_before(self, lsns: Mapping[int, int]) -> bool:
-        """Deletes superseded snapshots that contain erased data, overriding automatic pins.
+        """Deletes superseded snapshots that contain erased data.
 
-        ``lsns`` maps each partition to the LSN before which data was erased. Returns True once none
-        of that data is left at the destination.
+        ``lsns`` maps each partition to the LSN before which data was erased. Automatic pins on the
+        affected sets are released, but manual pins are respected. Returns True once the destination
+        is free of the erased data.
 
         Raises:
             ErasedDataPinned: The erased data remains only in manually pinned sets.
@@ -223,11 +225,11 @@ class SnapshotScheduler:
             task.exception()  # already recorded; the caller may be gone
 
     def archived_lsn(self, partition: int) -> int | None:
-        """Returns the LSN up to which snapshots allow a partition's log to be trimmed.
+        """Returns the LSN up to which snapshots can replace a partition's log.
 
-        This is the LSN of the oldest retained snapshot or of the oldest retained set, whichever is
-        higher. The sets matter for an idle partition, which keeps an old snapshot indefinitely even
-        if no set uses it. Pins don't affect the result.
+        This is normally the LSN of the oldest retained snapshot. However, an idle partition can
+        keep an old snapshot indefinitely, which would block trimming. The oldest retained set is
+        therefore used instead if its LSN is higher. Pins don't affect the result.
 
         Returns None if there are no snapshots, or the store hasn't passed its self-test.
         """
@@ -262,11 +264,14 @@ class SnapshotScheduler:
 
     @property
     def problem(self) -> str | None:
-        """The reason why snapshots are failing or can't be relied on to trim the log, if any."""
+        """A description of the current problem with snapshots, or None if there is none.
+
+        Either snapshots are failing, or the object store is too unreliable to allow log trimming.
+        """
         return self._fault or (self._last_failure if self._tested_at is None else None)
 
     async def aclose(self) -> None:
-        """Cancels snapshots started by ``create``. Unpublished uploads are deleted later."""
+        """Cancels any on-demand snapshots. Their unpublished uploads are deleted later."""
         await cancel_and_wait(*self._requests)
 
     # --- Scheduling -----------------------------------------------------------------------------
@@ -317,10 +322,11 @@ class SnapshotScheduler:
         return is_due(policy or self._policy, Progress(applied - archived - announced, since_ms))
 
     def _is_set_incomplete(self) -> bool:
-        """Returns True if a published snapshot is newer than the latest set.
+        """Returns True if a partition has published a snapshot since the last complete set.
 
-        Such a snapshot can't be restored on its own, and nothing else would trigger a new set. The
-        result is always False if automatic snapshots are disabled.
+        A new set is then needed, because only whole sets can be restored. The usual check would
+        miss this case, since the partition looks up to date. Always returns False if automatic
+        snapshots are disabled.
         """
         if self._policy.interval_ms is None and self._policy.records is None:
             return False
@@ -330,9 +336,10 @@ class SnapshotScheduler:
         return any(item.newest_lsn > lsns_in_set.get(partition, 0) for partition, item in latest)
 
     def _is_set_due(self, coordinator: SnapshotCoordinator) -> bool:
-        """Returns True if the policy calls for a new cluster-wide snapshot set.
+        """Returns True if the cluster is due for a new snapshot set.
 
-        Elapsed time and new records are counted from the newest set. One due partition is enough.
+        A set is due as soon as any partition meets the snapshot policy. Elapsed time and new
+        records are counted from the newest set.
         """
         since_ms, lsns_in_set = self._age_ms(self._started_at), dict[int, int]()
         if self.sets:
@@ -387,7 +394,7 @@ class SnapshotScheduler:
         await repository.delete_expired_generations()
 
     async def _load_latest(self) -> None:
-        """Reads the published snapshots of partitions that this node has begun to lead."""
+        """Loads the list of published snapshots for each partition that this node newly leads."""
         for processor in await self._writer.load_latest(self._ports.processors()):
             self._applied_at_start.setdefault(processor.partition, processor.store.applied_lsn)
 
@@ -437,7 +444,10 @@ class SnapshotScheduler:
         return document
 
     async def _take_local(self) -> tuple[list[SetMember], dict[str, Versioned]]:
-        """The single-node equivalent of ``SnapshotCoordinator.take``."""
+        """Takes and publishes a consistent snapshot of every partition on a standalone node.
+
+        Also deletes old sets. Returns the snapshots and the metadata registers.
+        """
         held = await take_cut(self._ports.processors(), self._writer.ports.hold)
         try:
             registers = await self._ports.read_registers()
@@ -454,10 +464,13 @@ class SnapshotScheduler:
         return await self._writer.store(held, images, retained), registers
 
     async def _check_retained(self, members: Sequence[SetMember]) -> None:
-        """Raises ``SnapshotsUnavailable`` if any snapshot in a new set is no longer published.
+        """Checks that a new set's snapshots are all still published.
 
-        A snapshot that is superseded after this check is safe: it is deleted only after a grace
-        period, and only if no saved set references it.
+        It is safe for a snapshot to be superseded after this check. Deletion waits for a grace
+        period, which leaves time to save the set. A saved set then protects its snapshots.
+
+        Raises:
+            SnapshotsUnavailable: A snapshot has already been replaced.
         """
         for member in members:
             latest = await self._repository.latest(member.partition)
@@ -469,7 +482,10 @@ class SnapshotScheduler:
                 )
 
     async def _take_late_partitions(self) -> None:
-        """Snapshots partitions individually if sets have been failing for too long."""
+        """Takes an individual snapshot of each partition that is long overdue for one.
+
+        This is the fallback for when cluster-wide snapshot sets keep failing.
+        """
         interval_ms, records = self._policy.interval_ms, self._policy.records
         late_policy = SnapshotPolicy(
             interval_ms=interval_ms * SNAPSHOT_ALONE_FACTOR if interval_ms is not None else None,
@@ -494,11 +510,12 @@ class SnapshotScheduler:
         log.info("snapshots.taken.alone", partition=processor.partition, lsn=held[0].lsn)
 
     async def _retire_sets(self) -> frozenset[str]:
-        """Deletes old snapshot sets before a new one is taken.
+        """Deletes old snapshot sets to make room for a new one.
 
-        At least one set is kept, in case the new one fails. Returns the IDs of the snapshots that
-        must stay published. Older pinned sets aren't included, because keeping their snapshots
-        published would prevent log trimming.
+        Pinned sets are kept. So is at least one recent set, in case the new one fails.
+
+        Returns the snapshot IDs of the remaining recent sets. These snapshots must stay published.
+        Older pinned sets are left out, because the log can't be trimmed past a published snapshot.
         """
         kept = max(1, self._repository.retain - 1)
         await self.pins.update(self._recent)

@@ -52,13 +52,16 @@ class Document(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ClusterDocument(Document, frozen=True, kw_only=True):
-    """The contents of ``cluster.json``, which names the cluster that owns the stored snapshots."""
+    """The contents of ``cluster.json``, which identifies the owner of the stored snapshots."""
 
     name: str
 
 
 class Chunk(msgspec.Struct, frozen=True):
-    """Describes a data object: either a slice of a partition's table file, or a pack."""
+    """The size, checksum and encoding of one stored object.
+
+    The object is either a slice of a table file (format 1) or a pack of rows (format 2).
+    """
 
     size: int
     # The size and checksum of the object after compression.
@@ -69,10 +72,10 @@ class Chunk(msgspec.Struct, frozen=True):
 
 
 class Pack(msgspec.Struct, frozen=True):
-    """A manifest's reference to a pack, which is a stored object containing chunks of rows.
+    """A manifest's reference to a pack.
 
-    Incremental snapshots share packs, so this also records which of the chunks belong to this
-    snapshot (see ``row_chunks.py``).
+    A pack is a stored object that contains chunks of rows (see ``row_chunks.py``). Incremental
+    snapshots share packs, so each reference lists the chunks that its own snapshot uses.
     """
 
     name: str
@@ -172,9 +175,9 @@ class SnapshotSet(Document, frozen=True, kw_only=True):
 
 
 class Pin(SnapshotSet, frozen=True, kw_only=True):
-    """A copy of a snapshot set's document, which protects the set from deletion.
+    """A marker that protects a snapshot set from deletion.
 
-    The pin lasts until ``expires_ms``, or indefinitely if that is None.
+    The pin contains a copy of the set's document. If ``expires_ms`` is None, the pin never expires.
     """
 
     kind: PinKind
@@ -184,7 +187,10 @@ class Pin(SnapshotSet, frozen=True, kw_only=True):
 
 
 def pin_of(pins: Sequence[Pin], name: str) -> Pin | None:
-    """Returns a set's longest-lasting pin, or None if it isn't pinned."""
+    """Returns the pin on the snapshot set ``name``, or None if the set isn't pinned.
+
+    A manual pin takes precedence over an automatic one.
+    """
     own = (pin for pin in pins if pin.name == name)
     return min(own, key=lambda pin: pin.kind != "manual", default=None)
 
@@ -214,7 +220,7 @@ def decode(content: bytes, kind: type[D], key: str) -> D:
 
 
 def check_owner(document: Document, fingerprint: str, key: str) -> None:
-    """Checks that a document belongs to this cluster (I-23).
+    """Checks that a document belongs to the cluster with ``fingerprint`` (invariant I-23).
 
     Raises:
         SnapshotForeign: The document has a different fingerprint.
@@ -281,7 +287,10 @@ def pin_key(name: str, kind: PinKind) -> str:
 
 
 def parse_set_key(key: str) -> str | None:
-    """Extracts the set name from the object key of a set or pin. Returns None for other keys."""
+    """Returns the name of the snapshot set that an object key refers to.
+
+    Returns None unless the key belongs to a set or a pin.
+    """
     if key.startswith(PINS_PREFIX):
         return key.removeprefix(PINS_PREFIX).partition(".")[0]
     if key.startswith(SETS_PREFIX):
@@ -290,9 +299,9 @@ def parse_set_key(key: str) -> str | None:
 
 
 def parse_snapshot_key(key: str) -> tuple[int, str] | None:
-    """Extracts a snapshot's LSN and ID from the object key of its manifest or one of its chunks.
+    """Extracts a snapshot's LSN and ID from an object key.
 
-    Returns None for any other key, including that of a pack.
+    Only the keys of manifests and chunks are recognized. Returns None for packs and other objects.
     """
     parts = key.split("/")
     if len(parts) != 5 or parts[0] != "p" or parts[2] != "s":
@@ -301,7 +310,10 @@ def parse_snapshot_key(key: str) -> tuple[int, str] | None:
 
 
 def parse_pack_key(key: str) -> tuple[int, str] | None:
-    """Returns the LSN and id of the snapshot that uploaded a pack, or None for other objects."""
+    """Returns the LSN and ID of the snapshot that uploaded a pack.
+
+    Returns None if ``key`` isn't the object key of a pack.
+    """
     parts = key.split("/")
     if len(parts) != 4 or parts[0] != "p" or parts[2] != "packs":
         return None

@@ -1,8 +1,10 @@
-"""Seeds replicas from snapshots when they can't catch up from the log.
+"""Uses snapshots to seed replicas that can't catch up from the log.
 
-Snapshots come from the cluster's own destination, or from the set that it was restored from. A
-snapshot is downloaded and verified in full before any row is returned. The rows have the same
-format as a transfer from another node, with the fingerprint rewritten to this cluster's.
+Snapshots come from the cluster's own destination. A restored cluster can also use its original
+backup. Each snapshot is downloaded and verified in full before any row is returned.
+
+The rows look as if another node had sent them: they have the same format, and carry this cluster's
+fingerprint.
 """
 
 import asyncio
@@ -44,7 +46,7 @@ class Unpacked(Protocol):
 
     @property
     def meta(self) -> Meta:
-        """The tables' metadata row."""
+        """The metadata row, which is used to check these tables against the manifest."""
         ...
 
     def scan(self, lower: bytes, rows_max: int, bytes_max: int) -> list[Row]:

@@ -1,8 +1,11 @@
-"""Tests an object store's support for the conditional writes used to publish snapshots.
+"""Tests whether an object store enforces conditional writes.
 
-Some stores ignore conditions, and some enforce them only when writes don't race. Others allow just
-one write per second to each object, so the test retries after a delay. It judges each write by
-reading the object back, because a write can succeed even though its response is lost.
+Publishing a snapshot depends on these writes. Some stores ignore conditions, and some enforce them
+only when writes don't race.
+
+The test waits between retries, because some stores allow just one write per second to an object. A
+write can succeed even though its response is lost, so the test reads the object back to learn the
+outcome.
 """
 
 import asyncio
@@ -47,7 +50,9 @@ class StoreSelfTest:
         self._written = 0
 
     async def find_fault(self) -> str | None:
-        """Runs the test, and returns a description of the store's defect, or None if it passes.
+        """Tests the store's conditional writes.
+
+        Returns a description of the first defect found, or None if the store passes.
 
         Raises:
             ObjectStoreUnavailable, ObjectStoreRefused: The test couldn't be run.

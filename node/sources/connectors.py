@@ -23,7 +23,7 @@ def open_source(id: str, subscription: Subscription, connection: Connection) -> 
 
 
 def check_scheme(source: str) -> None:
-    """Checks that this node has a connector for a source URL's scheme, without connecting.
+    """Checks that this node supports the scheme of a source URL. No connection is made.
 
     Raises:
         SubscriptionInvalid: The URL is malformed, or its scheme is not supported.

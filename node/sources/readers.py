@@ -1,7 +1,7 @@
-"""Starts and stops source consumers to match the cluster rules and this node's leadership.
+"""Starts and stops reading sources as subscriptions and partition leaders change.
 
-A node has one client per subscription, shared by all the partitions that it leads. The client is
-replaced whenever the subscription or its connection changes.
+A node has one client per subscription, and the node's partitions share that client. The client is
+replaced whenever the subscription or its connection settings change.
 """
 
 import asyncio
@@ -51,7 +51,7 @@ SOURCE_IDLE_MS = 300_000
 
 
 class SubscriptionTarget(msgspec.Struct, frozen=True):
-    """An active subscription and its connection."""
+    """An active subscription, and the settings for connecting to its source."""
 
     subscription: Subscription
     connection: Connection
@@ -79,7 +79,7 @@ class SourceReaders:
         self._update_timer = Timer()
 
     def make(self, store: PartitionStore, leader: Leader) -> LeaderTask:
-        """Creates the task that reads sources for a partition while this node is its leader."""
+        """Creates the task that reads a partition's sources during one leadership term."""
         ports = ReadingPorts(
             store,
             partial(_propose, leader),
@@ -96,25 +96,34 @@ class SourceReaders:
         self.update_soon()
 
     def end(self, partition: int) -> None:
-        """Stops reading the source partitions that are assigned to ``partition``."""
+        """Stops reading sources for ``partition``, which this node no longer leads."""
         if self._terms.pop(partition, None) is not None:
             for reader in self._readers.values():
                 reader.end(partition)
             self.update_soon()
 
     def update_soon(self) -> None:
-        """Schedules a reconciliation of readers with subscriptions, unless one is pending."""
+        """Schedules an update that starts and stops readers to match the active subscriptions.
+
+        Does nothing if an update is already scheduled.
+        """
         if not self._update_timer.is_pending:
             self._update_timer.start_soon(self._update_now)
 
     def notify_capacity(self, key: bytes) -> None:
-        """Wakes a source partition's consumer after some of its invocations have completed."""
+        """Tells a consumer that it may have capacity for more records.
+
+        Called when invocations complete. ``key`` identifies the subscription and source partition.
+        """
         subscription, source_partition = split_source_partition_key(key)
         if (reader := self._readers.get(subscription)) is not None:
             reader.notify_capacity(source_partition)
 
     def on_catalogue_change(self) -> None:
-        """Wakes all consumers, in case the handler they are waiting for is now registered."""
+        """Wakes all consumers after the registered services change.
+
+        A consumer may have been waiting for its handler to be registered.
+        """
         for reader in self._readers.values():
             reader.notify_capacity(None)
 
@@ -143,9 +152,10 @@ class SourceReaders:
             reader.assign(self._terms)
 
     def _find_wanted(self) -> dict[str, SubscriptionTarget]:
-        """Returns the subscriptions that have a connection and aren't paused, by ID.
+        """Returns the active subscriptions by ID.
 
-        Each partition has its own copy of the cluster rules. This uses the newest copy among the
+        A subscription is active if it isn't paused and its connection is configured. Each partition
+        has its own copy of the cluster rules. The subscriptions come from the newest copy among the
         partitions that this node leads.
         """
         rules_of_partitions = [term.ports.store.ruleset for term in self._terms.values()]
@@ -162,7 +172,10 @@ class SourceReaders:
 
 
 class SourceLeaderTask:
-    """The ``LeaderTask`` that forwards one partition's events to ``SourceReaders``."""
+    """Enables reading of a partition's sources while this node is the leader.
+
+    The task only forwards events. The node's shared ``SourceReaders`` object manages the reading.
+    """
 
     def __init__(self, readers: SourceReaders, ports: ReadingPorts) -> None:
         self.ports = ports
@@ -176,7 +189,7 @@ class SourceLeaderTask:
         self._readers.end(self._partition)
 
     def act(self, action: Action) -> None:
-        """Wakes a consumer when invocations complete, and updates readers after a rule change."""
+        """Notifies the readers when invocations complete or subscriptions change."""
         if isinstance(action, SourcePartitionChanged):
             self._readers.notify_capacity(action.key)
         elif isinstance(action, SubscriptionsChanged):
@@ -184,7 +197,10 @@ class SourceLeaderTask:
 
 
 class SubscriptionReader:
-    """Owns one subscription's client and its consumers on this node."""
+    """Reads this node's share of one subscription.
+
+    Each source partition gets its own consumer, and the consumers share one client.
+    """
 
     def __init__(self, readers: SourceReaders, id: str, spec: SubscriptionTarget) -> None:
         self.wanted = spec
@@ -255,7 +271,10 @@ class SubscriptionReader:
         return [reading.statistics() for _, reading, _ in self._running.values()]
 
     async def _run(self) -> None:
-        """Connects and watches for new source partitions, until cancelled."""
+        """Connects to the source, and starts consumers as source partitions appear.
+
+        Errors are logged and retried. Cancellation stops the consumers and closes the client.
+        """
         backoff = Backoff(SOURCE_RETRY_MS_INITIAL, SOURCE_RETRY_MS_MAX)
         try:
             while True:
@@ -289,10 +308,10 @@ class SubscriptionReader:
                 await self._client.close()
 
     def _find_led(self) -> list[tuple[str, int]]:
-        """Returns the source partitions that this node should read, each with its owning partition.
+        """Returns the source partitions that this node should read.
 
-        A source partition is assigned to a perdure partition by hash, and is read by that
-        partition's leader.
+        Each source partition is hashed to a perdure partition, whose leader does the reading. The
+        result contains ``(source partition, perdure partition)`` pairs.
         """
         count = self._readers.partition_count
         homes = {
@@ -308,9 +327,9 @@ class SubscriptionReader:
         ]
 
     async def _rest(self) -> None:
-        """Closes the client while this node has nothing to read for the subscription.
+        """Disconnects from the source, and waits until this node has something to read.
 
-        Returns once the node is assigned a source partition, or after ``SOURCE_IDLE_MS``.
+        The wait lasts at most ``SOURCE_IDLE_MS``, so that new source partitions are still noticed.
         """
         client, self._client = self._client, None
         assert client is not None

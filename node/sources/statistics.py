@@ -23,7 +23,10 @@ class SourcePartitionStatistics(msgspec.Struct, frozen=True):
 
 
 class SourceStatistics(msgspec.Struct, frozen=True):
-    """The source partitions that this node reads, and per-subscription counts since startup."""
+    """A status report on the sources that this node reads.
+
+    ``records`` and ``parked`` hold each subscription's record counts since startup.
+    """
 
     parts: tuple[SourcePartitionStatistics, ...]
     records: dict[str, int]
@@ -36,7 +39,7 @@ NO_SOURCES = SourceStatistics((), {}, {}, NO_DURATIONS)
 
 
 class SourceCounters:
-    """A node's cumulative record counts by subscription."""
+    """Counts the records that this node has read or parked for each subscription."""
 
     def __init__(self) -> None:
         self.records: dict[str, int] = {}

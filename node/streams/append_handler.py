@@ -1,7 +1,7 @@
 """The built-in ``perdure.Streams`` service, which appends messages to a stream.
 
-It lets a handler written with any SDK write to a stream by making an ordinary call. Because the
-call is recorded in the caller's journal, its messages are appended exactly once and in order. They
+With this service, a handler in any SDK can write to a stream by making an ordinary call. The call
+is recorded in the handler's journal, so the messages are appended exactly once and in order. They
 are retracted only if a rerun discards the call.
 """
 
@@ -38,7 +38,10 @@ class AppendHandler:
         self.find_caller: Callable[[InvocationId], InvocationId | None] = lambda _: None
 
     async def append(self, call: Call) -> bytes:
-        """Appends messages, using the call's ID as the producer ID to deduplicate retries."""
+        """Appends the call's messages to a stream.
+
+        Writes are deduplicated by call ID, so a retry doesn't append the messages again.
+        """
         try:
             given = msgspec.json.decode(call.input, type=AppendInput)
         except msgspec.DecodeError as error:
@@ -58,7 +61,11 @@ class AppendHandler:
         return b"null"
 
     def _name(self, call: Call, stream: str | None) -> str:
-        """Resolves the ``stream`` argument to a full stream name."""
+        """Returns the full name of the stream to append to.
+
+        None selects the calling invocation's main stream, and ``/name`` selects one of its other
+        streams. Any other value must name a stream that belongs to no invocation.
+        """
         if stream is not None and not stream.startswith("/"):
             if split_stream_name(stream) is not None:
                 raise TerminalError(403, "an invocation writes only its own streams")

@@ -1,8 +1,7 @@
 """The built-in ``perdure.StreamFollowers`` service, which records who is following which streams.
 
-A *follower* is a stream subscription that has to be notified when certain streams change. The
-service has one virtual object per partition, whose state lists the followers of that partition's
-streams.
+A *follower* is a stream subscription that needs change notifications. The service has one virtual
+object per partition. Each object stores the followers of that partition's streams.
 """
 
 import asyncio
@@ -48,7 +47,7 @@ class _Entry(msgspec.Struct, omit_defaults=True):
 
 
 class FollowerService:
-    """Registers each follower with the partitions that own the streams it follows."""
+    """Tells partitions which followers to notify when a stream changes."""
 
     def __init__(self, services: BuiltinServices) -> None:
         self._access: StreamAccess | None = None
@@ -78,10 +77,10 @@ class FollowerService:
     async def follow(
         self, follower: str, followed: Followed, former: Followed | None = None
     ) -> None:
-        """Registers a follower for change notifications, replacing its ``former`` registration.
+        """Registers a follower to be notified when the ``followed`` streams change.
 
-        A follower is always registered with its home partition too, so that it is prompted to poll
-        whenever that partition gets a new leader.
+        ``former`` is the registration to replace, if any. The follower is also registered with the
+        partition where it runs. A new leader of that partition then prompts the follower to poll.
 
         Raises:
             TerminalError: A partition has too many followers.

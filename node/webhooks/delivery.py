@@ -62,7 +62,7 @@ class _Event(msgspec.Struct):
 
 
 class _ReceiverResponse(msgspec.Struct):
-    """The outcome of one request to a receiver."""
+    """The outcome of posting one event to a hook's URL."""
 
     status: int
     # Empty if the receiver accepted the event.
@@ -86,10 +86,11 @@ def open_client(config: Config, clock: Clock, entropy: Entropy) -> HttpClient:
 
 
 class WebhookDelivery:
-    """The built-in service that sends invocation events to hooks' URLs and handlers.
+    """The built-in service that delivers invocation events to hooks.
 
-    ``takes_lists(service, handler)`` returns whether the handler batches its calls and expects each
-    caller to send a list. Events for such a handler are wrapped in a JSON array.
+    A hook's target is either a URL or a handler. Some batching handlers expect a list from each
+    caller, so their events are wrapped in a JSON array. ``takes_lists(service, handler)`` returns
+    True for those handlers.
     """
 
     def __init__(
@@ -112,9 +113,10 @@ class WebhookDelivery:
         self.client.close()
 
     def failing(self) -> dict[str, str]:
-        """Returns the error for each enabled hook whose last request failed, by hook name.
+        """Returns the latest error of each failing hook, keyed by hook name.
 
-        Also discards the errors of hooks that have since been changed or removed.
+        A hook is failing if it is enabled and its last request failed. As a side effect, stored
+        errors are discarded for hooks that have been changed or removed.
         """
         hooks = self._ruleset().hooks
         failures = self._last_failures = {
@@ -123,7 +125,10 @@ class WebhookDelivery:
         return {name: problem for name, (hook, problem) in failures.items() if not hook.disabled}
 
     def add_to(self, services: BuiltinServices) -> None:
-        """Registers the service. It is keyed by hook name, so deliveries can be listed by hook."""
+        """Registers ``perdure.Webhooks`` as a built-in service.
+
+        The service is keyed by hook name, so that each hook's deliveries can be listed.
+        """
         deliver = BuiltinHandler(
             function=self.deliver,
             access=Access.ENGINE,
@@ -134,11 +139,11 @@ class WebhookDelivery:
         services.add(SERVICE, {HANDLER: deliver, FORWARD: forward}, ServiceType.VIRTUAL_OBJECT)
 
     async def forward(self, call: Call) -> Reply:
-        """Passes an event on to a hook's handler as an ordinary one-way call.
+        """Forwards an event to a hook's handler as an ordinary one-way call.
 
-        The state machine normally invokes the handler directly, but it can't resolve call options
-        such as pools, unique keys, labels and deadlines. Handlers that use them need this extra
-        hop.
+        This is needed only if the handler uses call options, such as pools, unique keys, labels or
+        deadlines. The state machine invokes other handlers directly, but can't resolve those
+        options.
         """
         name = dict(call.headers).get(HOOK_HEADER, call.key)
         hook = self._ruleset().hooks.get(name)
@@ -156,10 +161,11 @@ class WebhookDelivery:
         return Reply(b"", sends=(send,))
 
     async def deliver(self, call: Call) -> bytes:
-        """Posts an event to a hook's URL, raising an exception on failure to trigger a retry.
+        """Posts an event to a hook's URL, and returns the response status as JSON.
 
-        A 410 response is a terminal error. If the receiver keeps failing for
-        ``HOOK_RETRIES_MS_MAX``, the invocation is paused.
+        A failed request raises an exception, so that the invocation is retried. After
+        ``HOOK_RETRIES_MS_MAX`` of failures, the invocation is paused. A 410 response or a removed
+        hook is a terminal error.
         """
         name = dict(call.headers).get(HOOK_HEADER, call.key)
         hook = self._ruleset().hooks.get(name)

@@ -1,7 +1,8 @@
-"""Keeps each service's latest revision pointing at the version that receives its calls.
+"""Keeps each service's settings in step with the deployment that receives its calls.
 
-Pools, limits, batching and schedules are read from the latest revision. After a rollback of code or
-settings, that revision has no workers, so an older one stands in for it.
+Pools, limits, batching and schedules are read from the deployment that the registry marks as
+latest. After a rollback of code or settings, that deployment has no workers. An older deployment is
+then marked as latest, and *stands in* for the newer one.
 """
 
 from collections.abc import Container
@@ -13,17 +14,18 @@ from perdure.node.workers.ownership import OWNER, PROJECT
 
 
 def follow_workers(registry: Registry, hosts: Container[str], *, may_fall_back: bool) -> Registry:
-    """Points each service's latest revision at a version that has connected workers.
+    """Updates each service's latest deployment to one that has connected workers.
 
-    A fallback that differs only in code isn't recorded, because calls are routed to it anyway.
-    Returns the updated registry, or the same object if nothing changed.
+    An older deployment isn't marked as latest if only its code differs, because calls are routed to
+    it anyway. Returns the updated registry, or the same object if nothing changed.
 
     Args:
         registry: The current registry.
-        hosts: The synthetic host names (see ``uri_of``) of the versions that have workers.
-        may_fall_back: Whether an older version may take over. Nodes can see different workers, so
-            pass False when reacting to another node's change, or the two could keep undoing each
-            other's updates.
+        hosts: Identifies the deployments that have workers, by the synthetic host names in their
+            URIs (see ``uri_of``).
+        may_fall_back: Whether an older deployment may take over. Pass False when reacting to
+            another node's change. Nodes can see different workers, so two nodes could otherwise
+            keep undoing each other's updates.
     """
     present = [each for each in registry.deployments.values() if host_of(each) in hosts]
     for name in registry.latest:
@@ -54,9 +56,10 @@ def _follow(
 
 
 def _can_replace(version: Deployment, latest: Deployment, name: str) -> bool:
-    """Returns whether ``version`` can replace ``latest`` for the service ``name``.
+    """Returns whether the deployment ``version`` can stand in for ``latest``.
 
-    Both must have the same service type, program, owner and project.
+    Both deployments must have the same program, owner and project. They must also define the
+    service ``name`` with the same type.
     """
     return (
         name in version.services
