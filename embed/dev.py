@@ -1,8 +1,8 @@
-"""Runs a program with an embedded engine, and reloads it whenever its files change.
+"""Runs a program with an embedded engine, reloading whenever a source file changes.
 
 The services and the engine share one process. After a change, a new process loads the program. If
-that succeeds, the old process stops and the new one takes over its data. Otherwise the old version
-keeps running.
+loading succeeds, the old process stops and the new one takes over the data directory. Otherwise,
+the old process keeps running.
 """
 
 import os
@@ -50,7 +50,10 @@ main({}, {})
 
 
 class Reloader:
-    """Runs the most recent version of a program that loads successfully."""
+    """Keeps a program running while its source files are edited.
+
+    A new version replaces the running one only after loading successfully.
+    """
 
     def __init__(self, options: Options, on_report: Callable[[Report], None]) -> None:
         """Binds the ingress and admin ports, which stay open across reloads.
@@ -87,9 +90,9 @@ class Reloader:
                 port.close()
 
     def _has_changed(self) -> bool:
-        """Returns whether a source file has changed, so that the program must be reloaded.
+        """Returns whether a source file has changed since the program was loaded.
 
-        While a version is loading, changes are reported only once the load has become slow.
+        While a version is loading, changes are reported only if the load is taking too long.
         """
         files = self._files
         if self._loading is not None:
@@ -97,7 +100,10 @@ class Reloader:
         return any(changed_at(file) != time for file, time in files.items())
 
     def _load(self) -> None:
-        """Starts loading the program in a fresh process, killing any that is still loading."""
+        """Starts loading the program in a fresh process.
+
+        If an earlier load hasn't finished, its process is killed.
+        """
         if self._loading is not None:
             self._loading.kill()
         self._files = {file: changed_at(file) for file in self._files}
@@ -131,9 +137,10 @@ class Reloader:
         return True
 
     def _take_loaded(self, process: "_Process") -> bool:
-        """Handles a message from the loading process, and switches to that process once it loads.
+        """Handles a message from the process that is loading the program.
 
-        Returns False if loading failed and there are no source files to watch for a fix.
+        If loading has succeeded, ``process`` replaces the running version. Returns False if loading
+        has failed and there are no source files to watch for a fix.
         """
         report = process.receive()
         if report is None:
@@ -172,9 +179,11 @@ class _Process:
         os.close(trace)
 
     def receive(self) -> Report | None:
-        """Reads the next message from the process, and returns it if it is a status report.
+        """Reads the next message from the child process.
 
-        Other messages list source files. Those are added to ``files``, and None is returned.
+        A status report is returned to the caller. A list of source files is added to
+        ``self.files``, and the result is then None. If the process has exited, the result is a
+        ``Failed`` report.
         """
         try:
             message: Report | dict[Path, int] = self.pipe.recv()
@@ -186,17 +195,18 @@ class _Process:
         return None
 
     def _reason(self) -> str:
-        """Waits briefly for the process to exit, and describes its exit code or signal.
+        """Describes the process's exit code or signal, as a suffix for an error message.
 
-        The result is a suffix for an error message. It is empty if the process is still running.
+        Waits briefly for the exit. Returns an empty string if the process is still running.
         """
         code = self._child.poll_for(_END_S)
         return "" if code is None else f" ({describe_exit(code)})"
 
     def read_trace(self) -> Blocked | None:
-        """Reads the stack dump that the process writes when the program is slow to import.
+        """Returns where the user's code is stuck during a slow import.
 
-        Returns where the user's code is stuck, or None if the stack contains no user code.
+        The location is read from the child process's stack dump. Returns None if the stack contains
+        no user code.
         """
         text = b""
         while wait([self.trace], _TRACE_S) and (part := os.read(self.trace, 65536)):
@@ -226,11 +236,13 @@ class _Process:
 
 
 def _open_ports(*addresses: str) -> list[socket.socket]:
-    """Binds a socket to each address, for all versions of the program to share.
+    """Binds the sockets that all versions of the program share.
 
-    The sockets stay open during a reload, so callers wait rather than fail. Returns an empty list
-    if an address is a host name (which may need several sockets) or is in use. The child process
-    then binds the addresses itself, and reports any error.
+    The sockets stay open during a reload, so callers wait rather than fail.
+
+    Returns an empty list if an address is in use. The same applies to a host name, which may need
+    several sockets. In both cases, the child process binds the addresses itself and reports any
+    error.
     """
     ports = list[socket.socket]()
     try:
@@ -249,9 +261,10 @@ def _open_ports(*addresses: str) -> list[socket.socket]:
 
 
 def find_blocked(traceback: str) -> Blocked | None:
-    """Parses a ``faulthandler`` dump to find the line of user code that is holding up an import.
+    """Finds the line of user code that is holding up an import.
 
-    Returns None if the main thread's stack contains no user code.
+    ``traceback`` is a stack dump from the ``faulthandler`` module. Returns None if the main
+    thread's stack contains no user code.
     """
     from perdure.sdk.source_location import is_users
 

@@ -68,7 +68,9 @@ class Replay:
         self._handling: dict[int, BaseException | None] = {}
 
     async def run(self, on_halt: Callable[[], T]) -> T:
-        """Replays the journal as far as it goes, then calls ``on_halt`` and returns its result.
+        """Replays the journal, and returns the result of ``on_halt``.
+
+        The callback runs when the replay can go no further.
 
         Raises:
             CannotReplay: The program lacks the handler, or the journal is unusable.
@@ -98,7 +100,7 @@ class Replay:
 
     @cached_property
     def failing_step(self) -> ReplayedCommand | None:
-        """The step that is being retried, or that caused the invocation to fail."""
+        """The step that is being retried or made the invocation fail, or None if there is none."""
         error, steps = self.halted.error, self.runnable_steps
         if error is None:
             numbers = {
@@ -120,10 +122,10 @@ class Replay:
 
     @property
     def first_cleanup(self) -> int | None:
-        """The journal index of the first step or call that cleaned up after the handler's failure.
+        """The journal index at which a failed handler started to clean up.
 
-        A saga's compensation is an example of such cleanup. The index is None if the handler didn't
-        fail, or did no cleanup.
+        Cleanup is any step or call made in response to the failure, such as a saga's compensation.
+        The index is None if the handler didn't fail, or did no cleanup.
         """
         if self.halted.error is None or not self._recording.has_failed:
             return None
@@ -134,7 +136,10 @@ class Replay:
         return next(map(self.index_of, cleanup), None)
 
     def index_of(self, command: ReplayedCommand) -> int:
-        """Returns a command's journal index, or the index it would get if it isn't recorded."""
+        """Returns a command's index in the journal.
+
+        If the command hasn't been recorded, the result is the index that it would receive.
+        """
         if command.index is not None:
             return command.index
         first = next(each for each in self.halted.commands if each.index is None)
@@ -146,7 +151,7 @@ class Replay:
         return "" if failure is None else self.decode(failure.metadata.get(TRACEBACK, ""))
 
     def decode(self, text: str) -> str:
-        """Decodes text with the program's codec, or returns it unchanged if that fails."""
+        """Decodes text with the program's codec. Undecodable text is returned unchanged."""
         try:
             return self._app.payloads.decode_text(text)
         except UndecodablePayload:
@@ -193,8 +198,8 @@ async def find_recurring_error(
 ) -> BaseException | None:
     """Replays a journal to find out whether the current code still fails.
 
-    Returns the exception for the test to raise, or None if the failure is fixed. This implements
-    ``Durable.reproduce``, which documents ``run_step`` and ``failed_at``.
+    Returns the exception for the test to raise, or None if the failure is fixed. See
+    ``Durable.reproduce`` for the meaning of ``run_step`` and ``failed_at``.
     """
     replay = Replay(app, recording)
     if run_step is not None:

@@ -1,4 +1,7 @@
-"""Runs an ASGI application, such as one built with Restate's SDK, as a service in a test."""
+"""Lets tests use an ASGI application as a service.
+
+The application may be built with another SDK, such as Restate's.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, MutableMapping
@@ -23,8 +26,10 @@ class AsgiService:
     """Adapts an ASGI application to the ``web.exchange.Application`` interface.
 
     Attempts run in request-response mode, so the service is idle whenever no request is in
-    progress. The application computes wake-up times from the real clock, so the adapter shifts them
-    forward by the time that the test has skipped.
+    progress.
+
+    The application computes wake-up times from the real clock, but the test's clock can skip ahead.
+    To compensate, the adapter adds the skipped duration to each wake-up time.
     """
 
     body_bytes_max = FRAME_BYTES_MAX

@@ -43,18 +43,19 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, Any]:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Disables the assertion rewriting that pytest applies to perdure because it is a plugin.
+    """Stops pytest from rewriting the assertions in perdure's own modules.
 
-    Rewriting takes a second in each fresh environment, and there is no public way to disable it.
+    pytest rewrites every package that provides a plugin. For perdure, this takes a second in each
+    fresh environment. There is no public way to opt out, so this hook changes a private attribute.
     """
     marked: set[str] = getattr(config.pluginmanager.rewrite_hook, "_must_rewrite", set())
     marked.discard("perdure")
 
 
 def pytest_sessionstart(session: pytest.Session) -> None:
-    """Duplicates stderr, so that warnings about a hanging test can bypass output capturing.
+    """Duplicates stderr, so that warnings about a hanging test appear immediately.
 
-    pytest shows captured output only after a test has finished.
+    pytest would otherwise capture the warnings, and show them only after the test has finished.
     """
     with suppress(OSError):  # the process has no stderr
         terminal = session.config.stash[_TERMINAL] = os.dup(2)

@@ -1,6 +1,7 @@
-"""Chooses and runs the services that a test's engine calls.
+"""Chooses and runs the services for a test.
 
-They are either written with perdure's SDK, or provided as an ASGI application by another SDK.
+Services written with perdure's SDK run directly. Services written with another SDK must be supplied
+as an ASGI application.
 """
 
 import inspect
@@ -63,7 +64,10 @@ class ServicesInTest:
         self._asgi: AsgiService | None = None
 
     def add(self, service: Any) -> None:
-        """Adds a service to serve when the engine starts, even if it belongs to another program."""
+        """Adds a service to the test, even if the service belongs to another program.
+
+        The addition takes effect when the engine starts.
+        """
         self._added[service.service_name] = service
 
     def add_stubbed(self, handler: Handler[..., Any], *, has_started: bool) -> None:
@@ -95,10 +99,10 @@ class ServicesInTest:
         self._chosen, self.replay = services, replay
 
     def connect(self, handler: Any, clock: VirtualClock) -> ServiceLink:
-        """Starts the test's services, and returns the link through which the engine calls them.
+        """Starts the test's services, and returns the engine's link to them.
 
-        ``handler`` is the first handler that the test calls, if known. If two declared services
-        have the same name, the one in that handler's module is used by default.
+        ``handler`` is the first handler that the test calls, or None if unknown. When two services
+        share a name, the default is the service declared in the same module as ``handler``.
         """
         first = self._chosen[0] if self._chosen else None
         if first is not None and not hasattr(first, "service_name") and not isinstance(first, App):
@@ -117,10 +121,10 @@ class ServicesInTest:
         return ServiceLink(*self._start(clock), self._seed, f"{_helper.service_name}/")
 
     def check_served(self, handler: Any) -> None:
-        """Checks that the engine serves a handler that the test is calling.
+        """Checks that ``handler`` is available in this test.
 
         Raises:
-            RuntimeError: The handler's service was declared too late, or not passed to ``serve``.
+            RuntimeError: The service was declared too late, or wasn't passed to ``Durable.serve``.
         """
         called = target_of(handler)[0]
         if self._asgi is None and self.app.find(called.service_name, called.name) is None:
@@ -131,14 +135,15 @@ class ServicesInTest:
 
     @property
     def payloads(self) -> PayloadCodec | None:
-        """The payload codec of the ``App`` passed to ``Durable.serve``, if one was passed."""
+        """The application's payload codec, or None if ``Durable.serve`` wasn't given an ``App``."""
         first = self._chosen[0] if self._chosen else None
         return first.payloads if isinstance(first, App) else None
 
     def use_context(self) -> None:
         """Makes the test's current context variables visible to handlers.
 
-        Overrides that rely on them, such as replacing an agent's LLM, then apply in handlers too.
+        For example, a test may replace an agent's LLM through a context variable. Handlers then use
+        the replacement too.
         """
         self.app.context = copy_context()
 
@@ -157,7 +162,7 @@ class ServicesInTest:
         return chosen[0] if chosen and isinstance(chosen[0], App) else App(*chosen)
 
     def has_handler(self, recording: Recording) -> bool:
-        """Returns whether ``app`` has the handler that wrote a journal, and so can replay it."""
+        """Returns whether the test's services include the handler needed to replay a recording."""
         return self.app.find(recording.service, recording.handler) is not None
 
     def are_working(self) -> bool:
@@ -188,8 +193,8 @@ async def call_by_name(ingress: Client, target: str, args: tuple[Any, ...]) -> s
 def _find_services(handler: Handler[..., Any] | None, module_name: str) -> list[Any]:
     """Returns the declared services, keeping only one for each name.
 
-    If several test modules declare the same name, the service in the handler's module wins. Without
-    a handler, the service in the test's module wins.
+    Several test modules may declare the same name. The service in the handler's module then takes
+    precedence. If ``handler`` is None, the module named ``module_name`` is preferred instead.
     """
     module = sys.modules.get(handler.function.__module__ if handler else module_name)
     near = {id(member) for member in vars(module).values()} if module else set()

@@ -1,7 +1,7 @@
 """Stubs for steps, handlers and resources.
 
-Stubbing swaps the function inside the declared step or handler. Bound methods and the copies made
-by ``using`` pick up the change, even if they were created before the stub.
+Stubbing swaps the function inside the declared step or handler. A stub therefore also affects
+existing references, such as bound methods and copies made by the ``using`` method.
 """
 
 import inspect
@@ -121,9 +121,9 @@ class Stub:
         self._lost_left = self._lost
 
     def give(self) -> Any:
-        """Records a use of a stubbed resource, and returns the value that replaces it.
+        """Returns the replacement value for a stubbed resource, and records the call.
 
-        If any simulated failures remain, this raises the next one instead.
+        If any simulated failures remain, the next one is raised instead.
         """
         self._note_call()
         return self._result
@@ -151,9 +151,10 @@ class Stub:
 
 
 def find_handlers(target: object) -> list[Handler[..., Any]]:
-    """Returns the handlers to patch in order to stub ``target``, or ``[]`` if it isn't a handler.
+    """Returns the handlers that a stub for ``target`` must patch.
 
-    A method can have several, because each subclass that inherits it gets its own handler.
+    A method can have several handlers, because each subclass gets its own. The list is empty if
+    ``target`` isn't a handler.
     """
     if isinstance(target, Handler | BoundHandler):
         return [target.target[0]]

@@ -1,7 +1,8 @@
-"""Browser sign-in with the OpenID Connect authorization code flow and PKCE.
+"""Signs browser users in through OpenID Connect.
 
-The node stores nothing, so any node can complete a sign-in that another node started. One signed
-cookie holds the state of the pending sign-in, and a second one identifies the user afterwards.
+Sign-in uses the authorization code flow with PKCE. One signed cookie holds the state of a pending
+sign-in, and a second one identifies the user afterwards. Nodes store nothing, so a sign-in can
+start on one node and finish on another.
 """
 
 from base64 import b64encode, urlsafe_b64encode
@@ -43,7 +44,10 @@ class Attempt(msgspec.Struct, frozen=True):
 
 
 class SignedIn(msgspec.Struct, frozen=True):
-    """A user as stored in a session cookie, with the token claims that access rules match on."""
+    """The user's identity, as stored in a session cookie.
+
+    ``claims`` holds the token claims needed to evaluate the access rules.
+    """
 
     issuer: str
     subject: str
@@ -80,9 +84,9 @@ def authorization_url(endpoint: str, issuer: Issuer, attempt: Attempt) -> str:
 
 
 def redemption(attempt: Attempt, code: str) -> dict[str, str]:
-    """Returns the form fields of the OAuth request that exchanges ``code`` for tokens.
+    """Returns the form fields for exchanging an OAuth authorization code for tokens.
 
-    The client's credentials aren't included. They come from ``authenticate``.
+    The client's credentials aren't included. They come from the ``authenticate`` function.
     """
     return {
         "grant_type": "authorization_code",
@@ -97,8 +101,9 @@ def authenticate(
 ) -> tuple[dict[str, str], Headers]:
     """Returns the form fields and headers that authenticate the client to the issuer.
 
-    ``methods`` lists the authentication methods from the issuer's discovery document. The secret is
-    sent with HTTP Basic authentication unless they include ``client_secret_post``.
+    ``methods`` lists the authentication methods that the issuer advertises. If the list includes
+    ``client_secret_post``, the secret is sent in the form. Otherwise, HTTP Basic authentication is
+    used. A client without a secret sends only its ID.
     """
     if secret is None:
         return {"client_id": client_id}, []
@@ -109,10 +114,10 @@ def authenticate(
 
 
 def remember(issuer: str, rules: Sequence[Rule], claims: Claims) -> bytes:
-    """Encodes a user for the session cookie, including only the claims that the rules use.
+    """Encodes a user's identity for the session cookie.
 
-    A claim may list hundreds of groups. If they don't all fit in a cookie, only the values that
-    match a rule are included.
+    Only the claims used by ``rules`` are stored. Even these may not fit, because one claim can list
+    hundreds of groups. In that case, only the values that match a rule are stored.
 
     Raises:
         CredentialsRefused: The claims are still too large for a cookie.

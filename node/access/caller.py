@@ -43,8 +43,8 @@ class Caller:
     ) -> bool:
         """Returns whether the caller has a permission for the given target.
 
-        If ``service``, ``handler`` or ``key`` is None, the permission must cover all services,
-        handlers or objects, respectively. ``key`` is also None for an unkeyed service.
+        None stands for "all". For example, if ``handler`` is None, the permission must cover every
+        handler. ``key`` is also None for an unkeyed service.
         """
         return permission in self._everywhere or any(
             permission in permissions and grant.reaches(service, handler, key)

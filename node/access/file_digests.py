@@ -1,4 +1,7 @@
-"""Detects nodes whose access files differ, which would give callers inconsistent permissions."""
+"""Detects differences between the nodes' access files.
+
+If the files differ, a caller's permissions can depend on which node handles the request.
+"""
 
 from hashlib import sha256
 
@@ -9,7 +12,7 @@ _NO_FILE = b""
 
 
 class FileDigests:
-    """Shares each node's access file digest with the others through the metadata store."""
+    """Lets nodes compare their access files by sharing digests in the metadata store."""
 
     def __init__(self, registers: Registers, node: str) -> None:
         self._registers = registers
@@ -19,9 +22,10 @@ class FileDigests:
         """The digests by node. Empty if this node has no access file."""
 
     async def exchange(self, content: bytes | None) -> None:
-        """Publishes the digest of this node's access file, and loads all digests into ``known``.
+        """Exchanges digests of the access file with the other nodes.
 
-        ``content`` is None if this node has no access file, in which case ``known`` is cleared.
+        Publishes the digest of ``content``, and loads every node's digest into ``self.known``. If
+        this node has no access file, ``content`` is None and ``self.known`` is cleared.
 
         Raises:
             MetadataUnavailable: The registers can't be read or written.
@@ -39,7 +43,10 @@ class FileDigests:
         self.known = {key.removeprefix(_PREFIX): each.value for key, each in registers.items()}
 
     async def _publish(self, digest: bytes) -> bool:
-        """Writes the digest if necessary, and returns whether it is known to be stored."""
+        """Stores the digest in a metadata register, unless the register is already up to date.
+
+        Returns False if the write wasn't confirmed.
+        """
         stored = await self._registers.get(self._key)
         if digest == (stored.value if stored is not None else _NO_FILE):
             return True

@@ -1,8 +1,9 @@
-"""Token authentication against trusted issuers, with a cache of their public keys.
+"""Authenticates tokens from trusted issuers.
 
-Keys are fetched in the background, so a token can normally be verified before the request body
-arrives. A request waits only if its token uses an unknown key, and such tokens trigger at most one
-fetch every 30 seconds. If an issuer is unreachable, its cached keys remain usable for a day.
+The issuers' public keys are fetched in the background and cached. A token can therefore usually be
+verified before the request body arrives. A request waits only if its token uses an unknown key.
+Such tokens trigger at most one fetch every 30 seconds. If an issuer is unreachable, its cached keys
+remain usable for a day.
 """
 
 import asyncio
@@ -79,7 +80,10 @@ class _Source:
         self.fetch: asyncio.Future[None] | None = None  # resolved when the pending fetch ends
 
     def due_in(self, now: float) -> float:
-        """Returns the number of seconds until the next key fetch is due."""
+        """Returns the seconds left until the issuer's public keys should be fetched.
+
+        The result is negative if the fetch is overdue.
+        """
         if self.tried_at is None:
             return 0.0
         is_soon = self.is_wanted or self.failure is not None
@@ -113,7 +117,11 @@ class Issuers:
         self._changed = asyncio.Event()
 
     def replace(self, issuers: Mapping[str, Issuer]) -> None:
-        """Replaces the issuers and rules. An issuer with unchanged URLs keeps its cached keys."""
+        """Replaces the trusted issuers and their access rules.
+
+        The cache of verified tokens is cleared. An issuer keeps its cached public keys if its URLs
+        are unchanged.
+        """
         before = {(each.issuer.url, each.issuer.jwks_url): each for each in self._sources}
         self._sources = [_Source(name, issuer) for name, issuer in issuers.items()]
         for source in self._sources:
@@ -132,11 +140,14 @@ class Issuers:
     # --- Tokens -----------------------------------------------------------------------------------
 
     def find_fetch(self, token: str) -> asyncio.Future[None] | None:
-        """Triggers a fetch of the issuer's public keys if the one that signed ``token`` is missing.
+        """Requests the issuer's public keys if the token's signing key isn't cached.
 
-        Returns a future that completes when the fetch ends, successfully or not. Returns None if
-        there is nothing to wait for: the key is already cached, the token is malformed or from an
-        unknown issuer, or the previous fetch was too recent to start another.
+        Returns a future that completes when the fetch succeeds or fails. Returns None if there is
+        nothing to wait for:
+
+        - The token or its signing key is already cached.
+        - The token is malformed, or comes from an unknown issuer.
+        - The previous fetch was too recent to start another.
         """
         if sha256(token.encode()).digest() in self._known:
             return None
@@ -183,9 +194,10 @@ class Issuers:
         return caller
 
     async def wait_for_key(self, token: str) -> None:
-        """Waits up to ``HELD_REQUEST_MS`` for the key that signed ``token`` to be fetched.
+        """Waits for the token's signing key to be fetched from the issuer.
 
-        Returns immediately if the key is already cached, or if no fetch can be started.
+        Gives up after ``HELD_REQUEST_MS``. Returns immediately if the key is already cached, or if
+        no fetch can be started.
         """
         fetch = self.find_fetch(token)
         if fetch is not None:
@@ -245,11 +257,11 @@ class Issuers:
         self._checks[address] += 1
 
     def check_sign_in(self, name: str, token: str, nonce: str) -> Claims:
-        """Verifies the ID token that completes a browser sign-in, and returns its claims.
+        """Verifies the ID token from a browser sign-in, and returns the token's claims.
 
         Raises:
-            CredentialsRefused: The token is not valid, or is for another sign-in.
-            IssuerUnavailable: The keys of the issuer are not known yet.
+            CredentialsRefused: The token is invalid, or belongs to another sign-in.
+            IssuerUnavailable: The issuer's public keys haven't been fetched yet.
         """
         source = next(each for each in self._sources if each.name == name)
         claims = self._check_signature(token, source)

@@ -1,10 +1,11 @@
-"""Recovery from the loss of the metadata quorum: the first half of ``perdure cluster recover``.
+"""Replaces a lost metadata quorum. This is the first half of ``perdure cluster recover``.
 
-This code runs in the CLI process, which connects to the surviving nodes without joining the
-cluster. It uses the newest surviving copy of the metadata to create a new quorum with a single
-voter (see also ``zone_continuation``). That voter is restarted last, so the new quorum doesn't
-serve requests until all survivors have left the old one. Until then, every copy remains intact, and
-an interrupted recovery can simply start over.
+The CLI process connects to the surviving nodes without joining the cluster. The newest copy of the
+metadata becomes the basis for a new quorum with a single voter. See also the ``zone_continuation``
+module.
+
+The voter restarts last, so the new quorum serves no requests until all survivors have left the old
+one. Every copy remains intact up to that point, so an interrupted recovery can start over.
 """
 
 import asyncio
@@ -40,7 +41,7 @@ _RESTART_S = 120.0
 
 
 class QuorumPlan(msgspec.Struct, frozen=True):
-    """A replacement for a lost metadata quorum, and the surviving nodes that must switch to it."""
+    """A plan for moving the surviving nodes from a lost metadata quorum to a new one."""
 
     lost: tuple[str, ...]
     at_risk: tuple[int, ...]
@@ -76,9 +77,10 @@ def has_quorum(surveys: Mapping[str, Survey], seeds: Collection[str]) -> bool:
 
 
 def newest_copy(surveys: Collection[Survey]) -> Backup:
-    """Returns the most up-to-date copy of the metadata among those reported by the survivors.
+    """Returns the newest copy of the metadata that any surviving node holds.
 
-    Copies are compared by quorum number, and then by the term and index of their last Raft entry.
+    The copy with the highest quorum number wins. Ties are broken by the term and index of the last
+    Raft entry.
 
     Raises:
         MembershipRefused: No survivor has a copy.
@@ -94,9 +96,9 @@ def newest_copy(surveys: Collection[Survey]) -> Backup:
 
 
 class QuorumRecovery:
-    """Replaces a lost metadata quorum, using the surviving nodes' copies of the registers.
+    """Replaces a lost metadata quorum, using the registers stored on surviving nodes.
 
-    ``seeds`` maps the node names in ``cluster.members`` to their addresses.
+    ``seeds`` maps node names to addresses, and comes from the ``cluster.members`` setting.
     """
 
     def __init__(
@@ -108,10 +110,10 @@ class QuorumRecovery:
         self._entropy = entropy
 
     async def plan(self, me: str, address: str, names: Sequence[str]) -> QuorumPlan | None:
-        """Plans a recovery from the loss of the nodes in ``names``, without changing the cluster.
+        """Plans a recovery without changing the cluster.
 
-        ``me`` and ``address`` identify the surviving node on which the command is being run.
-        Returns None if the metadata quorum is intact.
+        ``names`` lists the lost nodes. ``me`` and ``address`` identify the surviving node where the
+        command is running. Returns None if the metadata quorum is intact.
 
         Raises:
             MembershipRefused: A lost node responds, a survivor doesn't, or too much data is lost.
@@ -151,9 +153,10 @@ class QuorumRecovery:
         return QuorumPlan(recovered.removed or tuple(names), recovered.at_risk, known, quorum, base)
 
     async def switch(self, plan: QuorumPlan, by: str, report: Callable[[str], None]) -> None:
-        """Restarts all surviving nodes with the new quorum, ending with its voter.
+        """Restarts all surviving nodes with the new quorum.
 
-        ``by`` names the operator for the audit log, and ``report`` receives progress messages.
+        The new voter restarts last. ``by`` names the operator for the audit log, and ``report``
+        receives progress messages.
 
         Raises:
             MembershipRefused: A survivor stopped responding, or another recovery is under way.
@@ -197,7 +200,12 @@ class QuorumRecovery:
         return {name: each for name, each in found if each and each.cluster == own.cluster}
 
     async def _survey_survivors(self, cluster: str, nodes: Nodes, lost: Nodes) -> dict[str, Survey]:
-        """Fetches each surviving node's ``Survey``, and checks that no lost node is reachable."""
+        """Asks each surviving node for its view of the metadata.
+
+        Raises:
+            MembershipRefused: A lost node responds, or a survivor is unreachable or has lost its
+                disk.
+        """
         request = GetSurvey(absent_nodes(lost))
         await check_silent(self._guest, request.absent)
 

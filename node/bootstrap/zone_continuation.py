@@ -1,12 +1,12 @@
-"""Disaster recovery after a majority of the metadata voters has been lost.
+"""Recovers a cluster that has lost a majority of its metadata voters.
 
-The metadata is read from a surviving voter's disk, and restored like a backup (see
-``metadata_restore``). That copy may be missing recent node restarts and log segments, so it is
-marked as stale, which makes each partition search for newer segments (see
+The metadata is read from a surviving voter's disk, and restored like a backup (see the
+``metadata_restore`` module). This copy may lack recent node restarts and log segments, so it is
+marked as stale. Each partition then searches for newer segments (see
 ``cluster/protocol/stale_chain.py``).
 
-This module is used by ``quorum_recovery`` while the surviving nodes are running, and by
-``continue-in-zone --offline`` while they are stopped.
+The ``quorum_recovery`` module uses this code while the surviving nodes are running. The
+``continue-in-zone --offline`` command uses the same code while the nodes are stopped.
 """
 
 import asyncio
@@ -57,7 +57,7 @@ _AUTHORITATIVE = (StorageState.READ_WRITE, StorageState.READ_ONLY)
 
 
 class Continued(msgspec.Struct, frozen=True):
-    """The cluster metadata after lost nodes have been removed, with a summary of the effects."""
+    """The result of removing lost nodes from the cluster's metadata."""
 
     registers: dict[str, Versioned]
     removed: tuple[str, ...]
@@ -67,12 +67,14 @@ class Continued(msgspec.Struct, frozen=True):
 
 
 def continue_on_node(config: Config, zone: str, clock: Clock, entropy: Entropy) -> Continued:
-    """Shrinks the cluster to ``zone``, with this stopped node as its only metadata voter.
+    """Shrinks the cluster to the nodes in ``zone``.
+
+    All nodes must be stopped. This node becomes the only metadata voter.
 
     Raises:
-        InvalidConfiguration: The metadata is in etcd, or the node isn't in ``cluster.members``.
-        MembershipRefused: The node is in another zone or stores no metadata, a node is running, or
-            the zone may lack acknowledged records.
+        InvalidConfiguration: The metadata is in etcd, or this node isn't in ``cluster.members``.
+        MembershipRefused: This node is in another zone or stores no metadata. Also raised if any
+            node is running, no node is outside the zone, or the zone may lack acknowledged records.
         PerdureError: See ``restore_to_node``.
     """
     if config.etcd.endpoints:
@@ -113,11 +115,11 @@ def continue_registers(registers: dict[str, Versioned], zone: str, now_ms: int =
 def recover_registers(registers: dict[str, Versioned], lost: Nodes, now_ms: int) -> Continued:
     """Returns the metadata that the cluster needs to continue without the ``lost`` nodes.
 
-    ``registers`` is a survivor's copy of the metadata. Because it may be outdated, the entries for
-    all partitions and surviving nodes are marked as stale.
+    ``registers`` is a survivor's copy of the metadata, and may be outdated. The entries for all
+    partitions and surviving nodes are therefore marked as stale.
 
     Raises:
-        MembershipRefused: Every replica of a partition's tables was on a lost node.
+        MembershipRefused: A partition's tables were stored only on lost nodes.
     """
     before = _cluster_in(registers)
     nodes = {**nodes_in(registers), **{node: give_up(each, now_ms) for node, each in lost.items()}}

@@ -1,7 +1,7 @@
 """The built-in ``perdure.Limits`` service, which lets handlers in any SDK wait for a shared pool.
 
-``take`` itself does nothing. However, each call counts against the pool given in its input, so it
-returns only once that pool has admitted it.
+A caller passes the pool's name to the ``take`` handler. The handler itself does nothing, but the
+call counts against the pool. The caller therefore waits until the pool admits the call.
 """
 
 from perdure.core.errors import BadRequest
@@ -12,7 +12,10 @@ from perdure.node.registry.model import Options
 
 
 def add_limit_service(services: BuiltinServices) -> None:
-    """Registers ``perdure.Limits``. Its completed invocations aren't retained."""
+    """Registers the built-in ``perdure.Limits`` service.
+
+    The service's completed invocations aren't retained.
+    """
     options = Options(journal_retention_ms=0)
     handler = BuiltinHandler(function=_take, access=Access.HANDLERS, options=options)
     services.add(SERVICE, {HANDLER: handler})

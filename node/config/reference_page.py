@@ -1,4 +1,6 @@
-"""Generates docs/configuration.md from the settings' definitions; a test checks that it is current.
+"""Generates docs/configuration.md from the definitions of the settings.
+
+A test checks that the page is up to date. To regenerate the page, run:
 
 ``python -m perdure.node.config.reference_page > docs/configuration.md``
 """
@@ -97,7 +99,7 @@ Note the following differences:
 
 
 def text() -> str:
-    """Returns the whole page as Markdown."""
+    """Returns the configuration reference as Markdown."""
     rows = list(settings())
     parts = [_HEAD, _section("Node", "Top-level keys.", [r for r in rows if not r.path[1:]])]
     for name, table in TABLES.items():
@@ -124,7 +126,10 @@ def _section(title: str, meaning: str, rows: list[Setting]) -> str:
 
 
 def _limitations(applies: Applies) -> str:
-    """Returns a paragraph that says when a setting has no effect, or an empty string."""
+    """Returns a paragraph listing the cases in which a setting has no effect.
+
+    Returns an empty string if the setting always applies.
+    """
     cases = [MODE_PHRASES[mode] for mode in ALL_NODES.modes & ~applies.modes]
     if applies.needs:
         cases.append(f"without {describe_conditions(applies.needs)}")
@@ -136,7 +141,11 @@ def _limitations(applies: Applies) -> str:
 
 
 def _allowed_values(row: Setting) -> str:
-    """Describes a setting's allowed values, omitting syntax explained under "Value formats"."""
+    """Describes the values that a setting accepts.
+
+    Common formats, such as durations, are only named here. The page explains their syntax in the
+    "Value formats" section.
+    """
     kind = row.kind
     if kind.name not in ("duration", "size", "address", "boolean"):
         return kind.syntax

@@ -1,7 +1,8 @@
-"""Value types for settings, which define how a value is parsed, validated and displayed.
+"""Defines how each type of setting is parsed, validated and displayed.
 
-``parse`` accepts either a TOML value or the string from a variable or flag. For invalid input, it
-raises a ``ValueError`` that describes what is allowed, and ``resolution`` adds the key and source.
+A type's ``parse`` function accepts a TOML value, or a string from an environment variable or flag.
+Invalid input raises a ``ValueError`` that describes what is allowed. The ``resolution`` module adds
+the setting's key and source to the message.
 """
 
 import re
@@ -113,10 +114,11 @@ def choice(options: type[E]) -> Kind[E]:
 
 
 def optional(kind: Kind[T], word: str) -> Kind[T | None]:
-    """Wraps a setting type so that a keyword, such as ``auto`` or ``unlimited``, means None.
+    """Extends a setting type with a keyword that means None.
 
-    An empty string also means None unless ``kind`` accepts it, because deployment tools often pass
-    empty variables.
+    Typical keywords are ``auto`` and ``unlimited``. Deployment tools often pass an empty string for
+    an unset variable. An empty string therefore also means None, unless it is a valid value for
+    ``kind``.
     """
     syntax = f"{kind.syntax}; or {word!r}"
 

@@ -1,10 +1,9 @@
 """The ingress application, which routes HTTP requests to partitions and returns the results.
 
-Requests are handled in callbacks rather than tasks. A request is converted to a command, which is
-proposed to a partition's log. The response is sent once the command has been applied or, if the
-client wants the result, once the invocation has finished. An "accepted" response therefore means
-that the command is committed and applied. If a client disconnects, the invocation continues without
-it.
+Requests are handled in callbacks rather than tasks. Each request becomes a command in a partition's
+log. An "accepted" response is sent only after the command has been committed and applied. If the
+client wants the result, the response waits until the invocation has finished. The invocation
+continues even if the client disconnects.
 """
 
 import asyncio
@@ -116,8 +115,8 @@ class IngressOptions(msgspec.Struct, frozen=True, kw_only=True):
 class IngressApplication:
     """The HTTP application on the ingress port.
 
-    ``connect`` and ``audit`` are functions because the worker endpoint and the audit log are
-    created after the ingress.
+    ``connect`` returns the endpoint for workers, and ``audit`` returns the audit log. Both are
+    callbacks because the ingress is created before that endpoint and log exist.
     """
 
     def __init__(
@@ -223,10 +222,11 @@ class IngressApplication:
     # --- Called by the node ---------------------------------------------------------------------
 
     async def begin_shutdown(self, limit_ms: int, *, accepts_calls: bool) -> None:
-        """Starts failing health checks, and waits up to ``limit_ms`` for pending requests.
+        """Marks the node as stopping, and waits up to ``limit_ms`` for pending requests.
 
-        ``accepts_calls`` controls whether new request-response calls are still accepted. One-way
-        calls are accepted either way, because a running step may need to make one.
+        Health checks fail from now on. ``accepts_calls`` controls whether new request-response
+        calls are still accepted. One-way calls are always accepted, because a running step may need
+        to send one.
         """
         self._health.mark_stopping()
         self._accepts_calls = accepts_calls
@@ -246,7 +246,7 @@ class IngressApplication:
     async def drain(self, limit_ms: int) -> None:
         """Rejects new requests, and gives pending ones up to ``limit_ms`` to finish.
 
-        Any that are still pending after that receive an error telling the client to retry.
+        Requests that miss the deadline fail with an error telling the client to retry.
         """
         if self.streams is not None:
             self.streams.drain()
@@ -316,7 +316,7 @@ class IngressApplication:
     def _check_timed_keys(self) -> bool:
         """Returns whether all nodes support idempotency keys that contain a timestamp.
 
-        Support is never withdrawn, so a positive result is cached in ``_has_timed_keys``.
+        Support is never withdrawn, so a positive result is cached.
         """
         with suppress(NotImplementedHere):
             self._gateway.check_version(TIMED_KEYS, "timed keys")
@@ -492,7 +492,7 @@ class IngressApplication:
             self._propose(command, command.id, pending, pending.on_applied)
 
     def _check_versions(self, command: Invoke, route: Route) -> None:
-        """Rejects a call if it uses a feature that some nodes are too old to support."""
+        """Rejects a call unless every node supports the features that the call uses."""
         if command.host:
             self._gateway.check_version(HOST_QUEUES, "calls to a named host")
         if command.labels or command.deadline_ms:
@@ -505,12 +505,13 @@ class IngressApplication:
             self._gateway.check_version(REUSABLE_WORKFLOWS, reusable.FEATURE)
 
     def _needs_claim(self, call: Call, command: Invoke) -> bool:
-        """Returns whether a call's idempotency key must be reserved before the call is submitted.
+        """Returns whether a call's idempotency key must be reserved in advance.
 
-        Duplicates are normally detected because calls with the same idempotency key go to the same
-        partition. A call that also has a unique key is routed by the unique key instead, so it
-        needs a separate reservation (see ``key_claims.py``). Returns False if the cluster doesn't
-        support reservations yet.
+        Calls with the same idempotency key normally reach the same partition, which detects
+        duplicates. A unique key overrides this routing, so duplicates could reach different
+        partitions. Reserving the idempotency key catches them (see ``key_claims.py``).
+
+        Returns False if the cluster doesn't support reservations yet.
         """
         key = command.idempotency_key  # only a call with a unique key keeps it
         if key is None or is_automatic(key) or call.key is not None or call.scope is not None:

@@ -1,8 +1,9 @@
 """Submits calls that have both a unique key and a client-chosen idempotency key.
 
 Such calls are routed by their unique key, so two with the same idempotency key could reach
-different partitions. To detect these duplicates, the idempotency key is first claimed (reserved) on
-its own partition. See ``engine/invocations/key_claims.py``.
+different partitions. To detect these duplicates, each call first *claims* (reserves) its
+idempotency key. Claims for the same idempotency key always reach the same partition. See
+``engine/invocations/key_claims.py``.
 """
 
 from collections.abc import Callable

@@ -1,4 +1,7 @@
-"""The HTTP endpoint for stream subscriptions: the Durable Streams routes under ``__ds``."""
+"""The HTTP endpoint for stream subscriptions.
+
+It serves the routes that the Durable Streams protocol defines under the ``__ds`` path.
+"""
 
 from collections.abc import Callable
 from functools import partial
@@ -43,7 +46,7 @@ _BEARER = "bearer "
 
 
 class AckedOffset(msgspec.Struct):
-    """An item of an acknowledgement request: how far the consumer has processed one stream."""
+    """A consumer's acknowledgement that it has processed one stream up to an offset."""
 
     offset: str
     stream: str = ""
@@ -129,9 +132,10 @@ class SubscriptionEndpoint:
     def _read(
         self, exchange: Exchange, path: ControlPath, key: str, address: str
     ) -> tuple[str, msgspec.Struct | None]:
-        """Parses a request into a call to the subscription service, as ``(handler, input)``.
+        """Translates an HTTP request into a call to the subscription service.
 
-        Also checks the caller's permissions, except on the callback, ack and release routes.
+        Returns the handler's name and input. The input is None if the handler takes none. Also
+        checks the caller's permissions, except on the ``callback``, ``ack`` and ``release`` routes.
         """
         check = partial(_check_permission, exchange)
         match path.parts[2:]:

@@ -40,7 +40,10 @@ class AwsOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LambdaRejected(msgspec.Struct, frozen=True):
-    """Lambda rejected the call: status 429 if throttled, or 413 if the payload is too large."""
+    """An error response from the Lambda service.
+
+    The status is 429 if the call was throttled, or 413 if the payload was too large.
+    """
 
     status: int
     retry_after: str | None = None
@@ -67,7 +70,10 @@ class AwsLambda:
         self._clients: dict[tuple[str, str | None], Any] = {}
 
     def invoke(self, function: Function, payload: bytes) -> Invoked:
-        """Invokes a Lambda function, blocking until it responds."""
+        """Invokes a Lambda function, and returns the response body. This call blocks.
+
+        A failure is returned as a ``LambdaRejected`` or ``NoResponse`` value rather than raised.
+        """
         try:
             from botocore.exceptions import BotoCoreError, ClientError
         except ImportError:

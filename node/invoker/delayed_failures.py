@@ -1,4 +1,7 @@
-"""Counts failing invocations that released their session and pool slots while waiting to retry."""
+"""Counts the failing invocations that are queued for a retry.
+
+These invocations hold no session or pool slots while they wait.
+"""
 
 from collections import OrderedDict
 
@@ -13,11 +16,11 @@ DELAYED_CHECKS_MAX = 2_000
 
 
 class DelayedFailures:
-    """Tracks failing invocations that have released their session until the next retry.
+    """Tracks invocations that are queued for a retry after repeated failures.
 
-    Their IDs are cached, because scanning the tables on every metrics scrape would be too slow. An
-    entry goes stale if its invocation is killed or paused, so each call to ``count`` rechecks a
-    limited number of entries.
+    Metrics report how many there are. Scanning the tables on every scrape would be too slow, so the
+    IDs are cached. An entry goes stale if its invocation is killed or paused. To find stale
+    entries, ``count`` rechecks a limited number on each call.
     """
 
     def __init__(self, store: PartitionStore) -> None:
@@ -25,9 +28,9 @@ class DelayedFailures:
         self._ids = OrderedDict[InvocationId, None]()  # the least recently checked first
 
     def note(self, id: InvocationId, row: Invocation | None) -> bool:
-        """Adds an invocation to the set if it is queued for a retry after repeated failures.
+        """Tracks an invocation if it is queued for a retry after repeated failures.
 
-        Returns whether it was added.
+        Returns whether the invocation meets this condition.
         """
         if isinstance(row, Queued) and max(row.retries, row.failures) >= PERSISTENT_FAILURES:
             self._ids[id] = None

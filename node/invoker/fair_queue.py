@@ -1,7 +1,8 @@
-"""Fair scheduling between handlers: a slot pool with guaranteed shares, and a round-robin queue.
+"""Stops a hung or backlogged handler from delaying the others.
 
-These stop a hung or backlogged handler from delaying the others. Fairness is per handler rather
-than per service, because handlers often call other handlers of the same service.
+Each handler is guaranteed a share of the slots, and waiting handlers are served round-robin.
+Fairness is per handler rather than per service, because handlers often call other handlers of the
+same service.
 """
 
 from collections import OrderedDict
@@ -24,9 +25,11 @@ T = TypeVar("T")
 class SlotPool:
     """A pool of slots in which every handler has a guaranteed share.
 
-    A single handler may fill the pool. Other handlers still get their share, even if that exceeds
-    the limit, because the slot holders may be waiting for them. A host's queue, named
-    ``Service/handler@host``, is treated as a handler with a smaller share.
+    A single handler may fill the pool, and then wait for calls to other handlers. To avoid a
+    deadlock, the other handlers get their share even when the pool is full.
+
+    Calls to a named host use a separate queue, ``Service/handler@host``. Each such queue is treated
+    like a handler, but has a smaller share.
     """
 
     def __init__(self, count: int) -> None:
@@ -90,9 +93,10 @@ class FairQueue(Generic[T]):
         queue[item] = None
 
     def take(self, can_start: Callable[[str], bool]) -> tuple[str, T] | None:
-        """Removes and returns the next item and its handler, or None.
+        """Removes the next eligible item, and returns ``(handler, item)``.
 
-        Handlers for which ``can_start`` returns False are skipped.
+        An item is eligible if ``can_start`` accepts its handler. Returns None if no item is
+        eligible.
         """
         handler = next(filter(can_start, self.queues), None)
         return None if handler is None else (handler, self._pop_from(handler))

@@ -1,12 +1,14 @@
-"""Keeps each running step on the worker that owns it, and stops the steps of killed invocations.
+"""Keeps each running step on the same worker across attempts.
 
-An attempt can end while its steps keep running: the connection breaks, the node restarts, or the
-handler fails. The next attempt then has to go to the same worker, which adopts those steps. The
-owner is known from one of three sources:
+Steps can outlive an attempt if the connection breaks, the node restarts, or the handler fails. The
+worker running them is their *owner*. The next attempt must go to the owner in order to adopt the
+steps. There are three ways to identify the owner:
 
-- the worker's last report, while this node stays the leader;
-- the invocation's row, once a step has run for a second;
-- the worker's claim, which a new leader asks for, and which covers younger steps.
+- The worker's last report is available for as long as this node stays the leader.
+- The invocation's row records the owner once a step has run for a second.
+- A new leader asks workers to claim their steps. This covers steps too recent to be in the row.
+
+This module also stops the steps of killed invocations.
 """
 
 from collections.abc import Callable, Sequence
@@ -42,12 +44,14 @@ class _Owner(NamedTuple):
 
 
 class StepOwners:
-    """Tracks which worker owns each running step, for one partition and leadership term.
+    """Tracks which worker owns each running step.
+
+    An instance covers one partition for one leadership term.
 
     Args:
         is_own: Returns whether an invocation belongs to this partition.
-        running_on: Returns the ID of the worker running an invocation's current attempt.
-        on_claimed: Called when the owning worker claims an ``Invoked`` invocation's steps.
+        running_on: Returns the ID of the worker running an invocation's current attempt, or None.
+        on_claimed: Called when the owner claims the steps of an invocation with status ``Invoked``.
     """
 
     def __init__(
@@ -100,7 +104,8 @@ class StepOwners:
     def is_involved(self, invocation: InvocationId, row: Invoked) -> bool:
         """Returns whether running steps may affect where or when the next attempt starts.
 
-        This is usually False, in which case ``hold_back`` and ``begin_attempt`` can be skipped.
+        The result is usually False. The caller can then skip the ``hold_back`` and
+        ``begin_attempt`` methods.
         """
         return (
             row.progress.steps is not None
@@ -135,10 +140,10 @@ class StepOwners:
         return None
 
     def begin_attempt(self, invocation: InvocationId, row: Invoked) -> RunningSteps | None:
-        """Returns the running steps that the next attempt inherits, if any.
+        """Returns the running steps that the next attempt inherits, or None if there are none.
 
-        If their worker is no longer connected, this also revokes its ownership, and the result's
-        ``worker`` is None.
+        A worker that is no longer connected loses ownership of the steps. The ``worker`` field of
+        the result is then None.
         """
         steps = self.steps_of(invocation, row)
         if steps is None or steps.worker is None:
@@ -155,11 +160,11 @@ class StepOwners:
     def on_report(
         self, invocation: InvocationId, worker: Worker, report: StepReport
     ) -> ReportSteps | None:
-        """Remembers which steps a worker says it is running for an invocation.
+        """Caches a worker's report of an invocation's running steps.
 
-        Returns an effect that persists the report if ``report.is_lasting`` is set or an earlier
-        report is already stored. Returns None otherwise, or if the partition's apply version is too
-        old to store reports.
+        Returns an effect if the report should also be stored durably, and None otherwise. A report
+        is stored if ``report.is_lasting`` is set, or to replace an earlier stored report. Nothing
+        is stored if the partition's apply version is too old.
         """
         steps = None
         if report != NO_STEPS:
@@ -171,10 +176,11 @@ class StepOwners:
         return ReportSteps(steps) if is_due else None
 
     def on_connection_lost(self, invocation: InvocationId, worker: Worker) -> None:
-        """Makes a disconnected worker the owner of the invocation's steps, unless they have one.
+        """Assumes that a disconnected worker is still running steps for the invocation.
 
-        The worker may have started a step without reporting it, so the next attempt gives it time
-        to reconnect.
+        The worker may have started a step that it never reported. Recording the worker as the owner
+        makes the next attempt wait briefly for a reconnection. Does nothing if the steps already
+        have an owner.
         """
         row = self._store.invocations.get(invocation)
         steps = self.steps_of(invocation, row)
@@ -185,10 +191,11 @@ class StepOwners:
             )
 
     def on_timeout(self, invocation: InvocationId, worker: Worker) -> None:
-        """Handles an attempt that stayed silent through its inactivity and abort timeouts.
+        """Decides who owns an invocation's steps after an attempt has timed out.
 
-        If the worker doesn't respond to pings either, it loses ownership of the invocation's steps.
-        Otherwise the timeout is treated as a lost connection.
+        The attempt has exceeded both the inactivity timeout and the abort timeout. If the worker
+        still responds to pings, the timeout is treated as a lost connection. Otherwise, the worker
+        loses ownership and is told to stop the steps.
         """
         if self.workers.is_responsive(worker.id):
             # It may have yet to miss a ping. The request could still arrive and start a step.
@@ -201,10 +208,10 @@ class StepOwners:
         self.stop_steps(worker, invocation, b"")  # in case it recovers
 
     def follow_resume(self, invocation: InvocationId) -> None:
-        """Clears the steps' retry delays in memory after an operator has resumed the invocation.
+        """Lets steps retry immediately after an operator has resumed their invocation.
 
-        Resuming clears the delays in the invocation's row, but not in the worker's last report,
-        which is cached here.
+        Resuming clears the retry delays only in the invocation's row. This method also clears them
+        in the cached copy of the worker's last report.
         """
         owner, row = self._owners.get(invocation), self._store.invocations.get(invocation)
         if owner is None or owner.steps is None or not isinstance(row, Invoked):
@@ -224,18 +231,18 @@ class StepOwners:
     def stop_steps(self, worker: Worker, invocation: InvocationId, lock: bytes) -> None:
         """Tells a worker to stop an invocation's steps.
 
-        Until they have stopped, no attempt starts for an invocation whose ``_exclusion_key`` equals
-        ``lock``. An empty ``lock`` blocks nothing.
+        ``lock`` is a key from the ``_exclusion_key`` function. Invocations with that key can't
+        start an attempt until the steps have stopped. An empty ``lock`` blocks nothing.
         """
         if lock:
             self._stops[lock] = self._stops.get(lock, 0) + 1
         self.workers.stop_steps(worker, invocation, partial(self._on_stopped, lock))
 
     def stop_run(self, worker: Worker, invocation: InvocationId, lock: bytes = b"") -> None:
-        """Tells a worker to stop the steps left over from a run that has ended.
+        """Tells a worker to stop the steps left over from a finished run.
 
-        Until they have stopped, reruns and invocations that need the same object lock can't start.
-        ``lock`` is needed only if the invocation's row may already have been deleted.
+        Reruns can't start until the steps have stopped. Neither can invocations that need the same
+        object lock. ``lock`` identifies that lock if the invocation's row has already been deleted.
         """
         row = self._store.invocations.get(invocation)
         self.stop_steps(
@@ -317,9 +324,10 @@ class StepOwners:
 
 
 def _exclusion_key(invocation: InvocationId, row: Invocation) -> bytes:
-    """Returns a key shared by all invocations whose steps must not overlap with this one's.
+    """Returns the key used to keep conflicting invocations apart.
 
-    This is the invocation's lock if it needs one, and otherwise the ID of its original run.
+    Invocations with the same key must not run steps concurrently. The key is the invocation's lock,
+    or the ID of the original run if no lock is needed.
     """
     return lock_of(row.spec) or origin_of(invocation, row.spec)
 

@@ -1,8 +1,9 @@
-"""Rebalances waiting steps from full workers to workers with free slots.
+"""Moves waiting steps from busy workers to workers with free slots.
 
-The node queues a waiting step, but leaves its attempt open on the full worker, so waiting costs no
-replay. When another worker has a slot for the step, the node reserves it and *recalls* the step: it
-asks the full worker to end the attempt. The next attempt then starts in the reserved slot.
+The node queues each waiting step. The attempt stays open on the busy worker, so waiting costs no
+replay. When another worker has a free slot, the node reserves that slot and asks the busy worker to
+end the attempt. This request is called a *recall*. The next attempt then starts in the reserved
+slot.
 """
 
 import asyncio
@@ -29,10 +30,10 @@ class HandlerSession(Session, Protocol):
 
 
 class WaitingSteps:
-    """Moves an invocation to another worker when its steps have waited too long for a slot.
+    """Moves an invocation to another worker when steps have waited too long for a slot.
 
-    An attempt is *blocked* while some of its steps are waiting and none is running. Once it has
-    been blocked for long enough, it joins the deployment's queue for the next free slot.
+    An attempt is *blocked* while some of its steps are waiting and none is running. An attempt that
+    has been blocked for long enough joins the deployment's queue for the next free slot.
     """
 
     def __init__(self, session: HandlerSession, attempt: AttemptStream, workers: Workers) -> None:
@@ -68,9 +69,10 @@ class WaitingSteps:
             self._leave_queue()
 
     def on_recalled(self) -> None:
-        """Records that the worker has ended the attempt so that its step can move elsewhere.
+        """Records that the worker has given up the attempt at this node's request.
 
-        ``on_attempt_end`` then keeps the slot reserved on the new worker, instead of releasing it.
+        The waiting step is about to move to a new worker, so ``on_attempt_end`` won't release the
+        slot reserved there.
         """
         self._is_recalled = True
 
@@ -86,9 +88,10 @@ class WaitingSteps:
         self._release_target()
 
     def take_reserved(self, slots: DeploymentSlots, host: str) -> str | None:
-        """Hands the reserved slot over to the next attempt, and returns its worker's ID.
+        """Hands the reserved slot over to the next attempt.
 
-        If the reservation is no longer usable, releases it and returns None.
+        Returns the ID of the worker that has the slot. If the reservation is no longer usable, the
+        slot is released and the result is None.
         """
         if slots is not self._slots or not slots.is_usable(self._target, host):
             self._release_target()
@@ -98,9 +101,10 @@ class WaitingSteps:
         return target
 
     def has_missed_entries(self, journal_length: int) -> bool:
-        """Returns whether the journal has grown since the attempt was recalled from its worker.
+        """Returns whether the journal has grown since this node recalled the attempt.
 
-        A new entry could be the step's timeout, for example, which the handler has yet to see.
+        The handler hasn't seen the new entries, which may include the step's timeout. Returns False
+        if the attempt wasn't recalled.
         """
         return self._is_recalled and journal_length > self._journal_length
 

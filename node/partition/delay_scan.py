@@ -1,8 +1,8 @@
 """Ends long retry delays early when a new deployment may fix the failure.
 
-For invocations in a scope, long delays are stored in the tables (see ``BackOff``), so the invoker
-can't end them. This module scans the queued invocations instead, and fires the retry timer of each
-one whose last attempt failed to reach a suitable deployment.
+For invocations in a scope, the ``BackOff`` effect stores long delays as timers in the tables. The
+invoker doesn't control these timers, so this module scans the queued invocations instead. An
+invocation's timer is fired early if the last attempt couldn't reach a suitable deployment.
 """
 
 from collections.abc import Callable
@@ -39,10 +39,11 @@ Propose = Callable[[FireTimers, Callable[[Outcome], None]], None]
 
 
 class DelayScan:
-    """A background scan that retries the queued invocations that a new deployment may unblock.
+    """A background scan that retries queued invocations early.
 
-    An instance lasts for one leadership term. It proposes one ``FireTimers`` record at a time, and
-    calls ``on_row`` for every queued invocation that it reads.
+    It looks for invocations that a new deployment may unblock, and proposes one ``FireTimers``
+    record at a time. Every queued invocation that the scan reads is passed to ``on_row``. An
+    instance lasts for one leadership term.
     """
 
     def __init__(
@@ -96,10 +97,10 @@ class DelayScan:
             self.start()
 
     def _delay_of(self, status_key: bytes) -> list[bytes]:
-        """Passes a queued invocation to ``on_row``, and returns the timer keys to fire for it.
+        """Returns the keys of the timers to fire early for a queued invocation.
 
-        The list contains the key of its retry timer if it is backing off from an error that a new
-        deployment could fix, and is empty otherwise.
+        The list contains the retry timer if a new deployment could fix the last error, and is empty
+        otherwise. The invocation is also passed to the ``on_row`` callback.
         """
         id = split_status_key(status_key)[2]
         row = self._store.invocations.get(id)

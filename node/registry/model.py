@@ -1,8 +1,8 @@
 """The registry's immutable data model, as stored in the cluster metadata.
 
 Structs are encoded as maps, so that releases can add and remove fields. Durations are in
-milliseconds. A handler's setting overrides its service's, which in turn overrides the server's.
-None means that the setting is inherited.
+milliseconds. A setting of None is inherited: handlers inherit from their service, and services
+inherit from the server.
 """
 
 from collections.abc import Iterable
@@ -34,7 +34,7 @@ class OnMaxAttempts(Enum):
 
 
 class InvocationRetryPolicy(RetryPolicy, frozen=True, kw_only=True):
-    """The backoff between an invocation's attempts, and the action to take after the last one."""
+    """Specifies how an invocation is retried, and what happens when the retries run out."""
 
     on_max_attempts: OnMaxAttempts = OnMaxAttempts.PAUSE
     # Retries stop this long after the invocation last made progress.
@@ -46,7 +46,7 @@ class InvocationRetryPolicy(RetryPolicy, frozen=True, kw_only=True):
 class RetryOptions(
     msgspec.Struct, frozen=True, omit_defaults=True, rename={"exponentiation_factor": "factor"}
 ):
-    """A service's or handler's overrides of the ``InvocationRetryPolicy``."""
+    """The retry settings that a service or handler overrides. None means no override."""
 
     initial_interval_ms: int | None = None
     exponentiation_factor: float | None = None
@@ -61,7 +61,7 @@ class RetryOptions(
 
 
 class StatePreload(msgspec.Struct, frozen=True):
-    """Selects the keys of an object's or workflow's state to send when an attempt starts."""
+    """Specifies which state keys are sent to the handler when an attempt starts."""
 
     # None sends all state, up to the size limit.
     keys: tuple[str, ...] | None = None
@@ -189,9 +189,9 @@ class Deployment(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class FormerInput(msgspec.Struct, frozen=True):
-    """A handler's previous input type declaration, which was in effect until ``until_ms``.
+    """An input type that a handler used to declare.
 
-    See ``input_history.py``.
+    The declaration was in effect until ``until_ms``. See ``input_history.py``.
     """
 
     until_ms: int

@@ -21,9 +21,9 @@ def make_candidate(
     allows_breaking: bool,
     metadata: dict[str, str] | None = None,
 ) -> Candidate:
-    """Prepares a discovered endpoint for registration, assigning it a new deployment ID.
+    """Prepares a discovered endpoint for registration under a new deployment ID.
 
-    If ``overwrites`` is set, it will replace any existing deployment at the same address.
+    If ``overwrites`` is set, the registration will replace any deployment at the same address.
     """
     return Candidate(
         id=format_deployment_id(ulid(now_ms, entropy)),

@@ -1,8 +1,8 @@
 """Resolves a call's unique key from a request header or from the handler's metadata.
 
-If an unfinished invocation has the same key, the call either joins or replaces it. The header or
-metadata value says which, in the form ``join:KEY`` or ``replace:KEY``. ``KEY`` is a template in the
-metadata, and a percent-encoded literal in the header.
+The value has the form ``join:KEY`` or ``replace:KEY``. If an unfinished invocation has the same
+key, the prefix decides whether the call joins or replaces that invocation. In metadata, ``KEY`` is
+a template. In a header, ``KEY`` is a percent-encoded literal.
 """
 
 from collections.abc import Iterable, Mapping
@@ -37,9 +37,10 @@ _template = lru_cache(maxsize=1024)(Template)
 
 
 def claim_key(command: Invoke, handler: Handler, headers: Mapping[str, str], body: bytes) -> Invoke:
-    """Returns a copy of ``command`` that claims the call's unique key when it is applied.
+    """Returns a copy of ``command`` that also claims the call's unique key.
 
-    The invocation ID may change. See ``identify_call`` for the arguments and errors.
+    The claim takes effect when the partition applies the command. The copy may have a different
+    invocation ID. See ``identify_call`` for the arguments and errors.
     """
     if command.coalescing is not None:
         raise BadRequest(COALESCING_CONFLICT)
@@ -59,14 +60,17 @@ def identify_call(
     headers: Mapping[str, str],
     body: bytes,
 ) -> tuple[InvocationId, CoalescingOptions]:
-    """Evaluates a call's unique key, and returns the invocation ID and options that enforce it.
+    """Returns the invocation ID and options that enforce a call's unique key.
 
-    Calls with the same key must reach the same partition, so ``id`` is moved to the key's partition
-    unless a scope or object key already determines it. The key must be given in ``headers``, whose
-    names must be lowercase, or in the handler's metadata.
+    The unique key must be specified in ``headers`` or in the handler's metadata. Header names must
+    be lowercase.
+
+    Calls with the same unique key must reach the same partition. If the call has a scope or an
+    object key, the partition is already fixed and ``id`` is returned unchanged. Otherwise, the
+    returned ID is adjusted so that the unique key selects the partition.
 
     Raises:
-        BadRequest: The key is invalid, or the call can't have one.
+        BadRequest: The unique key is invalid, or the call can't have one.
     """
     scope = flow.scope if flow is not None else ""
     if handler.kind == HandlerKind.WORKFLOW_RUN:
@@ -111,9 +115,10 @@ def locate_key(
     key: Identity,
     host: tuple[str, ...] = (),
 ) -> tuple[int, bytes]:
-    """Returns the partition key and the digest under which a unique key is stored.
+    """Returns where a unique key is stored, as ``(partition key, digest)``.
 
-    Unique keys are namespaced by host, so pass the result of ``host_parts`` as ``host``.
+    Each named host has its own set of unique keys. ``host`` identifies the call's host, and must
+    come from the ``host_parts`` function.
     """
     parts = ("unique", service, handler, object_key, scope, *key, *host)
     digest = blake2b(msgspec.msgpack.encode(parts), digest_size=_GROUP_BYTES).digest()

@@ -23,14 +23,18 @@ def is_program(deployment: Deployment) -> bool:
 
 
 def host_of(deployment: Deployment) -> str:
-    """Returns the host name in a deployment's URI, which is unique to each program version."""
+    """Returns the host name in a deployment's URI, or an empty string if there is none.
+
+    Each version of a program has its own host name.
+    """
     return urlsplit(deployment.uri).hostname or ""
 
 
 class Presence:
-    """Tracks which program versions have workers, identifying each version by ``host_of``.
+    """Tracks which program versions have workers.
 
-    This state is held only in memory, so restarting workers causes no writes.
+    Versions are identified by host name (see ``host_of``). This state is held only in memory, so a
+    worker's restart causes no writes.
     """
 
     def __init__(self) -> None:
@@ -43,11 +47,14 @@ class Presence:
 
 
 def find_version(registry: Registry, service: str, presence: Presence) -> str | None:
-    """Returns the ID of the deployment that receives a service's new calls, if any.
+    """Returns the ID of the deployment that receives a service's new calls.
 
-    For a program, this is the preferred version if it has workers, or else the most recently
-    created version that does. Restarting a worker with old code therefore doesn't divert calls,
-    while a rollback takes effect automatically.
+    Returns None if the service isn't registered.
+
+    A program's preferred version receives the calls as long as it has workers. Restarting a worker
+    with old code therefore doesn't divert any calls. Otherwise, the calls go to the newest version
+    with workers, so a rollback takes effect automatically. If no version has workers, the service's
+    latest deployment is returned.
     """
     latest = registry.latest.get(service)
     if latest is None:
@@ -60,9 +67,10 @@ def find_version(registry: Registry, service: str, presence: Presence) -> str | 
 
 
 def preferred_version(registry: Registry, service: str) -> Deployment:
-    """Returns the deployment that should receive a service's calls whenever it has workers.
+    """Returns the deployment that is the first choice for a service's calls.
 
-    This is the most recently registered deployment, unless an operator has chosen another.
+    This is the most recently registered deployment, unless an operator has chosen another. The
+    result doesn't depend on which deployments currently have workers.
     """
     latest = registry.deployments[registry.latest[service]]
     preferred = registry.deployments.get(latest.services[service].stands_in_for)
@@ -72,8 +80,7 @@ def preferred_version(registry: Registry, service: str) -> Deployment:
 def find_former(registry: Registry, service: str, presence: Presence) -> list[str]:
     """Returns the deployment IDs of a service's fallback versions, newest first.
 
-    These are the versions with workers connected to this node, except the one that receives new
-    calls.
+    A fallback version has workers connected to this node, but isn't the one chosen for new calls.
     """
     newest = find_version(registry, service, presence)
     if newest is None or not is_program(registry.deployments[newest]):
@@ -88,9 +95,10 @@ def find_former(registry: Registry, service: str, presence: Presence) -> list[st
 def count_workers(
     registry: Registry, presence: Presence, worker_counts: Mapping[str, int]
 ) -> dict[str, int]:
-    """Maps each worker-hosted service to the number of workers that receive its new calls.
+    """Counts the workers that can receive each service's new calls.
 
-    ``worker_counts`` maps deployment IDs to worker counts.
+    Only services that run on connected workers are included. ``worker_counts`` maps deployment IDs
+    to worker counts.
     """
     counts = dict[str, int]()
     for service, latest in registry.latest.items():
@@ -108,10 +116,11 @@ def find_successor(
     presence: Presence,
     incompatible: Container[str],
 ) -> str | None:
-    """Returns the deployment that takes over a program version's in-flight invocations, if any.
+    """Returns the ID of the deployment that should take over a version's in-flight invocations.
 
-    Invocations stay on their version as long as one of its workers is connected or may reconnect.
-    Deployments in ``incompatible`` are skipped, because their code doesn't match the journal.
+    Returns None if there is no suitable successor, or while a worker of the original version is
+    connected or may reconnect. Deployments in ``incompatible`` are skipped, because their code
+    doesn't match the journal.
     """
     deployment = registry.deployments.get(deployment_id)
     if deployment is None or not is_program(deployment):
@@ -125,9 +134,10 @@ def find_successor(
 
 
 def is_handler_missing(registry: Registry, service: str, handler: str, presence: Presence) -> bool:
-    """Returns whether the service's program has workers, but none runs code with this handler.
+    """Returns whether a handler is missing from every running version of its program.
 
-    This happens after the handler or its service has been renamed or removed.
+    This happens after the handler or its service has been renamed or removed. Returns False if the
+    program has no workers.
     """
     latest = registry.deployments.get(registry.latest.get(service, ""))
     if latest is None or not is_program(latest):
@@ -152,9 +162,10 @@ def _serves(deployment: Deployment, service: str, handler: str) -> bool:
 
 
 def _newest(versions: list[Deployment], deployment: Deployment, presence: Presence) -> str | None:
-    """Picks a version that has workers and returns its ID, or None if there is no such version.
+    """Returns the ID of the best version that has workers, or None if none has any.
 
-    Prefers versions with workers on this node, then ``deployment`` itself, and then the newest.
+    Versions with workers on this node rank highest. Ties go to ``deployment``, or else to the
+    newest version.
     """
     for hosts in (presence.connected, presence.reserve):
         if connected := [each for each in versions if host_of(each) in hosts]:
@@ -163,7 +174,7 @@ def _newest(versions: list[Deployment], deployment: Deployment, presence: Presen
 
 
 def _versions(registry: Registry, service: str, deployment: Deployment) -> list[Deployment]:
-    """Returns the versions of a deployment's program that contain the service."""
+    """Returns the deployments that contain ``service``, from the same program as ``deployment``."""
     return [
         version
         for version in registry.deployments.values()

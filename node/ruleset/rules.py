@@ -55,10 +55,10 @@ def parse_pattern(text: str) -> str:
 
 
 def version_of_rule(pattern: str, rule: Rule) -> int:
-    """Returns the apply version that the cluster must have reached before it can use a rule.
+    """Returns the minimum apply version that a rule requires.
 
-    Shared pools, rates, queue limits, weights and idle times require a later version of the state
-    machine than plain concurrency limits do.
+    Shared pools, rates, queue limits, weights and idle times require a later version than plain
+    concurrency limits do.
     """
     is_plain = (rule.rate, rule.queue, rule.weight, rule.idle_ms) == (None, None, 1, None)
     return FLOW_CONTROL if is_plain and not pattern.startswith("@") else SHARED_POOLS
@@ -67,8 +67,8 @@ def version_of_rule(pattern: str, rule: Rule) -> int:
 def put_rules(ruleset: Ruleset, changes: Sequence[RuleChange], now_ms: int) -> Ruleset:
     """Returns a copy of the ruleset with all changes applied in order.
 
-    A new rule starts at the ruleset's next version. An existing rule's version is incremented if
-    anything other than its description changes.
+    Each rule has its own version number. For a new rule, the number equals the next version of the
+    ruleset. Changing a rule increments the number, unless only the description changes.
 
     Raises:
         Conflict: A rule doesn't have the expected version.

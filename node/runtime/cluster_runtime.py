@@ -1,8 +1,9 @@
 """The runtime for a node in a cluster, where partition leadership moves between nodes.
 
-Startup order matters: the transport accepts connections only after all request handlers are
-registered, and only then does the node follow or lead any partition. ``gateway`` reaches every
-partition, whichever node currently leads it.
+Startup order matters. First, all request handlers are registered. Next, the transport starts to
+accept connections. Only then does the node follow or lead any partition.
+
+The runtime's ``gateway`` attribute routes each request to the partition's current leader.
 """
 
 import asyncio
@@ -89,7 +90,7 @@ class ClusterPorts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ClusterRuntime(Runtime):
-    """Runs the partitions of one node in a cluster, from ``open`` to ``close``."""
+    """Runs the partitions of a node that belongs to a cluster."""
 
     def __init__(
         self,
@@ -124,7 +125,9 @@ class ClusterRuntime(Runtime):
     # --- Opening --------------------------------------------------------------------------------
 
     async def open(self) -> None:
-        """Opens storage, starts listening, and begins following and leading partitions.
+        """Starts running this node's partitions.
+
+        Opens storage and starts serving other nodes. The replicas then begin to follow or lead.
 
         Raises:
             PerdureError: The data directory is unusable, or the metadata store is unreachable.
@@ -327,7 +330,8 @@ class ClusterRuntime(Runtime):
     def leader_of(self, partition: PartitionId) -> NodeId | None:
         """Returns the partition's leader, or None if no live leader is known.
 
-        The leader is taken from the partition's register, unless an announcement is more recent.
+        The partition's register normally identifies the leader. However, a new leader may be
+        announced before this node sees the register change. The announcement then takes precedence.
         """
         meta = self.plane.membership.partitions.get(partition)
         opened = segment_chain.open_segment(meta) if meta is not None else None
@@ -350,9 +354,9 @@ class ClusterRuntime(Runtime):
     def older_nodes(self, version: int) -> list[str]:
         """Returns the names of the nodes that don't support the given apply version.
 
-        Nodes report the version that they support through gossip. No report is available just after
-        this node starts, or for a node that is down. In that case, the version is taken from the
-        upgrade hold if there is one, or else from the release recorded in that node's metadata.
+        Each node reports its supported version through gossip. A report is missing if the sender is
+        down, or if this node has just started. The sender's version is then inferred from the
+        release in its metadata. If an upgrade is on hold, the held version is assumed instead.
         """
         nodes, report_of = self.plane.membership.nodes, self.plane.detector.report_of
 
@@ -364,7 +368,7 @@ class ClusterRuntime(Runtime):
         return [nodes[n].name for n in self.plane.membership.members() if latest(n) < version]
 
     def blocked_takeovers(self) -> dict[int, Wait]:
-        """Returns the partitions that this node is blocked from taking over, and the reasons."""
+        """Returns the reason for each blocked takeover on this node, keyed by partition."""
         return {
             partition: replica.takeover_wait
             for partition, replica in self._replicas.items()
@@ -374,8 +378,8 @@ class ClusterRuntime(Runtime):
     def _are_others_full(self) -> bool:
         """Returns whether most of the other live nodes have a full or unresponsive disk.
 
-        A write quorum would then need some of those nodes, so new work would use up their disk
-        reserves.
+        If so, a write quorum must include some of those nodes. Accepting new work would then use up
+        the disk space that they hold in reserve.
         """
         detector = self.plane.detector
         others = [node for node in detector.alive() if node != self.identity.node_id]
@@ -387,7 +391,10 @@ class ClusterRuntime(Runtime):
         self.gateway.placement.measure(at_s, cpu_s, self.plane.others_busy_percent())
 
     def _raise_apply_version(self) -> None:
-        """Upgrades locally led partitions to the highest apply version that all nodes support."""
+        """Raises the apply version of the partitions that this node leads.
+
+        The new version is the highest that all nodes support.
+        """
         version = self.plane.common_apply_version()
         for local in self.partitions:
             local.leader.raise_apply_version(version)
@@ -401,7 +408,10 @@ class ClusterRuntime(Runtime):
         self.plane.membership.record_partition(partition, takeover.register)
 
     def _on_leading(self, partition: int, epoch: int) -> None:
-        """Announces this node as the new leader, so that waiting requests are sent immediately."""
+        """Announces that this node now leads the partition.
+
+        Requests that were waiting for a leader can then be sent immediately.
+        """
         self._record_leader(partition, epoch, self.identity.writer)
         for node in self.plane.membership.members():
             if node != self.identity.node_id:
@@ -416,7 +426,7 @@ class ClusterRuntime(Runtime):
             self.gateway.on_leader_changed(PartitionId(partition))
 
     def _first_lsn(self, partition: int) -> int:
-        """Returns the LSN at which the partition's log starts, according to its metadata.
+        """Returns the first LSN in the partition's log, according to the cluster metadata.
 
         This is a lower bound, because individual replicas may have trimmed more records.
         """
@@ -424,16 +434,17 @@ class ClusterRuntime(Runtime):
         return meta.chain[0].base_lsn if meta.chain else meta.trim_lsn
 
     def _table_holders(self, partition: int) -> list[NodeId]:
-        """Returns the nodes from which the partition's tables can be downloaded, leader first."""
+        """Returns the other nodes that store the partition's tables, with the leader first."""
         leader = self.leader_of(PartitionId(partition))
         replicas = self.plane.membership.partitions[partition].replicas.current
         others = [node for node in replicas if node != self.identity.node_id]
         return sorted(others, key=lambda node: node != leader)
 
     def is_replica(self, partition: int) -> bool:
-        """Returns whether this node is assigned to the partition, or still follows or leads it.
+        """Returns whether this node is a replica of the partition.
 
-        To be safe, this also returns True if the partition's replicas aren't known yet.
+        A node that is no longer assigned still counts until it stops following or leading. To be
+        safe, the result is also True if the assignment isn't known yet.
         """
         meta = self.plane.membership.partitions.get(partition)
         if meta is None or not meta.replicas.current:
@@ -451,10 +462,10 @@ class ClusterRuntime(Runtime):
         await self._open_replica(partition).discard_tables()
 
     def _open_replica(self, partition: int) -> PartitionReplica:
-        """Returns the partition's replica, creating it on first use.
+        """Returns the partition's ``PartitionReplica``, which is created on first use.
 
-        The object is reused if the node becomes a replica again later, because it remembers whether
-        a table download was interrupted.
+        The same object is reused if the partition leaves this node and later returns. A new object
+        wouldn't know that a table download had been interrupted.
         """
         replica = self._replicas.get(partition)
         if replica is None:
@@ -495,7 +506,10 @@ class ClusterRuntime(Runtime):
             self._transport.send(node, MessagesDropped(source, target, sequence))
 
     def _on_durable(self, partition: PartitionId, lsn: int) -> None:
-        """Rechecks free disk space after a flush. In a cluster, ``LogTrimmer`` trims the log."""
+        """Rechecks the free disk space after a flush.
+
+        The log isn't trimmed here, because a cluster leaves trimming to the ``LogTrimmer`` class.
+        """
         self.disk_space.measure()
 
     def recycle(self) -> None:
@@ -515,9 +529,10 @@ class ClusterRuntime(Runtime):
         self._close_storage()
 
     async def abandon(self) -> None:
-        """Closes everything without flushing. Unflushed changes are still in the log.
+        """Shuts down the runtime without flushing the tables.
 
-        This also cleans up after a failed ``open``, when only some of the tables may be open.
+        Unflushed changes are still in the log. This method also cleans up after a failed ``open``,
+        when only some of the tables may be open.
         """
         if self._is_log_open:
             self._stop_parts()
@@ -560,7 +575,8 @@ class _PartitionDisks:
     def lacks_copies(self, partition: int) -> bool:
         """Returns whether the log's current segment has too few disks left for a write quorum.
 
-        Only permanently lost disks count as missing. A new leader must not wait for them to return.
+        Only permanently lost disks count as missing. They will never return, so a new leader must
+        not wait for them.
         """
         membership = self._plane.membership
         opened = segment_chain.open_segment(membership.partitions[partition])
@@ -572,9 +588,8 @@ class _PartitionDisks:
     def has_only_tables(self, partition: int, lsn: int, holders: tuple[Member, ...]) -> bool:
         """Returns whether the record at ``lsn`` survives only in some replica's flushed tables.
 
-        If so, the only way to catch up is to copy those tables. This can happen when disks fail one
-        after another, until no copy of the log has the record. ``holders`` are the currently
-        unreadable disks that may store it.
+        Successive disk failures can destroy every copy of a log record. The only way to catch up is
+        then to copy the tables. ``holders`` lists the unreadable disks that may store the record.
         """
         plane = self._plane
         nodes = plane.membership.nodes

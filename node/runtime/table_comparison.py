@@ -1,9 +1,9 @@
-"""Anti-entropy: compares the tables of a partition's replicas and repairs divergent ones.
+"""Detects and repairs replicas whose tables have diverged (anti-entropy).
 
-1. The leader appends ``CompareTables``, periodically or at an operator's request.
-2. Each replica flushes its tables as of that record, and reports their digest in its heartbeats.
+1. The leader appends a ``CompareTables`` record, periodically or at an operator's request.
+2. Each replica flushes its tables at that record. Its heartbeats then carry a digest of the tables.
 3. Each node compares the digests that it receives (``cluster/protocol/table_digests.py``).
-4. A divergent replica copies the tables from a correct one, first handing over if it is the leader.
+4. A divergent replica copies the tables from a correct one. A leader hands over leadership first.
 """
 
 import asyncio
@@ -104,10 +104,10 @@ class TableComparer:
     def _repair(
         self, partition: int, replica: PartitionReplica, comparison: TablesComparison
     ) -> None:
-        """Starts replacing divergent local tables with a copy from a correct replica.
+        """Starts replacing divergent local tables with a correct copy.
 
-        A leader hands over its leadership instead, and is repaired by a later call. Nothing happens
-        until the other nodes have had time to see the difference.
+        Nothing happens until the other nodes have had time to see the difference. If this node is
+        the leader, it only hands over leadership. A later call then replaces the tables.
         """
         age_s = self._clock.monotonic() - self._compared_at.get(partition, 0.0)
         if age_s < TABLES_REPAIR_DELAY_MS / 1000:
@@ -196,9 +196,9 @@ async def compare_now(
 ) -> TablesComparison:
     """Compares the tables of all live replicas at an operator's request.
 
-    A replica that is downloading tables may skip the ``CompareTables`` record, so the record is
-    retried. Retries back off exponentially, because digesting large tables takes minutes and every
-    new record restarts the computation.
+    A replica may miss the ``CompareTables`` record while downloading tables, so the record is
+    appended repeatedly. Each new record restarts the hashing, which takes minutes for large tables.
+    The interval therefore doubles each time, so that the hashing can finish.
 
     Raises:
         PartitionUnavailable: The tables can't be compared now. The message gives the reason.
@@ -231,10 +231,13 @@ async def compare_now(
 
 
 async def _begin_comparison(gateway: RoutedGateway, partition: int) -> None:
-    """Appends ``CompareTables`` and waits until it has been applied."""
+    """Asks a partition's replicas to compare their tables.
+
+    Waits for the ``CompareTables`` command to be applied, but not for the results.
+    """
     partition_key = first_partition_key(partition, gateway.partition_count)
     await propose_and_wait(gateway, CompareTables(), partition_key)
 
 
 def _ignore(outcome: Outcome) -> None:
-    """Discards the outcome, because the results arrive as digests in heartbeats."""
+    """Discards a command's outcome. The table digests arrive separately, in heartbeats."""

@@ -1,9 +1,11 @@
-"""State transfer: copies a partition's tables to a replica that can't catch up from the log.
+"""Copies a partition's tables to a replica that can't catch up from the log.
 
-The source is either another node, which streams the rows of its last flush while it keeps running,
-or a snapshot (``node/snapshots/snapshot_source.py``). The replica deletes its own rows first, and
-writes the row with the applied LSN last, so an interrupted copy counts as having applied nothing. A
-partial copy is deleted at the next startup, or replaced before any record is applied.
+The source is a snapshot (``node/snapshots/snapshot_source.py``) or another node. A source node
+keeps running while it streams the rows of its last flush.
+
+The replica deletes its own rows first, and writes the applied LSN last. An interrupted copy
+therefore has no applied LSN, and can't be mistaken for a complete one. Such a copy is deleted at
+the next startup, or replaced before any record is applied.
 """
 
 import asyncio
@@ -47,7 +49,7 @@ Check = Callable[[Meta], None]
 
 
 def _accept_any(meta: Meta) -> None:
-    """Accepts any tables without validating them. This is the default ``Check``."""
+    """Skips the validation of downloaded tables, for callers that supply no check."""
 
 
 class TableServer:
@@ -83,10 +85,11 @@ class TableServer:
 
 
 class TableDownload:
-    """Downloads fresh tables for a replica that can't catch up from the log, or has diverged.
+    """Downloads fresh tables for a replica that has diverged or can't catch up from the log.
 
-    An instance lives as long as the process. After an interrupted download, ``is_required`` remains
-    true until another succeeds, because records must never be applied to incomplete tables.
+    An interrupted download leaves incomplete tables, to which records must never be applied. The
+    ``is_required`` property therefore stays true until a download succeeds. An instance lives as
+    long as the process.
 
     Args:
         table_holders: Returns the other nodes that store a partition's tables.
@@ -135,7 +138,9 @@ class TableDownload:
         return self._first_lsn is not None
 
     async def run(self) -> None:
-        """Downloads the tables if ``is_required`` is true, retrying until a download succeeds.
+        """Downloads fresh tables if the replica needs them.
+
+        Failed downloads are retried until one succeeds.
 
         Raises:
             DataDirectoryTooNew: This release can't use the tables.
@@ -151,7 +156,9 @@ class TableDownload:
                     await asyncio.sleep(TABLES_RETRY_MS / 1000)
 
     async def discard(self) -> None:
-        """Deletes a former replica's tables, so that it starts empty if it rejoins.
+        """Deletes the local tables after this node has stopped replicating the partition.
+
+        If the node becomes a replica again, it starts with empty tables.
 
         Raises:
             PartitionUnavailable: The tables can't be written.
@@ -165,10 +172,10 @@ class TableDownload:
             self._first_lsn = None  # the log may be enough, and there may be no other source
 
     async def start_over(self, empty_file: Callable[[], bool]) -> None:
-        """Resets damaged tables to empty, and clears the processor's halted state.
+        """Replaces damaged tables with empty ones, so that a halted partition can resume.
 
-        ``empty_file`` is called to replace the damaged file with an empty one. It returns False
-        while the file is still in use, and is retried until it succeeds.
+        ``empty_file`` must replace the damaged file, or return False if the file is still in use.
+        The callback is retried until it succeeds.
         """
         store = self._processor.store
         async with self._quiet():
@@ -219,7 +226,14 @@ class TableDownload:
     async def _try_copy(
         self, copying: Coroutine[None, None, None], source: NodeId | str, *, is_logged: bool
     ) -> bool:
-        """Awaits a copy and returns whether it succeeded. Logs failures if ``is_logged``."""
+        """Runs one attempt to copy the tables, and returns whether the attempt succeeded.
+
+        On success, the partition's processor is notified. Failures are logged only if ``is_logged``
+        is true.
+
+        Raises:
+            DataDirectoryTooNew: This release can't use the tables.
+        """
         partition = self._processor.partition
         try:
             await copying
@@ -246,11 +260,12 @@ async def copy_tables(
 ) -> None:
     """Replaces the store's contents with another node's tables.
 
-    The source must have applied at least ``lsn_min``. No flush may run until this returns.
+    The source must have applied all records up to ``lsn_min``. The caller must prevent flushes
+    during the copy.
 
     Raises:
-        PerdureError: The node is unreachable or has no suitable tables. If the transfer had already
-            started, the store's previous contents are gone.
+        PerdureError: The source is unreachable or has no suitable tables. If the transfer had
+            already started, the store's previous contents are gone.
     """
     transport, node = source
     stream = transport.stream(node, CopyTables(store.opened_meta.partition))
@@ -270,9 +285,11 @@ async def replace_tables(
 ) -> None:
     """Replaces the store's contents with a stream of rows. See ``copy_tables``.
 
-    The store counts as having applied nothing until the last row is written, so there is nothing to
-    flush after a cancellation or shutdown. Commits all run on one thread, so a commit left over
-    from a cancelled call finishes before the next one starts.
+    The applied LSN is written last. Until then, the store reports no applied records, so a
+    cancellation or shutdown leaves nothing to flush.
+
+    A cancelled call may leave a commit running. That commit can't overlap with later ones, because
+    all commits run on one thread.
     """
     partition = store.opened_meta.partition
     meta: Row | None = None

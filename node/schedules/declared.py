@@ -1,7 +1,7 @@
-"""Schedules declared in code, through a handler's ``perdure.schedule`` metadata.
+"""Reads the schedules that handlers declare in their ``perdure.schedule`` metadata.
 
-The value is either a cron expression or interval, optionally followed by a time zone, or a JSON
-object with the schedule's fields. The schedule is named ``Service/handler``.
+A declaration is a cron expression, an interval, or a JSON object with the schedule's fields. The
+first two forms may be followed by a time zone. The schedule is named ``Service/handler``.
 """
 
 from datetime import UTC
@@ -81,7 +81,10 @@ def without_declarations(discovered: Discovered) -> Discovered:
 
 
 class DeclaredFields(ScheduleFields, frozen=True, kw_only=True):
-    """The fields of a declared schedule. `call` is implied, but a keyed service needs a `key`."""
+    """The fields of a schedule that a handler declares.
+
+    The ``call`` field is derived from the handler. A keyed service must also set the ``key`` field.
+    """
 
     call: str = ""
     key: str | None = None
@@ -110,7 +113,13 @@ def read_declaration(text: str, service: str, handler: str) -> Definition:
 
 
 def _split_zone(text: str) -> tuple[str, str]:
-    """Splits a trailing time zone off an expression. The zone defaults to UTC."""
+    """Splits a schedule declaration into ``(expression, time zone)``.
+
+    The zone defaults to UTC.
+
+    Raises:
+        BadRequest: The last word looks like a misspelled time zone.
+    """
     when, _, last = text.rpartition(" ")
     try:
         find_zone(last)

@@ -68,6 +68,9 @@ def plan_text(row: Schedule) -> str:
 
 
 def target_of(row: Schedule) -> tuple[str, str, str | None]:
-    """Returns the service, handler and key that a schedule calls."""
+    """Returns a schedule's target as ``(service, handler, key)``.
+
+    The key is None for an unkeyed service.
+    """
     service, *key, handler = row.definition.call.split("/")
     return service, handler, key[0] if key else None

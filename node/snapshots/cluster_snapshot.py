@@ -1,6 +1,6 @@
-"""Coordinates a cluster-wide snapshot by driving all leaders through the barrier protocol.
+"""Coordinates the partition leaders to take a consistent snapshot of the cluster.
 
-``cluster_barrier.py`` describes the steps, and explains why they produce a consistent cut.
+``cluster_barrier.py`` describes the protocol, and explains why the result is a consistent cut.
 """
 
 import asyncio
@@ -41,7 +41,7 @@ _STEP_MS = {HOLD: SNAPSHOT_CUT_MS, PAUSE: ROUTE_REQUEST_TIMEOUT_MS, FREEZE: SNAP
 
 
 class ClusterSnapshotPorts(msgspec.Struct, frozen=True, kw_only=True):
-    """The coordinator's dependencies."""
+    """The dependencies of the snapshot coordinator, ``ClusterSnapshots``."""
 
     plane: ControlPlane
     transport: Transport
@@ -60,14 +60,18 @@ class ClusterSnapshots:
 
     @property
     def is_responsible(self) -> bool:
-        """True if this node is the cluster's controller, and so takes the scheduled snapshot sets.
+        """True if this node should take the scheduled snapshot sets.
 
-        If two nodes act as controller at the same time, ``SnapshotBarrier`` rejects one of them.
+        That is the job of the cluster's controller. If two nodes act as controller at the same
+        time, the ``SnapshotBarrier`` class rejects one of them.
         """
         return self._ports.plane.controller.core.is_active
 
     def applied(self) -> Mapping[int, int]:
-        """Returns the applied LSN of each partition, as its leader last reported it."""
+        """Returns each partition's applied LSN, as last reported by the leader.
+
+        Partitions without a report are omitted.
+        """
         plane = self._ports.plane
         lsns: dict[int, int] = {}
         for partition, meta in plane.membership.partitions.items():
@@ -83,11 +87,11 @@ class ClusterSnapshots:
     ) -> tuple[list[SetMember], dict[str, Versioned]]:
         """Takes and publishes a consistent snapshot of every partition.
 
-        Returns the snapshots and the metadata registers. If leaders are changing, this retries for
-        a few seconds.
+        Returns the snapshots and the metadata registers. Retries for a few seconds if a partition's
+        leader is unavailable.
 
         Raises:
-            PerdureError: A step failed, so no set was taken.
+            PerdureError: The snapshot set couldn't be completed.
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + SNAPSHOT_LEADER_WAIT_MS / 1000

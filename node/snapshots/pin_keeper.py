@@ -1,8 +1,10 @@
 """Manages pins, which protect snapshot sets from automatic deletion.
 
-Operators can pin a set manually. The last set before an upgrade is pinned automatically, until the
-pin expires or data in the set is erased. Every node maintains the pins independently, without
-locks. The policy and the storage operations are in ``pins.py``.
+Operators can pin a set manually. The last set before an upgrade is pinned automatically. An
+automatic pin is removed when it expires, or when data in the set is erased.
+
+Every node maintains the pins independently, without locks. The policy and the storage operations
+are in ``pins.py``.
 """
 
 from collections.abc import Mapping, Sequence
@@ -37,10 +39,13 @@ class PinKeeper:
         self._considered: set[str] = set()  # sets that need no automatic pin from this process
 
     async def pin(self, name: str, *, dry_run: bool = False) -> Pin:
-        """Pins the named snapshot set indefinitely. The set may be in any generation.
+        """Protects the named snapshot set from automatic deletion, and returns the pin.
+
+        The pin never expires. The set may belong to an earlier generation of the cluster. If
+        ``dry_run`` is true, the pin isn't saved.
 
         Raises:
-            PerdureError: There is no such set, or it can't be restored.
+            PerdureError: The set doesn't exist or can't be restored.
         """
         store, document = await self._repository.call(partial(self._find, name))
         now_ms = self._clock.now_ms()
@@ -56,8 +61,10 @@ class PinKeeper:
     async def unpin(self, name: str, *, dry_run: bool = False) -> SnapshotSet:
         """Removes all pins from the named snapshot set, and returns the set.
 
+        If ``dry_run`` is true, nothing is removed.
+
         Raises:
-            PerdureError: There is no such set, or the store can't be used.
+            PerdureError: There is no such set, or the object store can't be used.
         """
         store, document = await self._repository.call(partial(self._find, name))
         found = await self._repository.call(lambda _: pins.read_pins(store, document.fingerprint))
@@ -69,14 +76,14 @@ class PinKeeper:
         return document
 
     def is_outdated(self, recent: Sequence[SnapshotSet]) -> bool:
-        """Returns True if ``update`` has an automatic pin to add or remove."""
+        """Returns whether any automatic pin needs to be added or removed."""
         return bool(self._wanted(recent) or pins.lapsed_pins(self.known, self._clock.now_ms()))
 
     async def update(self, recent: Sequence[SnapshotSet]) -> None:
         """Reloads the pins, and brings the automatic ones up to date.
 
-        This pins the last set taken before an upgrade, removes expired or superseded pins, and
-        rewrites the document of any pinned set if it is missing or damaged.
+        The last snapshot set before an upgrade is pinned. Expired or superseded pins are removed.
+        If the file that describes a pinned set is missing or damaged, the file is rewritten.
         """
         await self._read()
         for document in self._wanted(recent):
@@ -98,7 +105,7 @@ class PinKeeper:
     async def holding_erased(self, lsns: Mapping[int, int]) -> list[str]:
         """Returns the names of manually pinned sets that may contain erased data.
 
-        Older generations are searched as well as the current one.
+        The search includes snapshot sets from earlier generations of the cluster.
         """
 
         def read(store: ObjectStore) -> list[Pin]:
@@ -110,9 +117,10 @@ class PinKeeper:
         return sorted(pin.name for pin in found if pin.kind == "manual")
 
     async def are_published_clean(self, lsns: Mapping[int, int]) -> bool:
-        """Returns True if none of the snapshots listed in ``latest.json`` contains erased data.
+        """Returns whether the published snapshots are free of erased data.
 
-        Older snapshots in pinned sets may still contain it.
+        Only the snapshots listed in each partition's ``latest.json`` file are checked. Older
+        snapshots in pinned sets may still contain erased data.
         """
 
         def is_clean(store: ObjectStore) -> bool:

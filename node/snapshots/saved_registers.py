@@ -1,7 +1,7 @@
-"""Selects the metadata registers that are saved in a snapshot set and restored from it.
+"""Selects the metadata registers to save and restore with a snapshot set.
 
-Every register is saved unless it is listed in ``LEFT_OUT`` with a reason, so a newly added register
-can't be forgotten.
+Registers are saved by default, so a newly added one can't be forgotten. The ``LEFT_OUT`` constant
+lists the exceptions, with a reason for each.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -49,7 +49,8 @@ PORTS_CLOSED = (
 def registers_to_save(registers: Mapping[str, Versioned]) -> tuple[bytes, dict[str, bytes]]:
     """Selects the metadata registers to save in a snapshot set.
 
-    Returns the encoded deployment registry, and a dict of the other registers' values by key.
+    Returns ``(registry, others)``. The first item is the encoded deployment registry. The second
+    maps the key of every other selected register to its value.
     """
     saved = {key: each.value for key, each in registers.items() if _is_saved(key)}
     return saved.pop(registry_store.KEY, msgspec.msgpack.encode(Registry())), saved

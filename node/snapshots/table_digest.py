@@ -1,8 +1,8 @@
-"""A digest of a partition's tables, for comparing replicas.
+"""Computes a digest of a partition's tables, so that replicas can be compared.
 
-During an upgrade, replicas may encode the same row differently: the newer release appends fields,
-which stay empty until the apply version allows their use. The digest therefore ignores trailing
-empty fields. It also ignores the metadata row, whose format number depends on the release.
+During an upgrade, replicas may encode the same row differently, because a newer release can append
+fields. The new fields stay empty until the apply version is raised, so the digest ignores trailing
+empty fields. The metadata row is ignored too, because its format number depends on the release.
 """
 
 import hashlib
@@ -25,8 +25,8 @@ _BEYOND = b"\xff"  # Every key starts with a table number below 0xff.
 class TableDigest:
     """Hashes a partition's tables in small batches, to avoid blocking the event loop.
 
-    Call ``read_chunk`` until it returns False, and then ``value``. ``snapshot`` is a read-only view
-    of the tables, which the caller must close.
+    Call the ``read_chunk`` method until it returns False, and then call ``value`` to get the
+    digest. ``snapshot`` is a read-only view of the tables. The caller must close the view.
     """
 
     def __init__(self, snapshot: Snapshot) -> None:
@@ -55,7 +55,10 @@ class TableDigest:
 
 
 def normalize_row(value: bytes) -> bytes:
-    """Re-encodes a row without the trailing empty fields of its structs."""
+    """Re-encodes a row so that its digest doesn't depend on the release.
+
+    Trailing empty fields are removed from each struct. A damaged row is returned unchanged.
+    """
     try:
         return msgspec.msgpack.encode(_strip(msgspec.msgpack.decode(value)))
     except msgspec.MsgspecError:

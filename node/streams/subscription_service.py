@@ -1,8 +1,8 @@
-"""The built-in ``perdure.Subscriptions`` service: durable cursors that wake stream consumers.
+"""The built-in ``perdure.Subscriptions`` service, which notifies stream consumers of new content.
 
-Each Durable Streams subscription is a virtual object, keyed by its URL path, so its updates are
-serialized and survive crashes. When its streams grow, their partitions notify it (see
-``stream_followers``), and it then polls them for the changes.
+Each Durable Streams subscription is a virtual object, keyed by URL path. Updates therefore run one
+at a time and survive crashes. When a stream grows, its partition notifies the subscription (see the
+``stream_followers`` module). The subscription then polls the partitions for the changes.
 """
 
 import asyncio
@@ -60,7 +60,7 @@ Change = Callable[[str, SubscriptionState, T], Awaitable[HttpResponse]]
 
 
 class SubscriptionPorts(msgspec.Struct, frozen=True):
-    """The dependencies of ``SubscriptionService``, which exist only once the node is running."""
+    """The dependencies of ``SubscriptionService``. They exist only once the node is running."""
 
     access: StreamAccess
     calls: NodeCalls
@@ -74,8 +74,8 @@ class SubscriptionPorts(msgspec.Struct, frozen=True):
 class SubscriptionService:
     """The built-in virtual object that manages stream subscriptions.
 
-    Its handlers are registered before their dependencies exist. Until ``open`` supplies those,
-    invocations fail and are retried.
+    The handlers are registered early in startup, and the ``open`` method supplies their
+    dependencies later. In the meantime, invocations fail and are retried.
     """
 
     def __init__(self, services: BuiltinServices) -> None:
@@ -137,7 +137,10 @@ class SubscriptionService:
         return self._opened().guard
 
     def notify(self, key: str) -> None:
-        """Schedules a poll of a subscription's streams, coalescing concurrent notifications."""
+        """Tells a subscription to poll its streams for new content.
+
+        The request is sent in the background. Concurrent notifications are coalesced.
+        """
         if key in self._pending_polls:
             self._pending_polls[key] = True
             return
@@ -145,7 +148,11 @@ class SubscriptionService:
         self._tasks.start(self._send_poll(key))
 
     async def aclose(self) -> None:
-        """Cancels background tasks. The next leaders will notify the subscriptions again."""
+        """Cancels the background tasks.
+
+        Pending notifications can be dropped safely, because each partition's next leader sends them
+        again.
+        """
         await self._tasks.aclose()
 
     async def _send_poll(self, key: str) -> None:
@@ -196,9 +203,10 @@ class SubscriptionService:
     # --- Called by clients ------------------------------------------------------------------------
 
     async def _put(self, call: Call) -> Reply:
-        """Creates a subscription whose cursors start at the current end of each stream.
+        """Creates a subscription that starts at the current end of each stream.
 
-        If the subscription already exists, responds with 200, or with 409 if its settings differ.
+        If the subscription already exists, nothing changes. The status is then 200 if the requested
+        settings match the stored ones, and 409 otherwise.
         """
         ports = self._opened()
         given = msgspec.json.decode(call.input, type=Creation)
@@ -261,10 +269,10 @@ class SubscriptionService:
         return HttpResponse(204)
 
     async def _claim(self, key: str, state: SubscriptionState, given: Claim) -> HttpResponse:
-        """Handles a ``pull-wake`` consumer's request for the subscription's lease.
+        """Grants the subscription's lease to a consumer, and responds with the streams to process.
 
-        The response lists the streams to process. It is a 409 if the lease is already held or there
-        is no new content.
+        Responds with 409 if the lease is already held or there is no new content. Responds with 400
+        unless the subscription's type is ``pull-wake``.
         """
         ports = self._opened()
         if state.subscription.spec.type != PULL_WAKE:
@@ -301,9 +309,11 @@ class SubscriptionService:
     async def _acknowledge(
         self, key: str, state: SubscriptionState, given: Acknowledgement
     ) -> HttpResponse:
-        """Records how far a consumer has processed its streams, provided it still holds the lease.
+        """Records how far a consumer has processed its streams.
 
-        The lease is renewed, unless the consumer says that it is done or is releasing the lease.
+        The consumer must still hold the lease. The lease is renewed unless the consumer has
+        finished or asks to release it. In those cases, any remaining content triggers a new
+        notification.
         """
         ports = self._opened()
         wake = state.subscription.wake
@@ -332,7 +342,7 @@ class SubscriptionService:
         return json_response(200, {"ok": True, "next_wake": has_next})
 
     async def _retry(self, key: str, state: SubscriptionState, _: Retry) -> HttpResponse:
-        """Wakes the consumer immediately, skipping the backoff after a failure.
+        """Notifies the consumer immediately, without waiting for the retry delay to end.
 
         Responds with 409 if a consumer still holds the lease or there is no new content.
         """
@@ -349,7 +359,11 @@ class SubscriptionService:
     # --- Called by the node -----------------------------------------------------------------------
 
     async def _poll(self, call: Call) -> Reply:
-        """Handles lease expiry, and wakes a consumer if an idle subscription has new content."""
+        """Notifies the consumer of unprocessed content if a notification is due.
+
+        A notification is due when the lease has expired, or when an idle subscription has no retry
+        delay left. Also schedules the next poll, if one is needed.
+        """
         state = SubscriptionState.read(call.state)
         if state is None:  # its creation has failed, or an operator has deleted its state
             await self._followers.unfollow(call.key)
@@ -373,8 +387,8 @@ class SubscriptionService:
     async def _deliver(self, call: Call) -> bytes:
         """Makes one attempt to notify the consumer of new content.
 
-        This is a shared handler, so it can't change the subscription's state. It sends the outcome
-        to the exclusive ``report`` handler instead.
+        This handler runs without the object's lock, and so can't change the subscription's state.
+        Any outcome that must be stored is sent to the exclusive ``report`` handler.
         """
         ports = self._opened()
         state = SubscriptionState.read(call.state)
@@ -394,7 +408,12 @@ class SubscriptionService:
         return b"null"
 
     async def _report(self, key: str, state: SubscriptionState, given: Report) -> HttpResponse:
-        """Records the outcome of a delivery, and any progress that the consumer made during it."""
+        """Records the outcome of notifying a consumer.
+
+        If the consumer is still running, its lease is renewed. If the consumer has finished, its
+        offsets are acknowledged, and any remaining content triggers another notification. Outdated
+        reports are ignored.
+        """
         ports = self._opened()
         wake = state.subscription.wake
         if wake is None or wake.id != given.wake_id or wake.worker:
@@ -421,9 +440,10 @@ class SubscriptionService:
     async def _query_changes(
         self, key: str, state: SubscriptionState, *, is_new: bool = False
     ) -> None:
-        """Polls the partitions for changes to the followed streams, and records them in ``state``.
+        """Updates ``state`` with the latest changes to the subscription's streams.
 
-        If ``is_new`` is set, existing content is skipped rather than treated as pending.
+        The changes are fetched from the partitions. If ``is_new`` is set, existing content is
+        skipped rather than treated as pending.
         """
         access = self._opened().access
         partitions = self._followers.partitions(state.followed)
@@ -443,9 +463,11 @@ class SubscriptionService:
     async def _query_partition(
         self, key: str, partition: int, state: SubscriptionState
     ) -> tuple[int, int, list[GrownStream], bool]:
-        """Fetches all pages of one partition's changes to the followed streams.
+        """Asks one partition how the subscription's streams have changed.
 
-        Returns ``(feed, number, streams, is_list)``. See ``StreamChanges`` for their meanings.
+        Reads every page of the response, and returns ``(feed, number, streams, is_list)``. The
+        ``StreamChanges`` struct describes these fields. If the partition has lost the subscription,
+        the subscription is registered again.
         """
         access = self._opened().access
         after = ""
@@ -469,9 +491,9 @@ class SubscriptionService:
                 return feed, number, streams, growth.is_list
 
     async def _wake(self, key: str, state: SubscriptionState) -> bool:
-        """Checks for unprocessed content and, if there is any, schedules a consumer notification.
+        """Schedules a notification for the consumer if there is unprocessed content.
 
-        Returns whether a notification was scheduled.
+        Refreshes ``state`` from the partitions first. Returns whether a notification was scheduled.
         """
         ports = self._opened()
         await self._query_changes(key, state)
@@ -482,14 +504,14 @@ class SubscriptionService:
         return True
 
     async def _send_wake(self, key: str, state: SubscriptionState, links: list[StreamLink]) -> None:
-        """Schedules a call to ``deliver``, which tells the consumer about the given streams."""
+        """Schedules the ``deliver`` handler to notify the consumer about the given streams."""
         subscription = state.subscription
         assert subscription.wake is not None
         delivery = Delivery(subscription.wake.id, subscription.generation, links)
         await self._opened().calls.send(SERVICE, key, "deliver", msgspec.json.encode(delivery))
 
     async def _plan(self, key: str, state: SubscriptionState) -> None:
-        """Schedules a poll for when the lease expires or the backoff ends."""
+        """Schedules a poll for the end of the consumer's lease or the retry delay, if needed."""
         at_ms = state.next_poll()
         if at_ms:
             await self._opened().calls.send(SERVICE, key, "look", b"%d" % at_ms, at_ms)
@@ -534,10 +556,11 @@ def _check_size(state: SubscriptionState) -> None:
 
 
 def _is_over(subscription: Subscription, delivery: Delivery) -> bool:
-    """Returns whether a queued notification is obsolete, and should no longer be sent.
+    """Returns whether a queued notification is obsolete.
 
-    The ``deliver`` handler can run before the handler that scheduled it has saved its state, so a
-    notification whose generation is ahead of the subscription's is still valid.
+    Each notification increments the subscription's generation number, but delivery can start before
+    the new number is saved. A notification is therefore still valid if its number is higher than
+    the stored one.
     """
     if subscription.generation != delivery.generation:
         return subscription.generation > delivery.generation

@@ -1,8 +1,11 @@
-"""The state machine of a stream subscription: cursors, wakes and leases.
+"""The state machine of a stream subscription.
 
-A subscription is either *idle* or in a *wake*, during which a consumer has been notified and may
-work until its lease expires. An idle subscription starts a wake when a stream grows beyond its
-cursor. Each wake increments the generation, which fences off consumers whose lease has expired.
+A *cursor* records how far the consumer has processed one stream. When a stream grows beyond its
+cursor, an idle subscription starts a *wake*. The consumer is notified, and may work until its lease
+expires.
+
+Each wake has a higher generation number than the last. The number identifies outdated requests, so
+a consumer with an expired lease can't interfere with a later wake.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -125,7 +128,10 @@ class SubscriptionState:
 
     @staticmethod
     def read(state: Mapping[str, bytes]) -> "SubscriptionState | None":
-        """Loads a subscription from its object's state, or returns None if it doesn't exist."""
+        """Loads a subscription from a virtual object's state.
+
+        Returns None if the subscription doesn't exist.
+        """
         if MAIN not in state:
             return None
         cursors: dict[str, Cursor] = {}
@@ -137,9 +143,10 @@ class SubscriptionState:
         return loaded
 
     def changes(self) -> dict[str, bytes | None]:
-        """Serializes the subscription and its changed cursors as updates to the object's state.
+        """Returns the state updates needed to save the subscription.
 
-        A value of None means that the state key should be deleted.
+        Cursors are stored in groups, and only changed groups are included. A value of None means
+        that the state key should be deleted.
         """
         paths = self.cursors.keys() | self._stored.keys()
         changed = {_group(at) for at in paths if self.cursors.get(at) != self._stored.get(at)}
@@ -183,7 +190,11 @@ class SubscriptionState:
         return new
 
     def drop(self, path: str) -> None:
-        """Undoes ``add`` for one stream. The stream is still followed if it matches the pattern."""
+        """Removes a stream that was added by path.
+
+        The subscription keeps following the stream if the path also matches the subscription's
+        pattern.
+        """
         known = self.cursors.get(path)
         if known is None or not known.is_explicit:
             return
@@ -202,8 +213,11 @@ class SubscriptionState:
     def grow(self, streams: Iterable[GrownStream]) -> None:
         """Updates the cursors with the new end offsets that a partition has reported.
 
-        A new stream is read from its start. If there is no room for its cursor, it is ignored until
-        it grows again. A deleted stream's cursor is removed, or reset if it was added by path.
+        A new stream is read from the start. If there is no room for another cursor, the stream is
+        ignored until its next change.
+
+        A deleted stream normally loses its cursor. If the stream was added by path, the cursor is
+        reset instead.
         """
         capacity = self.capacity
         for stream in streams:
@@ -224,9 +238,9 @@ class SubscriptionState:
     def keep_only(
         self, present: set[str], partition: int, partition_of: Callable[[str], int]
     ) -> None:
-        """Reconciles the cursors with ``present``, a full listing of one partition's streams.
+        """Treats a partition's streams as deleted unless they are listed in ``present``.
 
-        Any stream that belongs to the partition but isn't listed is treated as deleted.
+        ``present`` must be a complete listing. Streams in other partitions are unaffected.
         """
         root = self.subscription.spec.root
         names = (root + path for path in self.cursors)
@@ -237,7 +251,10 @@ class SubscriptionState:
         return stream.name[len(self.subscription.spec.root) :]
 
     def links(self, *, is_behind: bool = False) -> list[StreamLink]:
-        """Returns the followed streams. If ``is_behind`` is set, omits fully processed ones."""
+        """Returns the consumer's progress in each stream, sorted by path.
+
+        If ``is_behind`` is set, fully acknowledged streams are omitted.
+        """
         return [
             StreamLink(
                 path,
@@ -281,7 +298,11 @@ class SubscriptionState:
         return None
 
     def count_streams(self, now_ms: int) -> None:
-        """Updates the stream counts and backlog timestamp that listings and metrics report."""
+        """Updates the subscription's statistics for listings and metrics.
+
+        The statistics are the number of streams, the number with a backlog, and when the backlog
+        began. Any progress by the consumer resets that time.
+        """
         known = self.subscription
         behind_count = sum(each.is_behind for each in self.cursors.values())
         since_ms = now_ms if self._has_moved else known.behind_since_ms or now_ms
@@ -293,10 +314,13 @@ class SubscriptionState:
         )
 
     def begin(self, id: str, now_ms: int, worker: str = "") -> list[StreamLink]:
-        """Starts a wake with the given ``id``, or lets ``worker`` claim the one in progress.
+        """Starts a wake, the period in which a notified consumer processes new content.
 
-        A webhook's lease starts immediately, but a ``pull-wake`` lease starts only when a worker
-        claims it. Returns up to ``SUBSCRIPTION_WAKE_STREAMS_MAX`` streams with unprocessed content.
+        If a wake is already in progress, it is assigned to ``worker`` and ``id`` is ignored. For a
+        webhook, the lease starts immediately. For a ``pull-wake`` subscription, the lease starts
+        only when ``worker`` names a consumer.
+
+        Returns up to ``SUBSCRIPTION_WAKE_STREAMS_MAX`` streams with unprocessed content.
         """
         known = self.subscription
         has_lease = bool(worker) or known.spec.type == WEBHOOK
@@ -321,7 +345,7 @@ class SubscriptionState:
         self.subscription = replace(self.subscription, wake=None, retry_at_ms=0)
 
     def expire(self) -> None:
-        """Makes the subscription idle, recording that the consumer let its lease expire."""
+        """Records that the consumer's lease has expired, and makes the subscription idle."""
         wake = self.subscription.wake
         assert wake is not None
         worker = wake.worker or "the worker"
@@ -334,9 +358,10 @@ class SubscriptionState:
         self.subscription = replace(self.subscription, failures=0, problem="", retry_at_ms=0)
 
     def fail(self, problem: str, now_ms: int, jitter: float) -> None:
-        """Ends the wake after a failed delivery, and sets a retry time with exponential backoff.
+        """Records a failed attempt to notify the consumer.
 
-        ``jitter`` is a random factor close to 1 that scales the delay.
+        The subscription becomes idle until the next retry. The delay grows exponentially and is
+        multiplied by ``jitter``, a random factor close to 1.
         """
         known = self.subscription
         pause_ms = min(SUBSCRIPTION_RETRY_MS << min(known.failures, 10), SUBSCRIPTION_RETRY_MS_MAX)
@@ -349,10 +374,10 @@ class SubscriptionState:
         )
 
     def next_poll(self) -> int:
-        """Records and returns the time of the next poll, which the caller must then schedule.
+        """Records and returns the time of the next poll.
 
-        A poll is due when the lease or backoff ends. Returns 0 if no poll is needed, or if one is
-        already scheduled for that time or earlier.
+        The caller must then schedule the poll. A poll is due when the consumer's lease or the retry
+        delay ends. Returns 0 if no poll is needed, or if one is already scheduled early enough.
         """
         known = self.subscription
         due_ms = known.wake.ends_at_ms if known.wake is not None else known.retry_at_ms

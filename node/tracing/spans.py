@@ -71,10 +71,10 @@ class Span(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
 
 def parse_traceparent(text: str, state: str = "") -> Context | None:
-    """Parses a ``traceparent`` header, returning None if it is invalid.
+    """Parses a ``traceparent`` header, returning None if the header is invalid.
 
-    ``state`` is the accompanying ``tracestate`` header. It is dropped if it is too long or is not a
-    valid header value.
+    ``state`` is the accompanying ``tracestate`` header. An invalid or oversized ``state`` is
+    dropped.
     """
     match = _TRACEPARENT.fullmatch(text.strip())
     if match is None or (match[1] == "00" and match[5] is not None):

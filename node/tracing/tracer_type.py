@@ -1,4 +1,4 @@
-"""The ``Tracer`` type for annotations, without importing its implementation.
+"""Lets annotations refer to the ``Tracer`` class without importing its implementation.
 
 Most nodes have tracing disabled, and never need to load the tracer.
 """

@@ -1,6 +1,7 @@
-"""Garbage collection of program versions that have been unused for a day.
+"""Removes program versions that have been unused for a day.
 
-If a worker of a removed version returns, it registers again under the same deployment id.
+If a worker later connects with a removed version, the version is registered again under the same
+deployment ID.
 """
 
 from collections.abc import Container
@@ -15,19 +16,21 @@ VERSION_KEPT_MS = 86_400_000
 
 
 def find_unserving(registry: Registry) -> set[str]:
-    """Returns the ids of worker deployments that are no longer the latest for any service.
+    """Returns the IDs of the program versions that have been superseded.
 
-    These are the candidates for garbage collection.
+    A version is superseded when it no longer contains the latest revision of any service. Only
+    these versions are candidates for removal.
     """
     programs = {id for id, deployment in registry.deployments.items() if is_program(deployment)}
     return programs - set(registry.latest.values())
 
 
 def retire_versions(registry: Registry, needed: Container[str], now_ms: int) -> Registry:
-    """Records when versions became unused, and removes those unused for ``VERSION_KEPT_MS``.
+    """Returns the registry without the program versions that have expired.
 
-    ``needed`` contains the deployments that have workers or unfinished invocations. Returns the
-    same registry object if nothing changed.
+    A version expires after being unused for ``VERSION_KEPT_MS``, so the result also records when
+    each version became unused. ``needed`` contains the deployments that have workers or unfinished
+    invocations. If nothing changed, ``registry`` itself is returned.
     """
     unserving = find_unserving(registry)
     kept = dict(registry.deployments)
