@@ -103,14 +103,15 @@ Report = Loaded | Started | Failed | Blocked
 
 
 def main(pipe_number: int, trace_number: int) -> None:
-    """The child process's entry point, which loads and serves one version of the program.
+    """Loads and serves one version of the program in the child process.
 
-    Both arguments are file descriptors. The parent sends ``Options`` over the pipe. The child
-    replies with the modification time of each source file as it is read, then the complete list,
-    and finally ``Loaded`` or ``Failed``. It starts serving when the parent sends ``SERVE``, and
-    stops on ``STOP``.
+    Both arguments are file descriptors. If loading is slow, a stack dump is written to
+    ``trace_number``. The two processes exchange these messages over ``pipe_number``:
 
-    If loading is slow, a stack dump is written to ``trace_number``.
+    1. The parent sends ``Options``.
+    2. While loading, the child sends each source file's modification time.
+    3. The child sends the complete list of times, followed by ``Loaded`` or ``Failed``.
+    4. The parent sends ``SERVE`` to start the engine, and later ``STOP``.
     """
     for number in (pipe_number, trace_number):
         os.set_inheritable(number, False)
@@ -146,7 +147,10 @@ def main(pipe_number: int, trace_number: int) -> None:
 
 
 def run_here(options: Options, on_report: Callable[[Report], None]) -> None:
-    """Loads the program in this process, and serves it until Ctrl-C."""
+    """Serves the program in the current process until Ctrl-C.
+
+    ``on_report`` is told when the program has started or failed.
+    """
     start_logging(options.config)
     report = _load(options.program)
     if isinstance(report, Failed):
@@ -199,7 +203,7 @@ def _files_in(error: BaseException | None) -> list[str]:
 
 
 def _possible_files(module: str) -> Iterable[str]:
-    """Yields the paths where a missing module could be created, so that they can be watched."""
+    """Yields the paths to watch in case the user creates a missing module."""
     for folder in sys.path:
         place = Path(folder, *module.split("."))
         yield from (f"{place}.py", str(place / "__init__.py"))
@@ -255,8 +259,8 @@ async def _serve(
 def program_files(failed: Iterable[str] = ()) -> tuple[Path, ...]:
     """Returns the source files to watch for changes.
 
-    These are the files of all imported modules, plus those in ``failed``, which couldn't be
-    imported. The standard library and installed packages are left out.
+    The result covers every imported module, except for perdure, the standard library and installed
+    packages. Pass the files that couldn't be imported as ``failed`` to watch them too.
     """
     loaded = [
         getattr(module, "__file__", None)

@@ -268,5 +268,5 @@ class ConfiguredEngine(Embedded):
         return self._config
 
     async def store_hash_seed(self) -> None:
-        """Stores this process's hash seed in the data directory, if no seed is stored yet."""
+        """Saves Python's current hash seed in the data directory, unless one is already saved."""
         await self._engine.node.programs.hash_seed.load()

@@ -51,10 +51,11 @@ class Skipped(NamedTuple):
 async def fetch_journals(
     admin: Admin, statuses: str, on_skipped: Callable[[Skipped], None] | None = None
 ) -> AsyncIterator[tuple[str, Recording]]:
-    """Yields an ``(invocation ID, journal)`` pair for each matching invocation, newest first.
+    """Downloads the journals of invocations with the given statuses, newest first.
 
-    ``statuses`` is a comma-separated list, such as ``"running,suspended"``. A journal that exists
-    but that the server can't send is skipped, and reported to ``on_skipped``.
+    Yields ``(invocation ID, journal)`` pairs. ``statuses`` is a comma-separated list, such as
+    ``"running,suspended"``. An invocation without a journal is skipped silently. If the server has
+    a journal but can't send it, the invocation is reported to ``on_skipped``.
 
     Raises:
         TerminalError, Unreachable: The server rejects the request or doesn't respond.
@@ -106,9 +107,10 @@ async def fetch_frames(admin: Admin, invocation: str) -> bytes:
 
 
 def trim_journal(content: bytes) -> bytes | None:
-    """Drops any frames beyond the entry count declared in a journal's start message.
+    """Truncates an encoded journal to its declared length.
 
-    Returns None if entries are missing, or if there is no valid start message.
+    The first frame is the start message, which declares the number of entries. Returns None if
+    entries are missing, or if there is no valid start message.
     """
     frames = FrameReader(len(content)).feed(content)
     if not frames or frames[0].type != MessageType.START:
@@ -129,7 +131,7 @@ async def _fetch_page(admin: Admin, invocation: str, first: int) -> list[Frame]:
 
 
 def _run_of(frames: list[Frame]) -> list[object]:
-    """Returns the fields of the start message that tell one run of an invocation from another."""
+    """Returns values that identify which run a journal belongs to."""
     start = dict(wire.fields(frames[0].payload)) if frames else {}
     return [start.get(field) for field in _RUN_FIELDS]
 
@@ -139,7 +141,10 @@ def _journal_gone(invocation: str) -> TerminalError:
 
 
 def to_recording(row: dict[str, Any], frames: bytes) -> Recording:
-    """Combines a journal's frames with the admin API's details about its invocation."""
+    """Prepares a downloaded journal for replay.
+
+    ``row`` is the admin API's description of the invocation.
+    """
     version = row.get("protocol_version", PROTOCOL_MAX)
     failure = row.get("last_failure", {}).get("message", "")
     has_begun = row["status"] not in _ACCEPTED

@@ -16,10 +16,10 @@ Document = dict[str, Any]
 
 
 def find_refusal(app: App) -> str:
-    """Runs the server's registration checks on ``app``, without contacting a server.
+    """Returns the reason why a server would refuse to register ``app``.
 
-    Returns the error message, such as for an invalid schedule, or an empty string if the app would
-    be accepted.
+    An invalid schedule is one such reason. The result is an empty string if the app would be
+    accepted. No server is contacted.
     """
     manifest = make_manifest(app.services.values(), VERSIONS[-1], is_streaming=True)
     try:
@@ -30,10 +30,11 @@ def find_refusal(app: App) -> str:
 
 
 def find_changes(app: App, services: list[Document], deployments: list[Document]) -> list[str]:
-    """Describes the changes in the new code that would break existing callers.
+    """Returns a message for each change in ``app`` that would break existing callers.
 
-    ``services`` and ``deployments`` are the admin API's listings. A missing service counts as
-    removed if it shared a deployment with one of the program's services.
+    ``services`` and ``deployments`` list what is registered on the server, which may include other
+    programs. A service missing from ``app`` therefore counts as removed only if its deployment also
+    contains a service from ``app``.
     """
     manifest = make_manifest(app.services.values(), VERSIONS[-1], is_streaming=True)
     now = {each["name"]: each for each in json.loads(manifest)["services"]}

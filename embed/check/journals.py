@@ -1,7 +1,7 @@
-"""Saves and loads journal files, and replays them to find mismatches with new code.
+"""Journal files, and the check that new code can replay them.
 
-Files are named ``SERVICE/HANDLER/INVOCATION.vN``, where N is the service protocol version, as in
-``Shop/buy/inv_….v7``. They contain users' payloads, so only their owner can read them.
+Files are named ``SERVICE/HANDLER/INVOCATION.vN``, as in ``Shop/buy/inv_….v7``. N is the version of
+the service protocol. Only a file's owner can read it, because journals contain user data.
 """
 
 import re
@@ -119,7 +119,10 @@ class Comparison:
 
     @property
     def differences(self) -> list[Difference]:
-        """The differences, sorted by severity and then by frequency."""
+        """The mismatches found so far, with the harmless ones last.
+
+        Mismatches of equal severity are sorted from most to least frequent.
+        """
         return sorted(self._found.values(), key=lambda each: (each.is_harmless, -each.count))
 
 
@@ -136,7 +139,10 @@ def describe(difference: Difference) -> str:
 
 
 def _shape(text: str) -> str:
-    """Masks the keys, values and numbers in a mismatch message, so that similar ones are equal."""
+    """Returns a key for grouping similar mismatch messages.
+
+    Details that vary between invocations, such as object keys, values and numbers, are masked.
+    """
     lines = (_SHOWN_VALUES.sub("", _KEYS.sub(r"\1/*/", line)) for line in text.splitlines())
     return _NUMBERS.sub("0", "\n".join(lines))
 

@@ -1,6 +1,7 @@
 """The ``durable_async`` fixture, for async tests.
 
-Event loops can't be nested, so it drives a ``Durable`` in a separate thread.
+The fixture wraps the synchronous ``Durable``, which runs an event loop of its own. Event loops
+can't be nested, so ``Durable`` runs in a separate thread.
 """
 
 import asyncio
@@ -56,7 +57,7 @@ class AsyncDurable:
         fails: Iterable[Exception] = (),
         lost: int = 0,
     ) -> Stub:
-        """Replaces a step, handler or resource. See ``Durable.stub``."""
+        """Replaces a step, handler or resource with a stub for this test. See ``Durable.stub``."""
         return self._durable.stub(step, result, fails=fails, lost=lost)
 
     async def run(
@@ -69,23 +70,26 @@ class AsyncDurable:
     async def start(
         self, handler: Handler[P, R] | BoundHandler[P, R], *args: P.args, **kwargs: P.kwargs
     ) -> Run[R]:
-        """Runs a handler until it first waits, without skipping time. See ``Durable.start``."""
+        """Runs a handler until it first has to wait.
+
+        The virtual clock doesn't skip ahead. See ``Durable.start``.
+        """
         run: Run[R] = await self._do(partial(self._durable.start, handler, *args, **kwargs))
         return run
 
     async def result(self, run: Run[R]) -> R:
-        """Returns a handler's result, skipping time if necessary. See ``Run.result``.
+        """Returns a run's result, advancing the virtual clock if necessary. See ``Run.result``.
 
         Args:
-            run: The run, as returned by ``run`` or ``start``.
+            run: The value returned by the ``run`` or ``start`` method.
         """
         return await self._do(lambda: run.result)
 
     async def journal(self, run: Run[Any]) -> list[str]:
-        """Returns a summary of a handler's journal. See ``Run.journal``.
+        """Returns a summary of a run's journal. See ``Run.journal``.
 
         Args:
-            run: The run, as returned by ``run`` or ``start``.
+            run: The value returned by the ``run`` or ``start`` method.
         """
         return await self._do(lambda: run.journal)
 

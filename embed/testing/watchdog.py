@@ -1,6 +1,7 @@
-"""A watchdog that reports what a test's handlers and steps are doing when it seems to hang.
+"""Diagnostics for tests that seem to hang.
 
-It never interrupts the test: no time limit suits every step, and Python can't stop a thread.
+The watchdog reports what the handlers and steps are doing. It never interrupts the test, because no
+time limit suits every step, and Python can't stop a thread.
 """
 
 import asyncio
@@ -32,10 +33,10 @@ _DEBUGGERS = ("bdb", "pdb", "pydevd", "_pydevd_bundle")
 
 
 class Watchdog:
-    """Reports on a test that seems to hang, by writing to the file descriptor ``terminal``.
+    """Reports what a test is doing when it seems to hang.
 
-    The watchdog has its own thread, because the code that hangs may be blocking the engine's event
-    loop.
+    Reports are written to the file descriptor ``terminal``. The watchdog has its own thread,
+    because the hanging code may be blocking the engine's event loop.
     """
 
     def __init__(self, engine: EngineInTest, services: ServicesInTest, terminal: int) -> None:

@@ -26,7 +26,10 @@ Times = dict[bytes, int]
 
 
 class KeyUse:
-    """Records key usage on this node. Call ``note`` with the digest of each accepted secret."""
+    """Tracks when API keys were last used on this node.
+
+    Whenever a request is authenticated, pass the digest of its secret to the ``note`` method.
+    """
 
     def __init__(self, registers: Registers, node: str, clock: Clock) -> None:
         self._registers = registers
@@ -49,7 +52,11 @@ class KeyUse:
         return _merge(node_times)
 
     async def run(self, digests: Callable[[], Collection[bytes]]) -> None:
-        """Saves the last-use times once an hour. ``digests`` returns the existing keys' digests."""
+        """Saves the last-use times once an hour, until cancelled.
+
+        ``digests`` returns the digests of the secrets that still exist. A save is skipped if the
+        metadata store is unavailable.
+        """
         while True:
             for _ in range(KEY_USE_WRITE_MS // KEY_USE_POLL_MS):
                 await asyncio.sleep(KEY_USE_POLL_MS / 1000)

@@ -6,9 +6,9 @@ _WITH_CREDENTIALS = frozenset({"authorization", "cookie", "proxy-authorization"}
 
 
 class RecordedHeaders:
-    """Keeps the request headers listed in ``ingress.headers-not-recorded`` out of journals.
+    """A filter that keeps selected request headers out of journals.
 
-    The names in ``excluded`` must be lowercase.
+    ``excluded`` holds the lowercase names from the ``ingress.headers-not-recorded`` setting.
     """
 
     def __init__(self, excluded: Iterable[str] = ()) -> None:
@@ -17,9 +17,10 @@ class RecordedHeaders:
         self.credentials: set[str] = set()
 
     def select(self, fields: dict[str, str]) -> dict[str, str]:
-        """Returns ``fields`` without the excluded headers. Header names must be lowercase.
+        """Returns the request headers that may be recorded in a journal.
 
-        The names of any remaining credential headers are added to ``self.credentials``.
+        The names in ``fields`` must be lowercase. If a credential header such as ``cookie`` passes
+        the filter, its name is added to ``self.credentials``.
         """
         if not self._excluded.isdisjoint(fields):
             fields = {name: fields[name] for name in fields if name not in self._excluded}

@@ -30,10 +30,11 @@ _AUTH_PORTS = (Port.INGRESS, Port.ADMIN)
 
 
 async def create_access(metadata: MetadataStore) -> None:
-    """Writes the default access settings to the metadata store, unless it already has some.
+    """Stores the default access settings, unless the cluster already has settings.
 
-    This must happen before a new cluster is provisioned. A cluster without the ``access`` register
-    is assumed to come from an earlier release, and its ports stay open.
+    Call this before provisioning a new cluster. Otherwise the missing ``access`` register would
+    make the cluster look like one from an earlier release, and its ports would require no
+    authentication.
     """
     await edit_register(metadata, KEY, Access, lambda known: Access() if known is None else None)
 
@@ -41,7 +42,8 @@ async def create_access(metadata: MetadataStore) -> None:
 class AccessStore(WatchedRegister[Access]):
     """This node's view of the authentication modes, API keys and identity rules.
 
-    ``file`` is the optional access file, and ``digests`` compares it with other nodes' files.
+    The settings come from the ``access`` register and the optional access file, ``file``. Nodes use
+    ``digests`` to detect differences between their access files.
     """
 
     def __init__(
@@ -72,10 +74,12 @@ class AccessStore(WatchedRegister[Access]):
         return self._register
 
     async def load(self) -> None:
-        """Reloads the registers and the access file, and applies any changes.
+        """Refreshes the access settings and the keys that sign session cookies.
+
+        This also shares a digest of the access file with the other nodes.
 
         Raises:
-            MetadataUnavailable: The register can't be read now.
+            MetadataUnavailable: The metadata store can't be read now.
             UnreadableConfiguration, InvalidConfiguration: The access file has an error.
         """
         await super().load()
@@ -143,7 +147,7 @@ class AccessStore(WatchedRegister[Access]):
 
     @property
     def file_digests(self) -> dict[str, bytes]:
-        """Each node's access file digest. Empty if this node has no access file."""
+        """Maps each node to a digest of its access file. Empty if this node has no such file."""
         return self._digests.known if self._digests is not None else {}
 
     @property
@@ -152,7 +156,7 @@ class AccessStore(WatchedRegister[Access]):
         return self._from_file
 
     def is_in_file(self, name: str) -> bool:
-        """Returns whether a key comes from the access file."""
+        """Returns whether the access file defines the API key ``name``."""
         return name in self._from_file.keys
 
     def check_changeable(self, name: str) -> None:
@@ -161,7 +165,11 @@ class AccessStore(WatchedRegister[Access]):
             raise Conflict(f"key {name} is defined in {self._file.path}: change it there")
 
     def _read_file(self) -> Access | None:
-        """Returns the parsed access file, or None if it is unchanged. Updates ``file_problem``."""
+        """Reads the settings from the access file, if it has changed.
+
+        Returns None if the file is unchanged or none is configured. If the file is unusable or
+        empty, the problem is recorded in ``self.file_problem``.
+        """
         if self._file is None:
             return None
         try:
@@ -173,10 +181,11 @@ class AccessStore(WatchedRegister[Access]):
         return changed
 
     def _use_file(self, access: Access) -> None:
-        """Applies the access file's new content.
+        """Puts new settings from the access file into effect, and notifies listeners.
 
-        An empty file is usually an accident, so any ports that the previous content closed stay
-        closed. If the file is empty at startup, it is treated as closing both ingress and admin.
+        An empty file never turns authentication off, because a file is usually emptied by accident.
+        If the file is already empty at startup, it counts as requiring authentication on both the
+        ingress and admin ports.
         """
         assert self._file is not None
         if self._file.is_empty:

@@ -1,8 +1,8 @@
-"""Checks that prospective voters can reach each other before the metadata quorum is changed.
+"""Checks connectivity between prospective voters before the metadata quorum changes.
 
-Voters exchange Raft messages on a separate port, the *member port*. Since only voters listen on it,
-a firewall that blocks it could go unnoticed until the old quorum has been irreversibly stopped. To
-catch this early, each prospective voter listens on the port temporarily and dials the other voters.
+Voters exchange Raft messages on a separate port, the *member port*. Other nodes don't listen there,
+so a blocked port could go unnoticed until the old quorum has been irreversibly stopped. To catch
+this early, each prospective voter opens the port temporarily and connects to the others.
 """
 
 import asyncio
@@ -30,11 +30,13 @@ VOTER_LISTEN_MS = 20_000
 
 
 class MemberPorts:
-    """Checks that voters can reach each other's Raft ports, and answers other nodes' checks.
+    """Tests whether voters can reach each other on their member (Raft) ports.
+
+    This node can start a check, or take part in one started by another node.
 
     Args:
         make_network: Returns a network that can listen on this node's member port.
-        get_member: Returns the connection to this node's member process, if it has one.
+        get_member: Returns the connection to the local Raft process, or None if there is none.
     """
 
     def __init__(
@@ -84,9 +86,9 @@ class MemberPorts:
 
     @contextlib.asynccontextmanager
     async def closed(self) -> AsyncGenerator[None]:
-        """Closes the temporary listener, and keeps it closed for the duration of the block.
+        """Releases the member port so that the Raft process can bind it.
 
-        Use this when starting a member process, which needs the same port.
+        The temporary listener is closed, and can't reopen until the ``async with`` block exits.
         """
         async with self._lock:
             if self._listens_until is not None:
@@ -133,9 +135,10 @@ class MemberPorts:
         return MemberPortsChecked(is_listening, tuple(filter(None, failures)))
 
     async def _listen(self) -> bool:
-        """Opens a temporary listener, unless a member process owns the port.
+        """Ensures that this node is listening on its member port.
 
-        Returns False if there is a member process but it isn't responding.
+        If the node has no Raft process, this opens a temporary listener. Returns False if a Raft
+        process exists but isn't responding.
         """
         async with self._lock:
             if (member := self._get_member()) is None:
@@ -183,7 +186,7 @@ class _Hangup:
         respond(Unreachable("this node holds no metadata"))
 
     def reject(self, address: str, error: PerdureError) -> None:
-        """Does nothing, because the dialling node reports the failure."""
+        """Ignores a rejected connection, because the connecting node reports the failure."""
 
     def redeem(self, ticket: str) -> None:
-        """Rejects every ticket for opening a tunnel, because this listener never issues any."""
+        """Treats every tunnel ticket as invalid, because this listener doesn't offer tunnels."""

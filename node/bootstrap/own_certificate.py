@@ -16,7 +16,11 @@ if TYPE_CHECKING:  # imported only by nodes that have certificates
 
 
 def find_certificate_fault(files: TlsFiles, now_ms: int) -> str | None:
-    """Returns the reason why peers would reject this node's certificate, or None."""
+    """Returns the reason why peers would reject this node's certificate.
+
+    Returns None if no problem is found. Unreadable files also give None, because the transport
+    reports them.
+    """
     try:
         chain = read_certificates(files.certificate)
         authorities = read_certificates(files.authority)

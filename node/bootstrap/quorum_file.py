@@ -1,4 +1,4 @@
-"""The data directory's ``quorum`` file, which records the metadata quorum that the node uses."""
+"""The ``quorum`` file in the data directory, which identifies the node's metadata quorum."""
 
 import msgspec
 
@@ -8,7 +8,7 @@ from perdure.storage.disk import Disk
 
 
 def read_quorums(disk: Disk) -> Quorums:
-    """Reads which metadata quorum the node uses, and which one it is moving to, if any.
+    """Returns the node's current metadata quorum, along with any pending replacement.
 
     A node without a ``quorum`` file is still using the cluster's initial quorum.
     """

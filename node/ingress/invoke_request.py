@@ -1,7 +1,7 @@
-"""Validates an HTTP request, and builds the ``Invoke`` command for it.
+"""Converts an HTTP request into a validated ``Invoke`` command.
 
-The order of the checks is part of the interface, because it determines which error a request with
-several problems receives.
+Don't reorder the checks. A request with several problems gets only the first error, so the order is
+part of the public interface.
 """
 
 from collections.abc import Callable, Mapping
@@ -156,10 +156,11 @@ def _check_coalesced(call: Call, rule: CoalescingRule, key: str | None, is_delay
 
 
 def _drop_automatic_key(key: str | None) -> str | None:
-    """Returns None if ``key`` is an automatically generated idempotency key, or else ``key``.
+    """Discards an idempotency key that the client generated automatically.
 
-    Only reusable workflows accept idempotency keys, but a client may keep generating them for a
-    workflow that is no longer reusable. Dropping the key keeps such calls from being rejected.
+    Returns None for such a key, and ``key`` otherwise. A workflow rejects idempotency keys unless
+    it is reusable. An outdated client may still treat the workflow as reusable, so its calls would
+    fail if the key were kept.
     """
     return None if key is not None and is_automatic(key) else key
 
@@ -181,10 +182,10 @@ def _forwarded(target: str, fields: Mapping[str, str]) -> tuple[tuple[str, str],
 
 
 def _always_recorded(fields: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
-    """Returns the request's priority and target host headers, to be stored with the invocation.
+    """Returns the priority and host headers, which are always stored with the invocation.
 
-    They bypass the configured header filter, because the node needs them later to assign worker
-    slots and to handle reruns and batches.
+    The ``ingress.headers-not-recorded`` setting doesn't apply to them. The node needs both later to
+    assign worker slots and to handle reruns and batches.
     """
     if PRIORITY_HEADER in fields or HOST_HEADER in fields:
         names = (PRIORITY_HEADER, HOST_HEADER)

@@ -53,7 +53,10 @@ class LatencyStatistics(msgspec.Struct, frozen=True):
 
 
 class RequestStats:
-    """Collects request counts and latencies. Cardinality is bounded by the number of services."""
+    """Collects request counts and latencies for the ingress.
+
+    Requests are aggregated by service, so the number of metric series doesn't grow with traffic.
+    """
 
     def __init__(self) -> None:
         self._counts: dict[tuple[Status, str, str], int] = {}

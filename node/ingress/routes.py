@@ -74,7 +74,8 @@ class BulkSend(msgspec.Struct, frozen=True):
 class Fetch(msgspec.Struct, frozen=True):
     """A request for an invocation's result or status.
 
-    ATTACH waits for the invocation to complete, whereas OUTPUT responds immediately.
+    With ``Verb.ATTACH``, the response waits until the invocation completes. With ``Verb.OUTPUT``,
+    the response is immediate.
     """
 
     id: InvocationId
@@ -98,7 +99,7 @@ class CompleteAwakeable(msgspec.Struct, frozen=True):
 
 
 class Health(msgspec.Struct, frozen=True):
-    """A health check, which also returns the registered services."""
+    """A health check request. The response lists the registered services."""
 
 
 class Readiness(msgspec.Struct, frozen=True):
@@ -120,9 +121,10 @@ class KnownCalls:
         self._calls: dict[str, Call] = {}
 
     def get(self, target: str, catalogue: object) -> Call | None:
-        """Returns the cached call for a request target, or None.
+        """Returns the cached ``Call`` for the URL ``target``, or None on a cache miss.
 
-        The cache is cleared first if ``catalogue`` has changed since the last lookup.
+        ``catalogue`` represents the registered services. If it has been replaced since the last
+        lookup, the cache is cleared first.
         """
         if catalogue is not self._catalogue:
             self._catalogue = catalogue
@@ -130,9 +132,10 @@ class KnownCalls:
         return self._calls.get(target)
 
     def add(self, target: str, call: Call) -> None:
-        """Caches a call, unless it has a key, its target is too long or the cache is full.
+        """Caches the ``Call`` that was parsed from the URL ``target``.
 
-        Call ``get`` first, because only ``get`` invalidates the cache when the catalogue changes.
+        Nothing is cached if the call has a key, the URL is too long or the cache is full. Use
+        ``get`` first, because only that method clears outdated entries.
         """
         if call.key is None and len(self._calls) < _KNOWN_CALLS_MAX and len(target) < _KNOWN_MAX:
             self._calls[target] = call
@@ -146,7 +149,7 @@ def check_method(method: str, *methods: str) -> None:
 
 
 def parse_path(target: str, type_of: TypeOf) -> Request:
-    """Matches a raw path and query against the ingress's routes, and returns a typed request.
+    """Parses a URL's raw path and query into a typed request.
 
     ``type_of`` looks up a service's type, which determines whether the path should contain a key.
 
@@ -172,14 +175,17 @@ def parse_path(target: str, type_of: TypeOf) -> Request:
 
 
 def is_change(target: str) -> bool:
-    """Returns whether a request cancels or signals an invocation, rather than reading it."""
+    """Returns whether ``target`` is a URL for cancelling or signalling an invocation."""
     verb = normalize(target).partition("?")[0].rpartition("/")[2]
     return target.startswith(INVOCATIONS) and verb not in _FETCH_VERBS
 
 
 @lru_cache(maxsize=128)  # called twice per request, and targets often repeat
 def normalize(target: str) -> str:
-    """Strips the scheme, authority and surplus leading and trailing slashes from a target."""
+    """Reduces a request's URL to the form ``/path?query``.
+
+    Any scheme and host are removed, as are extra slashes at either end of the path.
+    """
     path, mark, query = target.partition("?")
     if not path.startswith("/") and "://" in path:
         # Proxies send the absolute form.
@@ -288,7 +294,11 @@ def _long_call(rest: list[str], type_of: TypeOf, is_send: bool, scope: str | Non
 
 
 def _invocation(rest: list[str], type_of: TypeOf) -> Fetch:
-    """Parses ``{id}/{verb}`` or ``{service}[/{key}]/{handler}/{idempotency key}/{verb}``."""
+    """Parses a path that asks for an invocation's result or status.
+
+    ``rest`` holds the segments after the route's prefix. The accepted forms are ``{id}/{verb}`` and
+    ``{service}[/{key}]/{handler}/{idempotency key}/{verb}``.
+    """
     if len(rest) == 2:
         verb = _parse_verb(rest[1])
         return Fetch(parse_id(rest[0]), verb)

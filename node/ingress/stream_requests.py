@@ -105,11 +105,10 @@ def is_for_worker(target: str) -> bool:
 
 
 def split_token(name: str) -> tuple[str, str]:
-    """Extracts the write token embedded in a stream name, and returns ``(name, token)``.
+    """Separates a stream name from its embedded write token, and returns ``(name, token)``.
 
-    The token authorizes a running attempt to write to its invocation's streams. For example,
-    ``inv_1…~abc/log`` becomes ``("inv_1…/log", "abc")``. If there is no token, it is returned as
-    "".
+    For example, ``inv_1…~abc/log`` becomes ``("inv_1…/log", "abc")``. The token lets a running
+    attempt write to the invocation's streams. A name without a token gives ``(name, "")``.
     """
     owner, mark, rest = name.partition("~")
     if not mark or split_stream_name(owner) is None or "/" in owner:
@@ -119,7 +118,7 @@ def split_token(name: str) -> tuple[str, str]:
 
 
 def has_token(target: str) -> bool:
-    """Returns whether a URL contains a token that lets an invocation write to its streams."""
+    """Returns whether the stream name in a URL embeds a write token. See ``split_token``."""
     raw = target.partition("?")[0]
     if not raw.startswith(f"{PREFIX}inv_"):
         return False
@@ -229,7 +228,7 @@ def parse_type(text: str) -> str:
 
 
 def read_items(content_type: str, body: bytes, *, is_create: bool = False) -> tuple[bytes, int]:
-    """Converts a request body to the bytes to append to a stream, and returns ``(data, length)``.
+    """Converts a request body to a stream's storage format, and returns ``(data, length)``.
 
     For a JSON stream, the data is a comma-separated sequence of messages, and the length is the
     number of messages. Each element of a top-level array becomes one message, without being
@@ -260,9 +259,10 @@ def read_items(content_type: str, body: bytes, *, is_create: bool = False) -> tu
 
 
 def _parse_chunk(text: str) -> tuple[str, int, str]:
-    """Parses ``x-perdure-piece`` into the chunk's name, attempt number and edition id.
+    """Parses the ``x-perdure-piece`` header, which identifies the chunk being written.
 
-    An example is ``answer; try=2; id=9f``. Only the name is required.
+    Returns the chunk's name and the ``try`` and ``id`` parameters. For example, ``answer; try=2;
+    id=9f`` gives ``("answer", 2, "9f")``. The parameters default to 0 and an empty string.
     """
     chunk, *parameters = map(str.strip, text.split(";"))
     fields = dict(each.partition("=")[::2] for each in parameters)

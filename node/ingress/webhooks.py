@@ -55,7 +55,7 @@ _SOURCE = Source(SourceKind.INGRESS)
 class _Rejection(NamedTuple):
     """Records why and when a webhook's latest request was rejected.
 
-    The record is discarded once the webhook's settings no longer equal ``webhook``.
+    The ``webhook`` field holds the settings at that time. The record is discarded if they change.
     """
 
     webhook: Webhook
@@ -64,9 +64,9 @@ class _Rejection(NamedTuple):
 
 
 class WebhookReceiver:
-    """Verifies incoming webhook requests and converts them to commands for a partition's log.
+    """Converts incoming webhook requests to commands after verifying their signatures.
 
-    It also counts each webhook's requests and remembers its latest rejection, for monitoring.
+    For monitoring, the receiver keeps request counts and the latest rejection for each webhook.
     """
 
     def __init__(
@@ -85,10 +85,10 @@ class WebhookReceiver:
         self._last_rejections: dict[str, _Rejection] = {}
 
     def failing(self) -> dict[str, str]:
-        """Returns the reasons for recent rejections, by webhook name.
+        """Maps the name of each failing webhook to its latest error message.
 
-        A webhook is included if its latest request was rejected within the past day, and its
-        settings haven't changed since. All other rejections are discarded.
+        A webhook is failing if its latest request was rejected. A rejection expires after a day, or
+        when the webhook's settings change. This method also deletes expired rejections.
         """
         webhooks = self._ruleset().webhooks
         begin_ms = self._clock.now_ms() - WEBHOOK_REJECTION_SHOWN_MS

@@ -112,10 +112,11 @@ class Invoker:
         self.delayed_failures = DelayedFailures(ports.store)
 
     def take_over(self, leader_seen_at_ms: int = 0) -> int:
-        """Resumes all ``Invoked`` invocations on becoming the leader, and returns their count.
+        """Resumes the partition's active invocations when this node becomes the leader.
 
-        The invoker wasn't told about them while this node was a follower, so it reads them from the
-        tables. ``leader_seen_at_ms`` is the time of the previous leader's last record.
+        Returns the number resumed. A follower's invoker doesn't track invocations, so those with
+        the status ``Invoked`` are loaded from the tables. ``leader_seen_at_ms`` is the time of the
+        previous leader's last record.
         """
         if self._owners is not None:
             self._owners.take_over()
@@ -133,9 +134,9 @@ class Invoker:
     ) -> None:
         """Starts running an invocation, or queues it until a slot is free.
 
-        ``number`` identifies the session to start, and ``counters`` holds the retry and failure
-        counts carried over from an earlier one. If the session already exists, it just skips any
-        retry delay.
+        ``number`` identifies the session to start. If that session already exists, any retry delay
+        is cut short. A session with a different number is aborted. ``counters`` holds the retry and
+        failure counts from an earlier session.
         """
         if self._is_stopped:
             return
@@ -163,10 +164,10 @@ class Invoker:
             self._run(queue, invocation, number, row)
 
     def on_queue_changed(self, invocation: InvocationId) -> None:
-        """Moves an invocation, and any slots that it holds, to the queue where it now belongs.
+        """Moves an invocation to the right queue after its assigned host has changed.
 
-        There is one queue per handler and host, so this is needed when a sticky invocation's host
-        changes.
+        Each handler has a separate queue per host. Slots are counted per queue, so the invocation's
+        slots move too.
         """
         row = self._ports.store.invocations.get(invocation)
         if self._is_stopped or not isinstance(row, Invoked):
@@ -190,7 +191,8 @@ class Invoker:
     def is_starting(self, invocation: InvocationId) -> bool:
         """Returns whether an invocation is waiting for its session's first attempt.
 
-        An invocation that has no session yet counts only if its whole queue fits in memory.
+        For an invocation that is still queued, the result is False if the queue is too long to keep
+        entirely in memory.
         """
         if (session := self._sessions.get(invocation)) is not None:
             return session.is_held_back and not session.attempt_count
@@ -204,7 +206,10 @@ class Invoker:
         return self._backlog.queue_of(invocation, row) in self._missing.closed
 
     def missing_hosts(self) -> Iterator[HostWait]:
-        """Yields groups of invocations that are waiting for a host, possibly several per host."""
+        """Yields groups of invocations whose required host has no suitable worker.
+
+        A host may appear in several groups.
+        """
         store = self._ports.store
         for queue, count in self._missing.counts():
             yield HostWait(split_queue(queue)[1], count, store, queue=queue)
@@ -214,9 +219,9 @@ class Invoker:
                 yield HostWait(session.missing_host, 1, store, id=session.id)
 
     def hold(self, is_held: bool) -> None:
-        """Stops starting new sessions if ``is_held`` is true, and resumes if it is false.
+        """Pauses the creation of sessions, or resumes it if ``is_held`` is false.
 
-        This is used while the log is rejecting records, when attempts couldn't store their results.
+        Pause while the log is rejecting records, because new attempts couldn't store their results.
         """
         self._is_held = is_held
         if not is_held:
@@ -242,10 +247,10 @@ class Invoker:
     def abort(
         self, invocation: InvocationId, steps: RunningSteps | None = None, lock: bytes = b""
     ) -> None:
-        """Ends a killed invocation's session, and tells its worker to stop any running steps.
+        """Aborts a killed invocation, and tells its worker to stop any running steps.
 
-        The arguments come from the ``AbortAttempt`` action. ``steps`` is used to find the worker if
-        the invoker doesn't already know it.
+        ``steps`` identifies the worker if the invoker has no record of one. ``lock`` is the object
+        or unique key that the invocation had locked.
         """
         self._counters.pop(invocation, None)
         session = self._sessions.get(invocation)
@@ -276,16 +281,16 @@ class Invoker:
             session.journal_grew(journal_length)
 
     def on_permit(self, invocation: InvocationId, pool: str) -> None:
-        """Tells an invocation's session that ``pool`` now allows it to retry a step.
+        """Tells an invocation's session that ``pool`` has permitted a step to retry.
 
-        Does nothing if the invocation is no longer waiting for that permit.
+        Does nothing if the session is no longer waiting for that permission.
         """
         session = self._sessions.get(invocation)
         if session is not None and session.permits is not None:
             session.permits.on_granted(pool)
 
     def session_of(self, invocation: InvocationId) -> InvocationSession | None:
-        """Returns the invocation's current session, if any, so that its status can be reported."""
+        """Returns the invocation's current session for status reporting, or None if it has none."""
         return self._sessions.get(invocation)
 
     def sessions(self) -> list[InvocationSession]:
@@ -305,7 +310,7 @@ class Invoker:
         return waiting
 
     def longest_waits(self) -> Iterator[tuple[str, int]]:
-        """Yields (handler, milliseconds waited) for the oldest invocations waiting for capacity.
+        """Yields the longest current waits for capacity, as ``(handler, milliseconds)`` pairs.
 
         A handler may appear several times, because its invocations can wait in different queues.
         Time before this node became the leader doesn't count. Handlers without a worker are
@@ -335,8 +340,8 @@ class Invoker:
     def on_catalogue_change(self) -> None:
         """Retries the invocations that a new or changed deployment may have unblocked.
 
-        These are the ones that are waiting for a worker, or whose last attempt didn't reach the
-        service.
+        An invocation is retried if it is waiting for a worker, or if its last attempt couldn't
+        reach the service.
         """
         for session in list(self._sessions.values()):
             failed = session.last_failure
@@ -350,7 +355,11 @@ class Invoker:
 
     @property
     def load(self) -> tuple[int, int]:
-        """The number of invocations in memory (running or queued), and the total ever enqueued."""
+        """Returns the current and cumulative numbers of invocations, as a measure of load.
+
+        The first counts the running and queued invocations in memory. The second counts every
+        invocation that this invoker has enqueued.
+        """
         return len(self._sessions) + self._backlog.in_memory, self._enqueued
 
     def statistics(self) -> InvokerStatistics:
@@ -395,10 +404,10 @@ class Invoker:
         number: int,
         row: Invocation | None = None,
     ) -> None:
-        """Creates a session, and starts it once any previous attempt has settled.
+        """Starts a new session for an invocation, even if no slot is free.
 
-        This takes a slot even if none is free. Pass ``row`` if it has just been read, to save a
-        lookup.
+        The session takes a slot immediately, but waits for any previous attempt to finish. To save
+        a lookup, pass the invocation's ``row`` if it has just been read.
         """
         handler = split_queue(queue)[0] if "@" in queue else queue
         session = InvocationSession(
@@ -434,8 +443,8 @@ class Invoker:
     def _on_back_off(self, session: InvocationSession) -> None:
         """Releases the slot of a session that has started waiting.
 
-        If the session is waiting for a worker on a particular host, this also stops starting the
-        handler's other invocations for that host.
+        If the session's required host has no worker, the handler's other invocations can't run
+        there either. Their queue is therefore closed until a worker connects.
         """
         self._release_slot(session)
         host, queue = session.missing_host, session.host_queue
@@ -479,10 +488,10 @@ class Invoker:
         return (attempt.find_worker() or None) if attempt and not attempt.is_closed else None
 
     def _on_claimed(self, invocation: InvocationId, row: Invoked) -> None:
-        """Starts a session for an invocation whose steps a worker reports as still running.
+        """Resumes an invocation whose steps are still running on a worker.
 
-        The session starts even if no slot is free. The worker retains the steps' results only for a
-        limited time, after which the steps would have to run again.
+        The session starts even if no slot is free, because the worker keeps step results only for a
+        limited time. Waiting for a slot could lose the results and force the steps to run again.
         """
         if not self._is_held and invocation not in self._sessions:
             self._run(self._backlog.queue_of(invocation, row), invocation, row.session, row)

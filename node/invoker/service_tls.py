@@ -46,7 +46,7 @@ class ServiceTls:
     def version(self) -> object:
         """Returns an opaque value that changes whenever a CA, certificate or key file changes.
 
-        The HTTP client uses it to tell when to rebuild its TLS context.
+        The HTTP client rebuilds its TLS context on seeing a new value.
 
         Raises:
             InvalidConfiguration: A file is missing.

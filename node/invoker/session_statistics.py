@@ -13,8 +13,8 @@ from perdure.engine.tables.partition_store import PartitionStore
 class AwaitedPermit(msgspec.Struct, frozen=True):
     """Describes a failed step that is waiting for a pool's permission to retry.
 
-    If ``has_rate_limit`` is false, the only thing that can delay the step is a hold, which pauses
-    the pool temporarily.
+    A pool delays retries to enforce its rate limit, or because it is temporarily paused. If
+    ``has_rate_limit`` is false, a pause is the only possible cause.
     """
 
     step: str
@@ -24,9 +24,9 @@ class AwaitedPermit(msgspec.Struct, frozen=True):
 
 
 class SessionStatistics(msgspec.Struct, frozen=True, kw_only=True):
-    """A snapshot of an active invocation's attempts, and of what it is currently waiting for.
+    """The live status of an invocation: its attempts so far, and any current wait.
 
-    Times are in milliseconds since the epoch, or 0 if unset.
+    Times are in Unix milliseconds, or 0 if unset.
     """
 
     is_running: bool

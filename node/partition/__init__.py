@@ -1,1 +1,1 @@
-"""A partition on this node: the processor that applies its log, and its leader role."""
+"""Runs a partition on this node, applying log records and performing the leader's duties."""

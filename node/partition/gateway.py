@@ -27,9 +27,10 @@ from perdure.node.partition.processor import OnApplied, OnLost, Processor
 
 
 class LocalPartition(msgspec.Struct, frozen=True):
-    """A partition's processor and leader on this node.
+    """The components that run one partition on this node.
 
-    In a cluster, the leader may be inactive. Check ``Leader.is_leading``.
+    The ``leader`` object exists even while another node leads the partition. Check
+    ``leader.is_leading`` to see whether it is active.
     """
 
     processor: Processor
@@ -37,7 +38,10 @@ class LocalPartition(msgspec.Struct, frozen=True):
 
 
 class FoundInvocation(msgspec.Struct, frozen=True):
-    """The response to a lookup: which handler an invocation runs, and its result, if any."""
+    """The information that a lookup returns about an invocation.
+
+    ``target`` identifies the handler. ``result`` is None until the invocation completes.
+    """
 
     target: Target
     result: Result | None
@@ -87,7 +91,7 @@ class Gateway(Protocol):
     def leads(self, partition: PartitionId) -> bool:
         """Returns whether this node leads the partition.
 
-        ``store`` and ``session_of`` are up to date only on the leader.
+        The ``store`` and ``session_of`` methods return current data only on the leader.
         """
         ...
 
@@ -145,10 +149,10 @@ class Gateway(Protocol):
         ...
 
     def wait(self, invocation: InvocationId, waiter: Waiter) -> Cancel:
-        """Registers ``waiter`` for an invocation's result, and returns a cancel function.
+        """Arranges for ``waiter`` to receive the result of an unfinished invocation.
 
-        The invocation must not have finished yet. ``waiter`` receives an error instead if this node
-        can no longer obtain the result.
+        Returns a function that cancels the wait. If this node can no longer obtain the result,
+        ``waiter`` receives an error instead.
 
         Raises:
             PartitionUnavailable: This node can't watch the invocation.
@@ -161,10 +165,11 @@ class Gateway(Protocol):
         on_found: OnFound,
         is_key: bool = False,
     ) -> None:
-        """Calls ``on_found`` with the invocation, or None if it is unknown or has expired.
+        """Looks up an invocation, and passes its details to ``on_found``.
 
-        If ``is_key`` is set, the id was derived from a workflow key and resolves to the latest
-        invocation that used the key.
+        The callback receives None if the invocation is unknown or has expired. Set ``is_key`` if
+        the ID was derived from a workflow key. The lookup then finds the latest invocation with
+        that key.
         """
         ...
 
@@ -175,7 +180,11 @@ class Gateway(Protocol):
         on_found: OnHolderFound,
         workflow: InvocationId | None = None,
     ) -> None:
-        """Calls ``on_found`` with the invocation that holds a unique key. See ``find_holder``."""
+        """Looks up which invocation holds a unique key.
+
+        ``on_found`` receives the invocation's ID, None if the key is free, or an error. See
+        ``find_holder`` for the other arguments.
+        """
         ...
 
     def store(self, partition_key: int) -> PartitionStore:
@@ -186,9 +195,9 @@ class Gateway(Protocol):
         ...
 
     def session_of(self, invocation: InvocationId) -> InvocationSession | None:
-        """Returns the invoker's session for an invocation, or None if it isn't running here.
+        """Returns an invocation's session, for reporting live details such as the attempt count.
 
-        The session is used to show live details, such as the number of attempts so far.
+        Returns None if the invocation isn't running on this node.
         """
         ...
 
@@ -222,14 +231,14 @@ class LocalGateway:
         return True
 
     async def confirm(self, partition: PartitionId) -> None:
-        """Does nothing: no other node can lead."""
+        """Returns immediately, because a single node always leads every partition."""
 
     def halted(self) -> list[PartitionId]:
         processors = (led.processor for led in self._partitions)
         return [processor.partition for processor in processors if processor.halted is not None]
 
     def check_version(self, version: int, feature: str) -> None:
-        """Checks that the feature isn't part of an upgrade that is on hold.
+        """Rejects a feature if the upgrade that enables it is on hold.
 
         No other check is needed, because a single node has no peers on older releases.
         """
@@ -313,9 +322,11 @@ def find_holder(
 ) -> InvocationId | None:
     """Returns the ID of the invocation that holds a unique key, or None if the key is free.
 
-    ``digest`` identifies the key. If another invocation is waiting to replace the holder, its ID is
-    returned instead, so that a client finds the call that it has just sent. For a workflow's
-    handler, ``workflow`` is the ID that is derived from the workflow's key.
+    If a successor is waiting to replace the holder, the successor's ID is returned. This lets a
+    client find its new call immediately after sending it.
+
+    ``digest`` identifies the unique key. If the handler belongs to a workflow, ``workflow`` is the
+    invocation ID derived from the workflow key.
     """
     if workflow is not None:
         digest = group_in_latest_use(store, workflow, digest)
@@ -326,7 +337,11 @@ def find_holder(
 def find_led(
     local: LocalPartition, invocation: InvocationId, is_key: bool = False
 ) -> FoundInvocation | None:
-    """Looks up an invocation in a partition that this node leads. See ``find_invocation``."""
+    """Looks up an invocation in a partition that this node leads.
+
+    Returns None if the invocation is unknown or has expired. For ``is_key``, see
+    ``Gateway.look_up``.
+    """
     if is_key:
         latest = resolve_key(local.processor.store, invocation)
         lookup = None if latest is None else find_led(local, latest)
@@ -338,10 +353,11 @@ def find_led(
 def find_invocation(
     store: PartitionStore, invocation: InvocationId, session: InvocationSession | None = None
 ) -> FoundInvocation | None:
-    """Returns an invocation from the tables, or None if it is unknown or its result has expired.
+    """Looks up an invocation in a partition's tables.
 
-    Pass the running ``session`` if there is one. Until the first attempt records something, only
-    the session knows that it has started.
+    Returns None if the invocation is unknown or its result has expired. Pass the current
+    ``session``, if any, to get an accurate ``is_started`` field. The tables show no sign of an
+    attempt until it records something.
     """
     row = store.invocations.get(invocation)
     match row:

@@ -1,7 +1,7 @@
-"""Resolves a call's labels, deadline and host from its headers and its handler's metadata.
+"""Determines a call's labels, deadline and host.
 
-A header takes precedence over the handler's declaration. Labels inherited from a calling handler
-are added later, by the engine.
+Values come from the request headers or the handler's metadata, and headers take precedence. The
+engine later adds any labels inherited from a calling handler.
 """
 
 from collections.abc import Iterable, Mapping
@@ -40,7 +40,7 @@ LABELS_NEED_UPGRADE = "labels and deadlines need all nodes to run release 0.6.0:
 
 
 class DeclaredOptions(msgspec.Struct, frozen=True):
-    """The default labels and deadline that a handler declares for calls to it.
+    """A handler's default labels and deadline.
 
     Each label is a template that is evaluated per call. ``deadline_ms`` is a duration, measured
     from when the call is due to start.
@@ -57,10 +57,10 @@ class DeclaredOptions(msgspec.Struct, frozen=True):
 def read_declared(
     metadata: Mapping[str, str], content_type: str | None = None
 ) -> DeclaredOptions | None:
-    """Parses the labels and deadline in a handler's metadata. Returns None if it has neither.
+    """Parses the default labels and deadline from a handler's metadata.
 
-    An invalid declaration doesn't raise, but sets ``problem`` on the result. ``content_type`` is
-    the content type of the handler's input.
+    Returns None if neither is declared. Errors are reported in the result's ``problem`` field
+    instead of being raised. ``content_type`` describes the handler's input.
     """
     labels = tuple(
         (key.removeprefix(LABEL_METADATA), text)
@@ -143,10 +143,12 @@ def resolve_host(values: TemplateValues, has_workers: bool) -> str:
 def evaluate_label(
     declared: DeclaredOptions, name: str, template: Template, values: TemplateValues
 ) -> str | None:
-    """Evaluates a label's template for a call, or returns None if a value it needs is missing.
+    """Computes a label's value for one call.
+
+    Returns None if the template refers to data that the call doesn't have.
 
     Raises:
-        ValueError: The value is too long, or comes from an input that can't be read as JSON.
+        ValueError: The label is too long, or depends on an input that can't be read as JSON.
     """
     if (value := template.fill_if_complete(values)) is not None:
         check_label(name, value)

@@ -76,7 +76,7 @@ class DiscoveryResponse(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TooLong(msgspec.Struct, frozen=True):
-    """The outcome of a discovery request whose response was too large or took too long."""
+    """A discovery failure caused by a response that was too large or too slow."""
 
     reason: str
     # True if retrying wouldn't help.
@@ -116,11 +116,11 @@ def check_headers(headers: dict[str, str]) -> dict[str, str]:
 
 
 def target_of(endpoint: Endpoint, path: str) -> tuple[Origin, str]:
-    """Returns the origin and HTTP request target for a path on an endpoint, e.g. ``/discover``.
+    """Returns the origin and HTTP request target for an endpoint's path, such as ``/discover``.
 
-    Cleartext requests use HTTP/2 with prior knowledge unless ``use_http_11`` is set. This matters
-    because SDKs infer their protocol mode from the request's HTTP version. Over TLS, the version is
-    negotiated.
+    The origin also specifies the HTTP version, from which SDKs infer their protocol mode. Setting
+    ``endpoint.use_http_11`` forces HTTP/1.1. Otherwise, TLS connections negotiate the version, and
+    cleartext connections use HTTP/2 with prior knowledge.
     """
     is_cleartext = urlsplit(endpoint.uri).scheme == "http"
     version = HTTP_1 if endpoint.use_http_11 else (HTTP_2 if is_cleartext else None)
@@ -129,13 +129,16 @@ def target_of(endpoint: Endpoint, path: str) -> tuple[Origin, str]:
 
 
 def request_headers(endpoint: Endpoint, cluster_name: str) -> Headers:
-    """Returns ``common_headers`` plus an ``accept`` header listing the supported manifest types."""
+    """Returns the headers for a discovery request, including the accepted manifest formats."""
     accept = (b"accept", ", ".join(MANIFEST_TYPES).encode())
     return [accept, *common_headers(endpoint, cluster_name)]
 
 
 def common_headers(endpoint: Endpoint, cluster_name: str) -> Headers:
-    """Returns the headers sent with every non-invocation request to an endpoint."""
+    """Returns an endpoint's custom headers, plus a header with the cluster's name.
+
+    This is used for every kind of request except invocations.
+    """
     headers: Headers = [(b"x-restate-cluster-name", cluster_name.encode())]
     headers.extend((name.encode(), value.encode()) for name, value in endpoint.headers.items())
     return headers
@@ -214,10 +217,10 @@ def _check_http_response(
 
 
 def _reason(response: DiscoveryResponse) -> str:
-    """Returns a response's body as ``": text"``, to be appended to an error message.
+    """Formats a response's body as a suffix for an error message: ``": text"``.
 
-    Returns an empty string if the body isn't plain text, so that a proxy's HTML error page is left
-    out.
+    Returns an empty string unless the body is plain text. This keeps a proxy's HTML error page out
+    of the message.
     """
     if not (response.header(b"content-type") or "").lower().startswith("text/plain"):
         return ""

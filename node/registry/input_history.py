@@ -1,8 +1,8 @@
 """The history of each handler's declared input type.
 
-An invocation may start long after it was accepted, and on newer code. Each attempt carries the
-declaration that was in effect when the call was accepted. This lets perdure's SDK interpret the
-input as the caller intended, instead of blaming the caller for a change in the code.
+A handler's parameters may change while an accepted call is waiting to start. Each attempt therefore
+carries the declaration from the time of the call. With that declaration, perdure's SDK can
+interpret the input as the caller intended, rather than reject it as invalid.
 """
 
 import msgspec
@@ -16,9 +16,10 @@ _FOREVER_MS = 1 << 62
 
 
 def note_changes(before: Registry, after: Registry, now_ms: int) -> Registry:
-    """Returns a copy of the registry ``after``, with its input history brought up to date.
+    """Records the input declarations that a registry update replaces or removes.
 
-    Each input declaration that has changed or disappeared since ``before`` is added to the history.
+    ``before`` and ``after`` are the old and new registries. Returns a copy of ``after`` with the
+    updated history.
     """
     former = dict(before.former_inputs)
     for service, deployment in before.latest.items():
@@ -35,9 +36,10 @@ def note_changes(before: Registry, after: Registry, now_ms: int) -> Registry:
 
 
 def accepted_inputs(registry: Registry, service: str, handler: str) -> tuple[FormerInput, ...]:
-    """Returns a handler's input declarations, oldest first and ending with the current one.
+    """Returns a handler's past and current input declarations, oldest first.
 
-    The result is empty if the handler has never declared its input, as is the case with other SDKs.
+    The result is empty if the handler has never declared its input. Only perdure's SDK makes these
+    declarations.
     """
     latest = registry.service(service)
     known = latest.handlers.get(handler) if latest is not None else None

@@ -1,8 +1,8 @@
 """Determines which shared pools a call counts against.
 
-A handler declares its pools in its metadata as a space-separated list, for example ``perdure.pool:
-@openai/{header:x-tenant}``. A membership in the cluster rules overrides the declaration for the
-same shared pool.
+A handler's metadata declares pools as a space-separated list, for example
+``perdure.pool: @openai/{header:x-tenant}``. The cluster rules can also make a handler a member of a
+pool. If both name the same pool, the cluster rules take precedence.
 """
 
 from collections.abc import Iterable, Mapping
@@ -52,10 +52,10 @@ class HandlerPools:
         self._priority = min(fixed, default=None)
 
     def enter(self, flow: FlowControl | None, values: TemplateValues) -> FlowControl | None:
-        """Returns a call's flow control settings, with its shared pools and priority added.
+        """Returns a call's flow control settings, with shared pools and a priority added.
 
-        The pool names are rendered from ``values``. A priority set on a pool membership takes
-        precedence over the one in the call's headers.
+        Pool names are templates, which are filled in from ``values``. If a pool membership
+        specifies a priority, the call's priority header is ignored.
 
         Raises:
             ScopeError: The ``x-perdure-urgency`` header is invalid.
@@ -79,7 +79,7 @@ def priority_of(headers: Mapping[str, str]) -> int:
 
 
 def as_name(text: str) -> str:
-    """Returns ``text`` if it is a valid pool name component, and a hash of it otherwise."""
+    """Makes ``text`` usable as part of a pool name, by hashing it if it isn't already valid."""
     return text if is_name(text) else "h." + blake2b(text.encode(), digest_size=16).hexdigest()
 
 

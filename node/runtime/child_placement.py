@@ -1,8 +1,8 @@
-"""Chooses a partition when a handler calls an unkeyed service, which can run in any of them.
+"""Chooses partitions for calls from handlers to unkeyed services.
 
-Using the caller's partition is cheapest, because neither the call nor its result has to be sent as
-a message and written to a second log. Calls therefore stay in the caller's partition until it
-becomes crowded, and then spread across all partitions, nodes and engine processes.
+Such a call can run in any partition. The caller's partition is cheapest, because neither the call
+nor its result has to be sent to a second log. Calls therefore stay there until about a quarter of
+the slots are in use. Further calls are spread across all partitions, nodes and engine processes.
 """
 
 from collections.abc import Callable
@@ -14,7 +14,7 @@ _CROWD_SHARE = 4  # A partition is crowded once this fraction (1/n) of its slots
 
 
 class ChildPlacement:
-    """Chooses a partition for each keyless call made by a handler running in ``partition``.
+    """Decides where to run the unkeyed calls that originate in ``partition``.
 
     ``load`` returns two counts for ``partition``: the invocations that are running or queued now,
     and the total started so far.
@@ -36,10 +36,11 @@ class ChildPlacement:
         self._keys = dict[str, tuple[int, ...]]()
 
     def choose_partition_key(self, service: str, bucket: int) -> int:
-        """Returns the partition key for a new call, preferring the calling handler's partition.
+        """Returns the partition key for a new call, preferring the caller's partition.
 
-        ``bucket`` is one of the service's buckets, picked at random. It is used unchanged if this
-        partition is crowded or owns none of those buckets.
+        Each service has a fixed set of partition keys, called buckets. ``bucket`` is a random
+        number that selects one. The choice is limited to this partition's buckets, unless the
+        partition is too busy or owns none.
         """
         running, begun = self._load()
         # Calls show up in the load only once they start, so count them separately until then.
@@ -52,7 +53,7 @@ class ChildPlacement:
         return keys[bucket % len(keys)]
 
     def _own_keys(self, service: str) -> tuple[int, ...]:
-        """Returns the partition keys of the service's buckets in this partition."""
+        """Returns the partition keys that route calls for ``service`` to this partition."""
         own_keys = self._keys.get(service)
         if own_keys is None:
             keys = (service_bucket_partition_key(service, n) for n in range(SERVICE_BUCKETS))

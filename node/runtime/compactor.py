@@ -1,7 +1,8 @@
-"""Online compaction of a node's tables, one partition at a time, on leaders and followers alike.
+"""Reclaims disk space from a node's tables while they stay in use.
 
-The copy is written on a dedicated thread. The final switch runs on the storage thread, where it
-delays flushes only long enough to add the rows that changed during the copy.
+Leaders and followers both compact, one partition at a time. A dedicated thread copies the live rows
+to a new file. The storage thread then adds the rows that changed in the meantime, and switches to
+the copy. Only this last stage delays flushes.
 
 Compaction also migrates tables written by an earlier release to the packed format.
 """
@@ -42,7 +43,7 @@ class CompactionProgress(msgspec.Struct, frozen=True):
 
 
 class CompactorStatistics(msgspec.Struct, frozen=True):
-    """Compaction totals since startup, and the running, requested and failing compactions."""
+    """The compactor's current activity, and its totals since startup."""
 
     completed: int = 0
     reclaimed_bytes: int = 0
@@ -102,18 +103,20 @@ class Compactor:
         }
 
     def request_rewrite(self, partitions: Iterable[PartitionId]) -> None:
-        """Requests a compaction of the given partitions that rewrites their tables row by row.
+        """Requests compactions that erase every trace of deleted rows from ``partitions``.
 
-        Unlike an ordinary compaction, this leaves no trace of deleted rows in the file.
+        The tables are rewritten row by row, because an ordinary compaction can leave deleted data
+        in the file.
         """
         self.rewrites.update(each for each in partitions if each in self._tables)
         self._requested |= self.rewrites
 
     def check(self, free_bytes: int, *, is_space_short: bool) -> bool:
-        """Starts a compaction if one is due and none is running.
+        """Starts the next due compaction, unless one is already running.
 
-        Among the partitions whose copy fits in ``free_bytes``, it picks the one with the most space
-        to reclaim. Returns False if compactions are due but none of them fits.
+        The partition with the most reclaimable space goes first. Compaction makes a copy of the
+        tables, so a partition is marked as failing if its copy wouldn't fit in ``free_bytes``.
+        Returns False only if every due compaction is blocked in this way.
         """
         due = self._find_due(is_space_short=is_space_short)
         if self._run is not None:

@@ -1,8 +1,7 @@
-"""Monitors free disk space to protect the disk reserve and trigger compaction.
+"""Keeps a node's disk from filling up, by rejecting new work and triggering compaction.
 
-New work is rejected once only the reserve is left. Invocations that were already accepted may use
-the reserve to finish, except for the last ``DISK_CLEANUP_BYTES``, which are set aside for purging,
-expiry and compaction.
+The *reserve* is free space that new work may not use. Accepted invocations can draw on the reserve
+to finish. Its last ``DISK_CLEANUP_BYTES`` bytes are set aside for purging, expiry and compaction.
 """
 
 from collections.abc import Callable, Sequence
@@ -53,11 +52,11 @@ class DiskStatistics(msgspec.Struct, frozen=True):
 
 
 class DiskSpace:
-    """Monitors free disk space, rejects new work when it runs low, and starts compactions.
+    """Monitors free disk space to decide when to compact and when to reject new work.
 
     Space is measured every second and after each flush, unless the tables are in memory. New work
-    is also rejected while ``is_cluster_full`` returns True, meaning that too few of the other nodes
-    have space for it.
+    is rejected while this disk is nearly full, or while ``is_cluster_full`` returns True. That
+    callback reports whether too few other nodes have free space.
     """
 
     def __init__(
@@ -83,7 +82,7 @@ class DiskSpace:
         self._check()
 
     def compact(self) -> None:
-        """Starts compacting every partition that has space to reclaim, even if it isn't due."""
+        """Requests compaction now for every partition with space to reclaim, however little."""
         self.compactor.request()
         self._check()
 
@@ -161,9 +160,9 @@ class DiskSpace:
 
 
 def is_new_work(command: Command) -> bool:
-    """Returns whether a command counts as new work, which may not use the disk reserve.
+    """Returns whether a command counts as new work, which is rejected when disk space is low.
 
-    New work adds data that isn't needed to finish the invocations already accepted.
+    A command counts if it adds data, unless accepted invocations need that data to finish.
     """
     match command:
         case (

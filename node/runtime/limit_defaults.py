@@ -16,10 +16,10 @@ log = logger("pools")
 
 
 class LimitDefaults:
-    """Copies handlers' declared limits into the cluster rules after each registration.
+    """Copies the limits that handlers declare into the cluster rules.
 
-    It also updates the rules whenever it finds them outdated, for example after an interrupted
-    registration.
+    The limits are copied after each registration. They are copied again if the rules turn out to be
+    outdated, for example because a registration was interrupted.
     """
 
     def __init__(

@@ -48,7 +48,7 @@ class SingleNodeRuntime(Runtime):
         """Recovers from the data directory and starts leading every partition.
 
         Raises:
-            PerdureError: The data directory is unusable. Nothing but the epochs has been changed.
+            PerdureError: The data directory is unusable. At most, the leader epochs have changed.
         """
         recovery = self._recovery
         await recovery.open()

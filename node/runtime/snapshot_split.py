@@ -1,7 +1,7 @@
-"""Repartitions a snapshot set into more partitions (``perdure snapshots split``).
+"""Splits a snapshot set into more partitions (``perdure snapshots split``).
 
-The output is an ordinary set at a separate destination, so it works with every kind of restore, and
-all nodes restore identical bytes. The source is never modified.
+The result is an ordinary snapshot set, so every kind of restore works and all nodes restore
+identical bytes. The new set is written to a separate destination, leaving the source unchanged.
 """
 
 import hashlib
@@ -208,9 +208,10 @@ class _Job:
                 _flush(store)
 
     def split(self, parent: int) -> list[SetMember]:
-        """Splits the partition ``parent``, and uploads and returns a snapshot of each part.
+        """Splits the partition ``parent`` into child partitions.
 
-        The local files of both the parent and the new partitions are deleted.
+        A snapshot of each child is uploaded and returned. The local files of the parent and the
+        children are deleted.
         """
         count = self._target.partition_count
         with closing(LmdbStore(self._parent(parent))) as tables:

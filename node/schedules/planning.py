@@ -73,9 +73,9 @@ def needs_check(row: Schedule, now_ms: int) -> bool:
 
 
 def is_ahead(row: Schedule, now_ms: int) -> bool:
-    """Returns whether the schedule has already handled run times that lie well in the future.
+    """Returns whether a schedule's recorded progress is well ahead of the clock.
 
-    This happens when a clock that was far ahead is set back.
+    This happens if the clock was set far into the future and then corrected.
     """
     return row.planned_until_ms > now_ms + CLOCK_BACK_MS_MAX
 
@@ -107,8 +107,8 @@ def _divide(
 ) -> tuple[tuple[int, ...], tuple[int, ...]]:
     """Splits the ``due`` times into those to run and those to record as missed.
 
-    ``late`` gives the number of milliseconds by which each is overdue. Runs that are on time always
-    start. Late ones are added, newest first, as far as the schedule's catch-up policy allows.
+    ``late`` gives the delay of each run, in milliseconds. Runs that are on time always start. The
+    schedule's catch-up policy limits which late runs start, and the newest take precedence.
     """
     runs = [index for index, each in enumerate(late) if each <= SCHEDULE_LATE_MS]
     for index in reversed(range(len(due))):

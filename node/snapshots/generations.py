@@ -1,4 +1,6 @@
-"""Generations: a separate namespace for each cluster that has used a snapshot destination.
+"""Keeps the snapshots of successive clusters apart when they use the same destination.
+
+Each cluster gets a numbered namespace, called a *generation*. Only the newest one is writable.
 
 ```
 cluster.json, p/, sets/             generation 1 (``snapshot_format.py``)
@@ -6,7 +8,7 @@ generations/<number>.json           starts generation 2, 3, …; written once an
 g/<fingerprint>-<partitions>/       the objects of that generation, in the same layout
 ```
 
-Only the newest generation is writable. Functions that access the store block.
+All access to the object store in this module uses blocking I/O.
 """
 
 from collections.abc import Iterator
@@ -34,9 +36,10 @@ FOLDERS_PREFIX = "g/"
 
 
 class Generation(Document, frozen=True, kw_only=True):
-    """Describes the namespace in which one cluster stores its snapshots at a destination.
+    """One cluster's namespace within a snapshot destination.
 
-    Generation 1 has no stored document, so only its ``number`` and ``fingerprint`` are set.
+    Generation 1 has no file under ``generations/``, so only its ``number`` and ``fingerprint``
+    fields are set.
     """
 
     number: int
@@ -63,9 +66,9 @@ def read_generations(destination: ObjectStore) -> list[Generation]:
 
 
 def folder_of(owner: SnapshotOwner) -> str:
-    """Returns the key prefix under which the cluster ``owner`` stores its snapshots.
+    """Returns the key prefix for the snapshots of the cluster ``owner``.
 
-    The first cluster to use a destination is the exception: it writes to the root.
+    The prefix doesn't apply to a destination's first cluster, which writes to the root.
     """
     return f"{FOLDERS_PREFIX}{owner.fingerprint}-{owner.partition_count}/"
 
@@ -132,10 +135,11 @@ def start_generation(
 
 
 class OwnGeneration:
-    """An ``ObjectStore`` scoped to a cluster's own generation, which is located on first use.
+    """An ``ObjectStore`` that confines a cluster to its own generation.
 
-    Every method raises ``SnapshotForeign`` if the cluster has no generation in a destination that
-    is already in use. Writes and deletions also raise it once a later generation has started.
+    The generation is looked up on first use. Every method raises ``SnapshotForeign`` if the
+    destination belongs only to other clusters. Writes and deletions raise the same error once a
+    later generation has started.
     """
 
     def __init__(self, destination: ObjectStore, owner: SnapshotOwner) -> None:
@@ -144,7 +148,11 @@ class OwnGeneration:
         self._found: Generation | None = None
 
     def find(self) -> Generation:
-        """Returns the cluster's generation, or generation 1 if the destination is empty."""
+        """Returns the cluster's generation, or generation 1 if the destination is empty.
+
+        Raises:
+            SnapshotForeign: The destination belongs only to other clusters.
+        """
         if self._found is not None:
             return self._found
         generations, owner = read_generations(self.destination), self._owner
@@ -182,7 +190,7 @@ class OwnGeneration:
         return self.open().list(prefix)
 
     def check_newest(self) -> None:
-        """Raises ``SnapshotForeign`` if a later generation has started."""
+        """Raises ``SnapshotForeign`` if another cluster has taken over the destination."""
         successor = _read_generation(self.destination, self.find().number + 1)
         if successor is not None:
             raise SnapshotForeign(
@@ -201,7 +209,7 @@ def find_own(generations: list[Generation], owner: SnapshotOwner) -> Generation 
 
 
 class _Folder:
-    """Implements ``ObjectStore`` over the objects below a prefix."""
+    """A view of an ``ObjectStore`` in which all keys are relative to ``prefix``."""
 
     def __init__(self, store: ObjectStore, prefix: str) -> None:
         self._store = store

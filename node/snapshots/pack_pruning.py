@@ -64,11 +64,14 @@ def find_unused_packs(store: ObjectStore, partition: int, fingerprint: str) -> l
 
 @contextmanager
 def _keeping_older_if_refused(unused: set[str], lsn: int) -> Generator[None]:
-    """Suppresses ``ObjectStoreRefused`` from reading a manifest, so that pruning can continue.
+    """Lets pruning continue safely when a snapshot's manifest can't be decrypted.
 
-    This happens if the manifest's encryption key is gone. The snapshot's packs are then unknown, so
-    all packs up to its ``lsn`` are removed from ``unused``. Pruning can't wait for the snapshot to
-    be deleted, because it may be pinned or belong to an idle partition.
+    Reading a manifest raises ``ObjectStoreRefused`` if the encryption key is gone. This context
+    manager suppresses the error. The snapshot might use any pack up to ``lsn``, so those packs are
+    removed from ``unused``.
+
+    Failing instead could block pruning indefinitely, because a snapshot may never be deleted if it
+    is pinned or its partition is idle.
     """
     try:
         yield
@@ -79,7 +82,10 @@ def _keeping_older_if_refused(unused: set[str], lsn: int) -> Generator[None]:
 def _existing_snapshots(
     store: ObjectStore, partition: int, fingerprint: str
 ) -> set[tuple[int, str]]:
-    """Returns the LSN and id of all snapshots that have objects or belong to a set."""
+    """Returns ``(LSN, ID)`` for each of a partition's snapshots, published or not.
+
+    A snapshot is included if any of its objects are in the store, or if a snapshot set lists it.
+    """
     parsed = (parse_snapshot_key(item.key) for item in list_snapshot_objects(store, partition))
     snapshots = {snapshot for snapshot in parsed if snapshot is not None}
     return snapshots | {

@@ -1,9 +1,9 @@
-"""The snapshot policy: when a snapshot is due, how it is published, and what may be deleted.
+"""Rules for taking, publishing and deleting snapshots.
 
-To publish a snapshot is to list it in its partition's ``latest.json``. That file is changed only by
-a ``Publication``, a compare-and-set loop written as a state machine without I/O. When the loop
-succeeds, the file lists either the new snapshot or one that is at least as recent (I-25). After a
-lost response, the file is read again, because the write may have succeeded.
+A snapshot is *published* once the partition's ``latest.json`` lists it. Only the ``Publication``
+class changes that file, through a compare-and-set loop whose I/O is left to the caller. On success,
+the file lists either the new snapshot or one at least as recent (invariant I-25). After a lost
+response, the file is read again, because the write may have succeeded.
 """
 
 from collections.abc import Iterable
@@ -34,7 +34,8 @@ class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
 class Progress(msgspec.Struct, frozen=True):
     """The number of records applied and the time elapsed since a partition's last snapshot.
 
-    ``new_records`` may leave out the record in which this process announced its leadership.
+    ``new_records`` may exclude this process's leader announcement, because that record alone
+    doesn't justify a snapshot.
     """
 
     new_records: int
@@ -72,7 +73,7 @@ class Write(msgspec.Struct, frozen=True):
 
 
 class Published(msgspec.Struct, frozen=True):
-    """The snapshot is now listed in ``latest.json``."""
+    """The outcome of a successful publication: ``latest.json`` now lists the snapshot."""
 
     latest: Latest
     # The snapshots that it displaced, which can be deleted after a grace period.
@@ -80,20 +81,27 @@ class Published(msgspec.Struct, frozen=True):
 
 
 class Superseded(msgspec.Struct, frozen=True):
-    """A snapshot at least as new was published first, so this one can be deleted."""
+    """The outcome when an equally recent or newer snapshot was published first.
+
+    The unpublished snapshot can be deleted.
+    """
 
     latest: Latest
 
 
 class Outdated(msgspec.Struct, frozen=True):
-    """The snapshot can't be published, because the one it builds on is no longer the newest.
+    """The outcome when a snapshot's base is no longer the newest published snapshot.
 
-    The packs that the two snapshots share may be deleted at any time.
+    An incremental snapshot reuses the packs of its base. Those packs may now be deleted at any
+    time, so publishing would be unsafe.
     """
 
 
 class GaveUp(msgspec.Struct, frozen=True):
-    """Retries are exhausted. The snapshot may have been published, so it must not be deleted."""
+    """The outcome when a publication runs out of retries.
+
+    The snapshot must not be deleted, because one of the writes may have succeeded.
+    """
 
 
 PublicationStep = Read | Write | Published | Superseded | Outdated | GaveUp
@@ -145,11 +153,11 @@ class Publication(msgspec.Struct, kw_only=True):
         return Write(document, etag)
 
     def on_written(self, document: Latest) -> PublicationStep:
-        """Completes the publication after a successful write."""
+        """Returns the ``Published`` outcome once ``latest.json`` has been written."""
         return Published(document, self._evicted_without(document.retained))
 
     def on_failed(self) -> PublicationStep:
-        """Returns the next step after a write failed because ``latest.json`` had changed.
+        """Returns the next step after a write conflict on ``latest.json``.
 
         The step is an immediate ``Read``, or ``GaveUp`` once the retry limit is reached.
         """
@@ -188,9 +196,10 @@ class Publication(msgspec.Struct, kw_only=True):
 
 
 def check_successor(before: Latest | None, after: Latest) -> None:
-    """Asserts that ``latest.json`` may be changed from ``before`` to ``after`` (I-25).
+    """Asserts that ``after`` is a valid next version of ``latest.json`` (invariant I-25).
 
-    The file must keep its cluster and partition, and its version and newest LSN must increase.
+    The cluster and partition must match those in ``before``, which is None for a new file. The
+    version and the newest LSN must increase, and the archived LSN must not decrease.
     """
     lsns = [item.lsn for item in after.retained]
     invariant(
@@ -229,15 +238,15 @@ def find_orphans(
     now_ms: int,
     pinned: frozenset[str] = frozenset(),
 ) -> list[tuple[int, str]]:
-    """Returns the LSN and ID of each unreferenced snapshot that can never be published.
+    """Returns ``(LSN, ID)`` for each abandoned snapshot that is safe to delete.
 
-    A snapshot that is no newer than the latest published one would be rejected as superseded, so it
-    is safe to delete. Newer snapshots are retained until a later one is published. Snapshots
-    modified within the last ``SNAPSHOT_ORPHAN_MS`` are also skipped, but only to avoid disturbing
-    an upload in progress.
+    A snapshot qualifies if it meets all of these conditions:
 
-    ``latest`` must have been read after the objects were listed. ``pinned`` holds the IDs of the
-    snapshots that belong to sets.
+    - It is in neither ``latest`` nor ``pinned``, which holds the IDs used by snapshot sets.
+    - It is no newer than the latest published snapshot, so it can never be published.
+    - It has been unmodified for ``SNAPSHOT_ORPHAN_MS``. This merely avoids disturbing an upload.
+
+    ``latest`` must have been read after the objects were listed.
     """
     if latest is None:
         return []

@@ -83,9 +83,9 @@ def split_rows(rows: Iterable[Row], chunk_bytes: int) -> Iterator[list[Row]]:
 def reusable_packs(packs: Sequence[Pack], pack_bytes: int) -> list[Pack]:
     """Returns the packs that the next snapshot may reuse.
 
-    A pack is left out if less than half of it is still in use, or if it is one of many small packs
-    of a similar size. Its chunks are then uploaded again, which merges them into new packs and
-    allows the old pack to be deleted eventually.
+    A pack is excluded if less than half of its data is still in use. Small packs are excluded once
+    too many have a similar size. The next snapshot merges the live chunks of excluded packs into
+    new ones, so the old packs can eventually be deleted.
     """
     reusable: list[Pack] = []
     tiers = defaultdict[int, list[Pack]](list)
@@ -103,7 +103,7 @@ def reusable_packs(packs: Sequence[Pack], pack_bytes: int) -> list[Pack]:
 
 
 class _Usage(msgspec.Struct):
-    """The chunks of one pack that the new snapshot uses."""
+    """Tracks which of a pack's chunks the new snapshot uses."""
 
     digests: list[bytes] = msgspec.field(default_factory=list[bytes])
     size: int = 0
@@ -117,7 +117,11 @@ class _Usage(msgspec.Struct):
 
 
 class Packer:
-    """Builds a snapshot's packs from the row chunks that aren't already in ``reusable`` packs."""
+    """Groups a snapshot's rows into packs for upload.
+
+    ``reusable`` lists packs from earlier snapshots. A chunk found in one of them is referenced
+    instead of being uploaded again.
+    """
 
     def __init__(self, reusable: Sequence[Pack], chunk_bytes: int, pack_bytes: int) -> None:
         # Where the next ``read`` must start, or None after the last row.

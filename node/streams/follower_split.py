@@ -1,7 +1,8 @@
 """Redistributes stream followers when a partition is split.
 
-Each partition stores its followers in the state of one object. Only one child partition would
-inherit that object, so the followers have to be copied to a separate object for each child.
+A *follower* is a subscription that must be notified when certain streams grow. Each partition lists
+its followers in one virtual object. Only one child partition would inherit that object, so this
+module gives every child its own list.
 """
 
 from collections.abc import Iterator
@@ -20,10 +21,10 @@ from perdure.node.streams.stream_patterns import Followed
 
 
 def divide_followers(split: Split, rows: Iterator[ChildRow]) -> Iterator[ChildRow]:
-    """Rewrites the follower registrations among the rows of a partition that is being split.
+    """Copies each stream follower to the child partitions that must notify it.
 
-    Each registration is copied to every child partition that has to notify the follower. All other
-    rows are yielded unchanged.
+    ``rows`` holds the rows of the parent partition, each already assigned to a child. A follower's
+    row is replaced by the copies. All other rows are yielded unchanged.
     """
     count = split.partition_count
     parent = _state_prefix(split.partition, count // split.factor)

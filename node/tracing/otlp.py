@@ -39,7 +39,10 @@ class Exporter(Protocol):
 
 
 class OtlpSink:
-    """Queues spans, and encodes and sends them once a second or whenever a batch is full."""
+    """Buffers spans for export by a background thread.
+
+    The thread sends them once a second, or sooner if a batch fills up.
+    """
 
     def __init__(self, exporter: "StoppableExporter", resource: Mapping[str, Value]) -> None:
         self._exporter = exporter
@@ -85,7 +88,7 @@ class OtlpSink:
 
 
 class Sender:
-    """Lazily creates the exporter for one protocol that the collector may speak (gRPC or HTTP)."""
+    """Holds the exporter for one protocol (gRPC or HTTP), creating it on first use."""
 
     def __init__(self, protocol: str, make: Callable[[], Exporter]) -> None:
         self.protocol = protocol
@@ -108,11 +111,11 @@ class Sender:
 
 
 class StoppableExporter:
-    """Detects the collector's protocol, and bounds the time spent exporting at shutdown.
+    """An exporter that detects the collector's protocol and limits delays at shutdown.
 
-    The ``senders`` are tried in order, and the first to succeed is used from then on. After
-    ``begin_shutdown``, exporting stops at the deadline or the first failure, so that a dead
-    collector doesn't cause one timeout per queued batch.
+    The ``senders`` are tried in order, and the first to succeed is used from then on. Once
+    ``begin_shutdown`` has been called, exporting stops at a deadline or on the first failure.
+    Otherwise, an unreachable collector would cost one timeout per queued batch.
     """
 
     def __init__(self, senders: Sequence[Sender], endpoint: str, clock: Clock) -> None:
@@ -136,7 +139,11 @@ class StoppableExporter:
         self._shutdown_deadline = self._clock.monotonic() + TRACE_EXPORT_MS / 1000
 
     def export(self, encode: Callable[[], bytes]) -> bool:
-        """Encodes and sends a batch, and returns whether the collector accepted it."""
+        """Sends a batch of spans, and returns whether the collector accepted it.
+
+        ``encode`` produces the request body. Failures are logged once per outage, and never raised.
+        During shutdown, batches are dropped after the deadline or the first failure.
+        """
         if self._is_late() or (self._shutdown_deadline is not None and self._has_failed):
             return False
         try:

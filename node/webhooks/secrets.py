@@ -15,10 +15,11 @@ _REFERENCE = re.compile(r"env:[A-Za-z_][A-Za-z0-9_]*|file:/.+", re.ASCII | re.DO
 
 
 def check_reference(reference: str) -> str:
-    """Validates and returns a secret reference.
+    """Returns ``reference`` after checking that it has the form ``env:NAME`` or ``file:/path``.
 
     Raises:
-        ValueError: The reference is malformed. The message omits it, in case it is the secret.
+        ValueError: The reference is malformed. The error doesn't quote the input, because the user
+            may have entered the secret itself.
     """
     if not _REFERENCE.fullmatch(reference):
         raise ValueError(
@@ -28,7 +29,9 @@ def check_reference(reference: str) -> str:
 
 
 def read_secret(reference: str) -> Secret[str]:
-    """Reads a referenced secret. It isn't cached, because it may be rotated at any time.
+    """Reads a secret from the environment variable or file that ``reference`` names.
+
+    Secrets aren't cached, because they may be rotated at any time.
 
     Raises:
         ValueError: The secret is missing, empty or unreadable.

@@ -69,11 +69,13 @@ class WorkerInfo(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ConnectedWorkers:
-    """Accepts workers' connections, and closes them when they are no longer authorized.
+    """Manages the connections that workers have opened to this node.
+
+    A connection is closed if the worker's credentials stop being valid.
 
     Args:
         headers: Returns the headers that are sent to a worker with each credential check.
-        on_connection: Called with the worker's id for each new connection.
+        on_connection: Called with the worker's ID for each new connection.
         zone: This node's zone, or an empty string.
         are_heartbeats_forwarded: Returns whether every node forwards workers' heartbeats. If not,
             a silent worker may still be alive, so it isn't dropped.
@@ -126,11 +128,14 @@ class ConnectedWorkers:
         return list(self._connected_workers.values())
 
     def departed(self) -> list[str]:
-        """Returns the ids of the workers that had disconnected as of the last call to ``all``."""
+        """Returns the IDs of recently disconnected workers.
+
+        A disconnection shows up here only after the next call to the ``all`` method.
+        """
         return [*self._departed]
 
     def find(self, id: str) -> WorkerInfo | None:
-        """Returns a connected or recently departed worker by id."""
+        """Returns a connected or recently disconnected worker, or None if the ID is unknown."""
         return self._departed[id][0] if id in self._departed else self._connected_workers.get(id)
 
     def has_capacity(self, id: str) -> bool:
@@ -138,11 +143,13 @@ class ConnectedWorkers:
         return any(each.has_capacity() for each in self._connections.get(id, ()))
 
     def taking_work(self, deployment: str, host: str = "") -> list[str]:
-        """Returns the ids of the workers that should receive a deployment's new requests.
+        """Returns the IDs of the workers that should receive a deployment's new requests.
 
-        Workers that are draining or full are excluded, as are those on other hosts if ``host`` is
-        given. Unresponsive workers are returned only if there are no responsive ones. Within either
-        group, workers supervised by another node are returned only if there are no others.
+        Draining and full workers are excluded. If ``host`` is given, only workers on that host are
+        considered.
+
+        Only the best-ranked workers are returned. Responsive workers rank above unresponsive ones.
+        If that leaves a tie, workers supervised by another node rank last.
         """
         ranked: dict[tuple[bool, bool], list[str]] = {}
         for id, worker in self._on_host(host).items():
@@ -151,7 +158,10 @@ class ConnectedWorkers:
         return ranked[min(ranked)] if ranked else []
 
     def deployments_on(self, host: str) -> set[str]:
-        """Returns the deployments with available workers on ``host`` (any host if empty)."""
+        """Returns the IDs of the deployments that have an available worker on ``host``.
+
+        An empty ``host`` matches every host.
+        """
         return {each.deployment for each in self._on_host(host).values() if self._takes_work(each)}
 
     def is_any_full(self, host: str) -> bool:
@@ -174,7 +184,10 @@ class ConnectedWorkers:
         return any(each.has_capacity() and not each.is_draining for each in connections)
 
     def is_distant(self, worker: WorkerInfo) -> bool:
-        """Returns whether a worker, or the node that relays it, is known to be in another zone."""
+        """Returns whether requests to a worker are known to leave this node's zone.
+
+        They do if either the worker or a relaying node is in another zone.
+        """
         return bool(self.zone) and not {worker.zone, worker.relay_zone} <= {self.zone, ""}
 
     def is_responsive(self, id: str) -> bool:
@@ -196,11 +209,14 @@ class ConnectedWorkers:
         return not connections[-1].codec.is_reusable()
 
     def is_presumed_dead(self, id: str) -> bool:
-        """Returns whether a worker's last connection was dropped because it had gone silent."""
+        """Returns whether this node disconnected a worker because the worker had gone silent."""
         return id in self._silent
 
     def on_heartbeat(self, deployment: str, id: str) -> None:
-        """Records a heartbeat, which shows that a worker is alive despite a blocked event loop."""
+        """Records a heartbeat from a worker.
+
+        Heartbeats show that the process is alive even while its event loop is blocked.
+        """
         worker = self._connected_workers.get(id)
         if worker is not None and worker.deployment == deployment:
             self._liveness.on_heartbeat(id)
@@ -214,11 +230,11 @@ class ConnectedWorkers:
     def take(
         self, worker: WorkerInfo, origin: Origin, transport: asyncio.Transport, admit: Admit | None
     ) -> bool:
-        """Takes over a connection opened by a worker, so that the node can send requests on it.
+        """Adopts a worker's incoming connection for sending requests to that worker.
 
         Returns True if the worker wasn't already connected. ``admit`` is called periodically to
-        recheck the worker's credentials. It is None if the worker was authenticated by its
-        operating system user, which can't change.
+        recheck the credentials. Pass None if the worker was authenticated by its operating system
+        user, because that identity can't change.
         """
         is_new = worker.id not in {each.id for each in self.all()}
         if is_new:
@@ -252,9 +268,10 @@ class ConnectedWorkers:
         return is_new
 
     def inform(self) -> None:
-        """Sends the current ``headers()``, such as the list of nodes, to every worker right away.
+        """Pushes current information, such as the list of nodes, to every worker.
 
-        Workers would otherwise see a change only at their next credential check.
+        The information comes from the ``headers`` callback. Workers would otherwise see a change
+        only at their next credential check.
         """
         for worker in self.all():
             usable = (each for each in self._connections[worker.id] if each.can_open())
@@ -297,7 +314,10 @@ class ConnectedWorkers:
         peer: Responder,
         admit: Admit,
     ) -> None:
-        """Rechecks credentials periodically, until they are rejected or the connection closes."""
+        """Reauthenticates a worker periodically for as long as its connection is open.
+
+        If the credentials are rejected, this closes the connection.
+        """
         while True:
             await asyncio.sleep(CONNECTED_CHECK_MS / 1000)
             if connection.is_retired() and connection.stream_count == 0:
@@ -332,9 +352,9 @@ def _ignore(worker: WorkerInfo) -> None:
 
 
 class _Peer:
-    """A stub ``Responder`` that lets authentication inspect a worker's socket and TLS details.
+    """A stub ``Responder`` that exposes a worker's socket and TLS details for authentication.
 
-    A relayed connection has no transport here, because its details would describe the relaying node
+    ``transport`` is None for a relayed connection, because the socket leads to the relaying node
     rather than the worker.
     """
 
@@ -348,5 +368,5 @@ class _Peer:
 
 
 def _exchange(peer: Responder, headers: Headers) -> Exchange:
-    """Builds a synthetic request from a worker's current credentials, to pass to ``Admit``."""
+    """Wraps a worker's credentials in a synthetic request so that they can be authenticated."""
     return Exchange(peer, RequestHead(0, b"GET", b"/", headers, False))
