@@ -168,7 +168,10 @@ def _with_steps(tool: StructuredTool, retry: Retry, timeout: float | None) -> St
 
 
 def _with_options(tool: StructuredTool, options: dict[str, Any]) -> StructuredTool:
-    """Attaches step options to a copy of a synchronous tool, which already runs as a step."""
+    """Returns a copy of a synchronous tool with the given step options attached.
+
+    Synchronous tools already run as steps, so there is no need to wrap this one in a step.
+    """
     function = cast("Callable[..., Any]", tool.func)
 
     @wraps(function)

@@ -92,8 +92,9 @@ class Durable(BaseDurabilityCapability[AgentDepsT]):
 
     Args:
         retry: The ``Retry`` policy for model requests, MCP calls and synchronous tools. By default,
-            transient errors are retried forever, unless the agent has ``ModelFallback`` or
-            ``RetryOnModelErrors``, which then handle the first failed request.
+            transient errors are retried forever. If the agent has ``ModelFallback`` or
+            ``RetryOnModelErrors``, model requests default to a single attempt instead, so that
+            those capabilities can handle the error.
         event_stream_handler: An optional callback that receives tokens as they arrive.
         models: Additional models that a run can select, by name. Empty by default.
         name: The name that identifies the agent in journals. Defaults to the agent's name. Don't

@@ -200,10 +200,11 @@ def check_not_clustered(disk: Disk) -> None:
 
 
 def check_promoted(disk: Disk, number: int | None) -> None:
-    """Prevents a cluster node from starting on a single node's data that hasn't been promoted.
+    """Checks that a cluster node can use the data directory.
 
-    ``perdure cluster promote`` must convert such a directory first. ``number`` is the node's
-    1-based position in ``cluster.members``, and only affects the advice in the error message.
+    A directory created by a single-node server must first be converted with ``perdure cluster
+    promote``. ``number`` is the node's 1-based position in ``cluster.members``, and only affects
+    the advice in the error message.
 
     Raises:
         DataDirectoryForeign: The directory belongs to a single node that hasn't been promoted.

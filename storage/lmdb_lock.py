@@ -19,10 +19,11 @@ _MEMORY = "/dev/shm"
 
 @contextmanager
 def lock_file_in_memory(folder: Path) -> Generator[None]:
-    """Redirects the lock file to memory for an environment opened inside the ``with`` block.
+    """Keeps LMDB's lock file in memory instead of on disk.
 
-    LMDB's mapping keeps the memory alive afterwards. On systems without support for this, LMDB
-    creates a regular file.
+    Open the LMDB environment inside the ``with`` block. The in-memory file outlives the block,
+    because LMDB keeps it mapped. If the system doesn't support in-memory files, LMDB creates a
+    regular lock file.
     """
     path = folder / _NAME
     descriptor = _link_memory(path)

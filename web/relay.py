@@ -1,8 +1,8 @@
 """A TCP relay that lets a worker reach another node through this one.
 
-A leader's requests must reach the worker before another node could take over, so the relay has only
-a short time to forward them. Data that arrived while this process was paused may be stale, and
-causes both connections to be closed.
+A worker must not receive requests from a leader that has since been replaced, so the relay enforces
+a short delivery deadline. If data from the other node arrives while this process is paused, the
+relay treats it as stale and closes the connections to both the worker and that node.
 """
 
 import asyncio

@@ -24,7 +24,11 @@ from perdure.storage.wal_format import decode_record
 
 
 class WitnessSearch:
-    """Asks surviving disks about their segments, for a node that has claimed ``epoch``."""
+    """Searches the surviving disks for log segments that the restored metadata lacks.
+
+    ``epoch`` is the epoch that this node has claimed. It is used to seal replicas before reading
+    them.
+    """
 
     def __init__(self, server: LogServer, transport: Transport | None, epoch: int) -> None:
         self._server = server

@@ -109,9 +109,10 @@ def complete(
 
 
 def known_tail(opened: SegmentMeta, sightings: Sequence[WitnessedSegment]) -> int | None:
-    """Returns the offset at which ``opened`` ends, if the witnesses' reports determine it.
+    """Returns the end offset of a segment that the metadata still lists as open.
 
-    Otherwise, this returns None and the segment must go through recovery.
+    The offset is inferred from ``sightings``, the segments found on the surviving disks. Returns
+    None if it can't be inferred, in which case the segment must go through recovery.
     """
     for sighting in sightings:
         if _ref_identity(sighting.ref) == _identity(opened):

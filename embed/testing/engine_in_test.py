@@ -188,10 +188,10 @@ class EngineInTest:
             heapq.heapify(self._pauses)
 
     async def wait_for_other_events(self) -> None:
-        """Blocks while the clock is advancing only to fire pool timers.
+        """Waits until the engine has something to do other than fire pool timers.
 
         A step that always fails calls this before each retry. In a rate-limited pool, every retry
-        may set a new pool timer. Without this wait, the timers would never run out, and the
+        may set a new pool timer. Without this wait, there would always be another timer, and the
         ``settle`` method would keep advancing the clock.
         """
         await self._has_other_events.wait()

@@ -101,7 +101,7 @@ def mark_ready(state: SplitState, node: str) -> SplitState | None:
 
 
 def report(state: SplitState, progress: str) -> SplitState:
-    """Records a node's progress and increments the heartbeat counter."""
+    """Returns a copy of ``state`` with the given progress and an incremented heartbeat."""
     return replace(state, progress=progress, beat=state.beat + 1)
 
 

@@ -156,7 +156,11 @@ def _find_reader(kind: Any) -> Reader | None:
 
 
 def _make_record_reader(kind: Any, names: tuple[str, ...]) -> Reader:
-    """Returns a reader for the fields of a dataclass, struct or model, excluding properties."""
+    """Returns a function that extracts a record's class name and field values.
+
+    ``kind`` is a dataclass, struct or model class. The fields in ``names`` are read directly from
+    the instance's slots or ``__dict__``, so properties are never evaluated.
+    """
     slots = {
         name: slot
         for base in reversed(kind.__mro__)

@@ -60,8 +60,9 @@ class ConnectedPrograms:
         socket: Returns the path of the node's Unix socket, or an empty string if there is none.
             The OS user that runs the node can connect to it without an API key.
         audit: Returns the audit log, or None.
-        cluster: A pair of the relay to other nodes (None on a single node) and the authenticator
-            for workers that connect through another node.
+        cluster: A ``(relay, authenticator)`` tuple. The relay connects workers to other nodes, and
+            is None on a single node. The authenticator verifies workers that connect through
+            another node.
     """
 
     def __init__(

@@ -140,9 +140,9 @@ class _Descendants:
             yield
 
     async def drop_free(self) -> AsyncIterator[None]:
-        """Removes the invocations that can eventually continue from ``_blockers``.
+        """Prunes ``_blockers`` until only invocations blocked by a deadlock remain.
 
-        Those that remain are blocked by a deadlock. Yields regularly so that other tasks can run.
+        Yields regularly so that other tasks can run.
         """
         free = [id for id in self._parents if id not in self._blockers]
         for count, id in enumerate(free, 1):

@@ -100,10 +100,11 @@ async def send(client: Any, request: Request) -> Any:
 
 
 class Transit:
-    """Decides whether to retry a request about an invocation that the server doesn't know yet.
+    """Decides whether to retry a request for an invocation that may not exist yet.
 
-    The server responds with 404 while the send that creates the invocation is still in the outbox.
-    Each instance limits the retries of one request.
+    An invocation isn't created until the server reads its row from the outbox. Until then, requests
+    for it fail with a 404. Create one instance per request, because it tracks the remaining
+    retries.
     """
 
     def __init__(self, backend: "Backend", request: Request) -> None:

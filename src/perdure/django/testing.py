@@ -40,11 +40,12 @@ def real_processes() -> Iterator[None]:
 
 
 def holds_calls(options: Mapping[str, Any]) -> bool:
-    """Returns whether a backend with these options should collect calls instead of sending them.
+    """Returns whether a backend should collect calls instead of sending them.
 
-    Calls are collected during tests, unless ``send_in_tests`` is set. Under plain pytest, setting
-    ``url`` also causes them to be sent. That isn't enough under Django's test runner or
-    pytest-django, which switch to test databases that a server's workers don't use.
+    Calls are collected during tests, unless the ``send_in_tests`` option is true. Under plain
+    pytest, that option defaults to true if ``url`` is set. Under Django's test runner or
+    pytest-django, it must be enabled explicitly, because the server's workers don't use the test
+    databases.
     """
     if options.get("send_in_tests"):
         return False
