@@ -51,6 +51,18 @@ def read_items(
     return separator.join(parts), position
 
 
+def trim_position(store: PartitionStore, stream: Stream, size: int) -> int:
+    """Returns the position up to which a stream must be trimmed to free ``size`` bytes.
+
+    This is always the end of an item, because trimming only deletes whole items.
+    """
+    for start, item in _scan(store, stream, stream.first, stream.tail, size):
+        size -= item.size
+        if size <= 0:
+            return start + item.count
+    return stream.tail
+
+
 def _near_end(
     store: PartitionStore, stream: Stream, position: int
 ) -> list[tuple[int, StreamItem]] | None:

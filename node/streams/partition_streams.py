@@ -44,7 +44,7 @@ from perdure.node.partition.leader import Leader
 from perdure.node.partition.processor import Processor
 from perdure.node.streams.attempt_writers import AttemptWriters
 from perdure.node.streams.expiry import StreamLifetimes
-from perdure.node.streams.item_reader import read_items
+from perdure.node.streams.item_reader import trim_position
 from perdure.node.streams.publisher import Publisher
 from perdure.node.streams.requests import (
     WAITING,
@@ -416,7 +416,7 @@ class PartitionStreams:
         """Enforces a stream's size limit before ``payload`` is appended.
 
         If the payload doesn't fit, this either raises ``BodyTooLarge`` or, where allowed, drops the
-        oldest content to free about an eighth of the limit.
+        oldest content. It frees at least an eighth of the limit, so that trims are infrequent.
         """
         limit = self._limits.bytes_max
         if stream.size + len(payload) <= limit:
@@ -424,7 +424,8 @@ class PartitionStreams:
         if not self._limits.drops_oldest or stream.spec.accepted_lsn or len(payload) > limit // 2:
             self.check_size(stream.size, payload)
             return
-        kept = read_items(self._store, stream, stream.first, stream.tail, limit // 8)[1]
+        excess = stream.size + len(payload) - limit
+        kept = trim_position(self._store, stream, max(excess, limit // 8))
         self._leader.propose(
             TrimStream(stream.spec.name, stream.spec.number, kept), 0, lambda _: None
         )
