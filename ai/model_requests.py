@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Awaitable, Callable
+from datetime import UTC
 from email.utils import parsedate_to_datetime
 from typing import Any
 
@@ -62,7 +63,8 @@ def retry_after(error: Exception, now_ms: int) -> float | None:
     seconds = _number(text)
     if seconds is None and text:
         try:
-            seconds = parsedate_to_datetime(text).timestamp() - now_ms / 1000
+            moment = parsedate_to_datetime(text)
+            seconds = moment.replace(tzinfo=moment.tzinfo or UTC).timestamp() - now_ms / 1000
         except (TypeError, ValueError):
             return None  # neither a number nor a date
     return None if seconds is None else _limited(seconds)

@@ -166,11 +166,12 @@ def retry_after_ms(value: bytes, now_ms: int) -> int | None:
         return None
     if text.isascii() and text.isdigit():
         return min(int(text[:_RETRY_AFTER_DIGITS_MAX]) * 1000, RETRY_DELAY_MS_MAX)
+    from calendar import timegm
     from email.utils import parsedate_to_datetime  # Rarely needed, and loads ten modules.
 
     try:
         moment = parsedate_to_datetime(text)
-        delay = int(moment.timestamp() * 1000) - now_ms
+        delay = timegm(moment.utctimetuple()) * 1000 - now_ms  # a date without a zone is in UTC
     except (ValueError, OverflowError):
         return None
     return delay if delay > 0 else None

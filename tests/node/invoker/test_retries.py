@@ -1,5 +1,7 @@
 """Retries after failed attempts: the two counters, the delays, and the end of retries."""
 
+import time
+
 import pytest
 from msgspec.structs import replace
 
@@ -7,7 +9,13 @@ from perdure.engine.commands.effects import AttemptFailed, Fail, PauseAttempt
 from perdure.engine.tables.invocations import Failure
 from perdure.engine.tables.journal import AttemptFailure
 from perdure.node.invoker.attempt_protocol import Behavior, Failed
-from perdure.node.invoker.retries import RETRY_DELAY_MS_MAX, GiveUp, Retry, RetryState
+from perdure.node.invoker.retries import (
+    RETRY_DELAY_MS_MAX,
+    GiveUp,
+    Retry,
+    RetryState,
+    retry_after_ms,
+)
 from perdure.node.registry.model import InvocationRetryPolicy, OnMaxAttempts
 
 POLICY = InvocationRetryPolicy(
@@ -163,3 +171,14 @@ def test_same_failure_is_recorded_once_until_a_command() -> None:
     assert recorded(FAILURE) == [AttemptFailed(FAILURE)]
     state.on_progress(True)
     assert recorded(FAILURE) == [AttemptFailed(FAILURE)]
+
+
+@pytest.mark.parametrize("date", [b"Thu, 01 Jan 1970 00:01:00 GMT", b"Thu Jan  1 00:01:00 1970"])
+def test_retry_after_date_is_in_utc(date):
+    try:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("TZ", "XXX5")
+            time.tzset()
+            assert retry_after_ms(date, 0) == 60_000
+    finally:
+        time.tzset()
