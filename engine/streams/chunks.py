@@ -35,7 +35,7 @@ def next_break(
 ) -> StreamRewrite:
     """Creates a break to tell readers that the content has changed from ``position`` on.
 
-    Its number is higher than those of the existing ``breaks``. Offsets refer to breaks by number,
+    Its number is higher than any in the existing ``breaks``. Offsets refer to breaks by number,
     so a number must never be reused, even by a later stream with the same name. Numbers are
     therefore based on the time, which keeps them unique across partitions and after data loss. The
     LSN distinguishes records within the same millisecond.

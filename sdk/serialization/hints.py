@@ -124,7 +124,7 @@ def has_bytes(hint: Any) -> bool:
 def types_of_fields(hint: Any) -> dict[str, Any]:
     """Returns ``{field name: type}`` for a class.
 
-    Type variables are filled in where possible, including those of generic base classes.
+    Type variables are filled in where possible, including in generic base classes.
     """
     kind = get_origin(hint) or hint
     found = {**_named_types(kind)}

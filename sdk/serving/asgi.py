@@ -1,4 +1,4 @@
-"""Serves an ``App`` through ASGI, for use with uvicorn, FastAPI, Django and the like.
+"""Serves an ``App`` through ASGI, for example with uvicorn, FastAPI or Django.
 
 Over HTTP/2, a running invocation can exchange messages with the perdure server. Over HTTP/1.1, the
 invocation suspends whenever it needs a reply, and resumes in a new request.

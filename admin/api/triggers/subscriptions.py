@@ -205,7 +205,7 @@ def rule_problem(context: Context, row: Subscription) -> str:
 def _source_partitions(
     context: Context, partition: int, id: str, row: Subscription
 ) -> list[SourcePartitionDetail]:
-    """Returns a subscription's progress in its source partitions, such as those of a Kafka topic.
+    """Returns a subscription's progress in each source partition, such as a Kafka partition.
 
     The result is limited to those read by ``partition``, which is a perdure partition on this node.
     """
