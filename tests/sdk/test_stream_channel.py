@@ -47,7 +47,7 @@ def test_flush_requests_its_confirmation_again_from_the_next_attempt():
         writer = StreamWriter(Writer("w"), lambda: "", lambda: channels[0])
         await writer.send(1)
         flushing = asyncio.create_task(writer.flush())
-        await asyncio.sleep(0)
+        await frames.get()
         while not frames.empty():
             frames.get_nowait()
         channels.pop(0).end()

@@ -177,7 +177,7 @@ def test_same_failure_is_recorded_once_until_a_command() -> None:
 def test_retry_after_date_is_in_utc(date):
     try:
         with pytest.MonkeyPatch.context() as patch:
-            patch.setenv("TZ", "XXX5")
+            patch.setenv("TZ", "EST5")
             time.tzset()
             assert retry_after_ms(date, 0) == 60_000
     finally:
