@@ -153,5 +153,5 @@ class Confirmations:
 
     @property
     def is_refuted(self) -> bool:
-        """True if so many replicas have failed to confirm that the rest aren't a write quorum."""
+        """True if the replicas that haven't failed can no longer form a write quorum."""
         return not self._rule.is_write_quorum(self._possible)

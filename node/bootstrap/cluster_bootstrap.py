@@ -567,8 +567,8 @@ class ClusterBootstrap:
 async def _hold_upgrade(registers: Registers) -> None:
     """Puts the cluster's upgrade on hold, as requested by the ``hold-upgrade`` setting.
 
-    The hold keeps the apply version (the version of the state machine) at that of the oldest
-    release in use. Nothing happens unless this release supports a newer version.
+    During the hold, the state machine keeps using the oldest running release's apply version.
+    Nothing happens unless this release supports a newer version.
 
     Call this before joining, while the metadata still lists this node's previous release.
     """

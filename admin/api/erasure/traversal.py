@@ -95,7 +95,7 @@ class Traversal:
     async def search_other_tables(self, *, dry_run: bool) -> None:
         """Erases or reports the matching data outside invocations, such as in pools and schedules.
 
-        This runs every search listed in ``inventory.py``, except that of the ``invocations`` table.
+        This runs the searches listed in ``inventory.py``, but skips the ``invocations`` table.
         Call it after the invocations have been erased.
         """
         self.found.warnings |= self._link_warnings
