@@ -54,6 +54,8 @@ class _Operator:
 
     async def run(self) -> None:
         n1, n2, n3, n4, n5 = self._servers.all_nodes
+        # In a new cluster, the first node briefly has the only replica of the tables.
+        await _command(n2, "cluster", "wait", "--timeout", "1m")
         await self._replace_damaged(n1, via=n2)
         # The metadata only survives this if n1 can vote again.
         await self._replace_lost(n3, via=n1)
