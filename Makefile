@@ -60,7 +60,7 @@ check: install  ## Run the linter, the type checker, and the layout, style and d
 quick: install  ## Run the unit tests without the slow ones (ROOM=engine for one package).
 	$(PYTEST) -m 'not slow and not long' $(addprefix tests/,$(or $(ROOM),$(filter-out ai,$(ROOMS)) golden))
 
-# tests/suites.py divides the tests among check, test, test-all and test-ui.
+# tests/support/suites.py divides the tests among check, test, test-all and test-ui.
 test: PROCESSES := 3
 test: install  ## Run the fast tests and the smoke tests: kill -9, a cluster, the README. Three minutes on two cores.
 	$(PYTEST) --suite test
@@ -74,7 +74,7 @@ test-slow: install  ## Run only the tests marked `long`, a subset of test-all.
 	$(PYTEST) -m long
 
 test-pythons: install  ## Run the SDK, embedding and Django tests on the oldest and newest Python (PYTHONS="3.12 3.13" for others, TESTS=).
-	$(BIN)/python -m tests.pythons $(if $(PYTHONS),--versions $(PYTHONS)) $(PYTEST_OPTIONS) $(TESTS)
+	$(BIN)/python -m tools.pythons $(if $(PYTHONS),--versions $(PYTHONS)) $(PYTEST_OPTIONS) $(TESTS)
 
 sdks: install  ## Test the Go, Java, Kotlin and Rust SDKs, if their tools are installed (LANG=go for one, QUICK=1 for streaming only).
 	LANG=C.UTF-8 $(BIN)/python -m tests.conformance.sdk_builds \
@@ -85,11 +85,11 @@ compat: install  ## Run the conformance suite against perdure and Restate's serv
 
 release: install  ## Build the wheel and the source archive in dist/, and test both in clean environments.
 	$(BIN)/python -m pip install --quiet --group release
-	$(BIN)/python -m tests.release
+	$(BIN)/python -m tools.release
 
 site: install  ## Build the documentation as a searchable website in build/site/html.
 	$(BIN)/python -m pip install --quiet --group site
-	$(BIN)/python -m tests.website
+	$(BIN)/python -m tools.website
 
 proto: install  ## Regenerate the protobuf bindings.
 	$(BIN)/python -m pip install --quiet --group proto
@@ -97,7 +97,7 @@ proto: install  ## Regenerate the protobuf bindings.
 		$(patsubst proto/%,perdure/proto/%,$(wildcard proto/*.proto proto/*/*.proto))
 
 ui-vendor: install  ## Update the vendored libraries of the web UI.
-	$(BIN)/python -m tests.ui.vendoring
+	$(BIN)/python -m tools.ui_vendoring
 
 test-ui: install  ## Test the web UI in Chromium, if it is installed, and save screenshots in build/ui.
 	$(BIN)/python -m pip install --quiet --group ui
@@ -146,7 +146,7 @@ sim: install  ## Run the power-loss simulations with SEEDS seeds (SEED=n for a s
 	SIM_SEEDS=$(SEEDS) $(BIN)/python -m pytest tests/sim -s
 
 sim-cluster: install  ## Simulate SEEDS whole clusters in JOBS processes, starting at seed FROM.
-	PYTHONHASHSEED=0 $(BIN)/python -m tests.sim.cluster_run --seeds $(SEEDS) \
+	PYTHONHASHSEED=0 $(BIN)/python -m tests.simulator.cluster.cluster_run --seeds $(SEEDS) \
 		--from $(or $(FROM),0) $(if $(JOBS),--jobs $(JOBS))
 
 histories: install  ## Run and replay SEEDS random programs on the SDK's event loop, starting at seed FROM.

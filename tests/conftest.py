@@ -11,8 +11,8 @@ from collections.abc import Generator
 
 import pytest
 from hypothesis import settings
-from tests import isolation
-from tests.suites import Suite, SuiteSelection
+from tests.support import isolation
+from tests.support.suites import Suite, SuiteSelection
 
 from perdure.core import structured_logging
 from perdure.core.limits import GC_THRESHOLDS

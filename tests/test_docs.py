@@ -6,7 +6,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from tests.website import llms_text
+from tools.website import llms_text
 
 ROOT = Path(__file__).resolve().parent.parent
 DOCS = ROOT / "docs"

@@ -4,8 +4,8 @@ import ast
 import re
 
 import pytest
-from tests.rooms import ROOT, SOURCES
-from tests.syntax import nodes
+from tests.support.syntax import nodes
+from tools.repository import ROOT, SOURCES
 
 from perdure.core.errors import PerdureError, catalogue
 

@@ -3,7 +3,7 @@
 import re
 from functools import cache
 
-from tests.rooms import ROOT, SOURCES
+from tools.repository import ROOT, SOURCES
 
 FOLDERS = (*SOURCES, "tests", "bench", "examples", "deploy", "docs")
 LIST = "cluster/DESIGN.md"

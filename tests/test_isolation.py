@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.rooms import ROOT
+from tools.repository import ROOT
 
 _TESTS = """
 import os, signal, subprocess, sys

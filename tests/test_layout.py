@@ -9,8 +9,8 @@ from importlib.metadata import distribution
 from pathlib import Path
 
 import pytest
-from tests.rooms import ROOMS, ROOT
-from tests.syntax import nodes
+from tests.support.syntax import nodes
+from tools.repository import PACKAGES, ROOT
 
 import perdure
 
@@ -29,8 +29,8 @@ BELOW = {
     "ai": {"core", "sdk"},
     "admin": {"core", "proto", "storage", "engine", "cluster", "web", "node"},
     "server": {"core", "proto", "storage", "engine", "cluster", "web", "node", "admin"},
-    "embed": set(ROOMS) - {"ai", "cli"},
-    "cli": set(ROOMS) - {"ai"},
+    "embed": set(PACKAGES) - {"ai", "cli"},
+    "cli": set(PACKAGES) - {"ai"},
 }
 
 # The folders and loose modules of a room, top to bottom: each may import those below it.
@@ -144,13 +144,13 @@ def _imports(path: Path) -> frozenset[str]:
             assert item.level == 0, f"{path}:{item.lineno}: relative import"
             assert item.module is not None
             found.add(item.module)
-            if item.module in ("perdure", *(f"perdure.{room}" for room in ROOMS)):
+            if item.module in ("perdure", *(f"perdure.{room}" for room in PACKAGES)):
                 found.update(f"{item.module}.{alias.name}" for alias in item.names)
     return frozenset(found)
 
 
 def test_door_links_every_room() -> None:
-    for room in ROOMS:
+    for room in PACKAGES:
         link = DOOR / room
         assert link.is_symlink() or (link / "__init__.py").is_file(), f"make links: {room}"
         assert link.resolve() == ROOT / room, f"src/perdure/{room} must link to {room}/"
@@ -169,29 +169,29 @@ def test_door_holds_nothing_else() -> None:
         "py.typed",
         "__pycache__",
     }
-    assert {item.name for item in DOOR.iterdir()} - own == set(ROOMS)
+    assert {item.name for item in DOOR.iterdir()} - own == set(PACKAGES)
 
 
 def test_every_folder_with_modules_is_a_package() -> None:
-    for room in ROOMS:
+    for room in PACKAGES:
         for path in _modules(room):
             assert (path.parent / "__init__.py").is_file(), f"{path.parent} has no __init__.py"
 
 
 def test_every_room_has_its_imports_listed() -> None:
-    assert set(BELOW) == set(ROOMS)
+    assert set(BELOW) == set(PACKAGES)
 
 
 def test_rooms_are_imported_by_their_full_name() -> None:
     """A bare ``import core`` would be a second copy of the module."""
-    for top in (*ROOMS, "tests", "bench", "examples"):
+    for top in (*PACKAGES, "tests", "bench", "examples"):
         for path in _modules(top):
-            bare = {name.split(".")[0] for name in _imports(path)} & set(ROOMS)
+            bare = {name.split(".")[0] for name in _imports(path)} & set(PACKAGES)
             bare -= {each.stem for each in path.parent.glob("*.py")}  # as `web.py` of an example
             assert not bare, f"{path}: import perdure.{min(bare)}"
 
 
-@pytest.mark.parametrize("room", ROOMS)
+@pytest.mark.parametrize("room", PACKAGES)
 def test_dependencies_run_downhill(room: str) -> None:
     allowed = BELOW[room] | {room}
     for path in _modules(room):
@@ -264,7 +264,7 @@ def test_former_names_pass_on_the_present_ones(former: str) -> None:
 
 @pytest.mark.parametrize("library", FENCES)
 def test_libraries_stay_behind_their_fence(library: str) -> None:
-    for room in ROOMS:
+    for room in PACKAGES:
         for path in _modules(room):
             name = path.relative_to(ROOT).as_posix()
             if any(imported.split(".")[0] == library for imported in _imports(path)):

@@ -5,8 +5,8 @@ import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from tests.rooms import ROOMS, ROOT
-from tests.syntax import nodes
+from tests.support.syntax import nodes
+from tools.repository import PACKAGES, ROOT
 
 PAGE = ROOT / "docs" / "logs.md"
 
@@ -32,7 +32,7 @@ class Event(NamedTuple):
 
 def logged_events() -> Iterator[tuple[str, Event]]:
     """Yields the events of all calls ``log.<level>("event", …)``, with file and line."""
-    for room in ROOMS:
+    for room in PACKAGES:
         for path in sorted((ROOT / room).rglob("*.py")):
             place = path.relative_to(ROOT).as_posix()
             if place == "sdk/own_log.py":  # its logger is the standard library's
@@ -89,7 +89,7 @@ def test_events_are_sorted() -> None:
 
 def test_loggers_are_named_log() -> None:
     """The other tests find events by this name."""
-    for room in ROOMS:
+    for room in PACKAGES:
         for path in sorted((ROOT / room).rglob("*.py")):
             for item in nodes(path):
                 if isinstance(item, ast.Assign) and isinstance(item.value, ast.Call):

@@ -7,7 +7,7 @@ import zipfile
 from pathlib import Path
 
 import pytest
-from tests.rooms import ROOMS, ROOT
+from tools.repository import PACKAGES, ROOT
 
 _BUILD = """
 import sys
@@ -52,7 +52,7 @@ def copy_checkout(target: Path) -> None:
 def _expected(checkout: Path) -> set[str]:
     names = {
         f"perdure/{path.relative_to(checkout).as_posix()}"
-        for room in ROOMS
+        for room in PACKAGES
         for pattern in ("*.py", "*.pyi", "*.proto")
         for path in (checkout / room).rglob(pattern)
     }

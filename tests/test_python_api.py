@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 import pytest
-from tests.api_reference import described, entries, exported, is_shared, text
+from tools.api_reference import described, entries, exported, is_shared, text
 
 import perdure
 
@@ -13,7 +13,7 @@ ADAPTERS = ("pydantic_ai", "openai_agents", "openai_mcp", "langgraph", "google_a
 
 
 def test_page_is_up_to_date() -> None:
-    assert PAGE.read_text() == text(), "python -m tests.api_reference > docs/python/api.md"
+    assert PAGE.read_text() == text(), "python -m tools.api_reference > docs/python/api.md"
 
 
 def test_every_top_level_name_has_an_entry() -> None:

@@ -4,9 +4,9 @@ import re
 from itertools import combinations
 
 import pytest
-from tests.rooms import ROOT
-from tests.sim import seeds
-from tests.suites import Suite, may_contain, suite_of
+from tests.simulator import seeds
+from tests.support.suites import Suite, may_contain, suite_of
+from tools.repository import ROOT
 
 _MARKERS = [each for size in range(4) for each in combinations(("slow", "long", "smoke"), size)]
 

@@ -8,8 +8,8 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 import pytest
-from tests.rooms import ROOT, SOURCES
-from tests.syntax import nodes
+from tests.support.syntax import nodes
+from tools.repository import ROOT, SOURCES
 
 FUNCTION_LINES_MAX = 60
 

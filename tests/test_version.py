@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-from tests.rooms import ROOT
+from tools.repository import ROOT
 
 import perdure
 from perdure.engine.commands.apply_version import VERSIONS

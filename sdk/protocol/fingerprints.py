@@ -6,7 +6,7 @@ a large value is read. Values are read with the methods of built-in types, so no
 
 Each step's fingerprint is stored in the journal, so the algorithm must stay stable. After a change,
 in-flight invocations would warn about changed arguments, and mixed-up results would go undetected
-(see ``arguments.py``). ``tests/sdk/test_fingerprints.py`` pins the expected values.
+(see ``arguments.py``). ``tests/sdk/protocol/test_fingerprints.py`` pins the expected values.
 """
 
 from collections import deque

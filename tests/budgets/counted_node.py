@@ -14,10 +14,10 @@ from typing import NamedTuple
 
 from tests.budgets import probe
 from tests.budgets.workloads import WORKLOADS
-from tests.polling import next_pause
 from tests.process.calls import request
 from tests.process.processes import ProcessFailed, ServerProcess, clean_environment, watch
-from tests.rooms import ROOT
+from tests.support.polling import next_pause
+from tools.repository import ROOT
 
 _TIMEOUT_SECONDS = 120
 _POLL_SECONDS = 0.001

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
-from tests.rooms import ROOT
+from tools.repository import ROOT
 
 _REQUIREMENTS = ("perdure[django]", "pydantic")
 

@@ -28,7 +28,7 @@ from tests.process.calls import NoResponse, Response, post_json, request
 from tests.process.driver import CrashRun, RunOptions
 from tests.process.processes import ServerProcess
 from tests.process.programs import CELL
-from tests.rooms import ROOT
+from tools.repository import ROOT
 
 SERVICE = "programs"
 _NODES = "nodes"  # a name for the addresses of all nodes

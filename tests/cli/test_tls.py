@@ -14,7 +14,7 @@ from tests.cli.fake_admin_server import serving
 from tests.cli.terminal import Terminal
 from tests.cli.test_certificate import connect
 from tests.cli.test_node import node_words, running
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 from perdure.cli import exit_codes
 from perdure.cli.admin_client import AdminClient

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 from urllib.parse import quote, urlsplit
 
-from tests.polling import next_pause
+from tests.support.polling import next_pause
 
 T = TypeVar("T")
 

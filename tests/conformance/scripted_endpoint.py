@@ -25,7 +25,7 @@ from h2.events import (
 )
 from h2.exceptions import ProtocolError
 from tests.conformance.http_client import wait_until
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 M = TypeVar("M", bound=Message)
 _SCRIPT_TIMEOUT_S = 20.0

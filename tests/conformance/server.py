@@ -13,7 +13,7 @@ from pathlib import Path
 
 from tests.conformance.http_client import Admin, Ingress, wait_until
 from tests.conformance.processes import ChildProcess
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 from perdure.core.ids import format_invocation_id, make_invocation_id
 

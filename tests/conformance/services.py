@@ -19,7 +19,7 @@ from tests.conformance.ledger import Ledger
 from tests.conformance.processes import ChildProcess, is_listening
 from tests.conformance.sdk_builds import TOOLCHAINS, build_services, run_command
 from tests.conformance.server import Server
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 ROOT = Path(__file__).resolve().parents[2]
 _TYPESCRIPT = Path(__file__).parent / "typescript"

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from tests.conformance.compare import Outcome, Outcomes, compare, read_report
-from tests.syntax import nodes
+from tests.support.syntax import nodes
 
 PASSED, FAILED = Outcome(True, None), Outcome(False, None)
 MARKED_PASSED, MARKED_FAILED = Outcome(True, "a reason"), Outcome(False, "a reason")

@@ -9,7 +9,7 @@ from tests.conformance.http_client import CallOptions, wait_until
 from tests.conformance.processes import ChildProcess, is_listening
 from tests.conformance.server import Server
 from tests.conformance.services import ROOT, install_packages, nodejs_binary
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 TYPESCRIPT = ROOT / "examples" / "typescript"
 LANGUAGES = pytest.mark.parametrize("language", ["python", "typescript"])

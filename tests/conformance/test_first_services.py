@@ -15,7 +15,7 @@ from tests.conformance.http_client import CallOptions, wait_until
 from tests.conformance.processes import ChildProcess, is_listening
 from tests.conformance.server import Server
 from tests.conformance.services import LANGUAGES, ROOT, prepare
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 PAGE = ROOT / "docs/languages.md"
 START_TIMEOUT_S = 300.0

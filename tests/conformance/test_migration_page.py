@@ -11,7 +11,7 @@ import pytest
 from tests.conformance.http_client import CallOptions, wait_until
 from tests.conformance.processes import ChildProcess, is_listening
 from tests.conformance.server import Server
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 PAGE = (ROOT / "docs" / "python" / "restate-sdk.md").read_text()

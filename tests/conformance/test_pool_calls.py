@@ -8,7 +8,7 @@ from tests.conformance.http_client import wait_until
 from tests.conformance.processes import ChildProcess, is_listening
 from tests.conformance.server import Server
 from tests.conformance.services import LANGUAGES, ROOT, nodejs_binary, prepare
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 PROGRAM = """
 import * as restate from "@restatedev/restate-sdk";

@@ -8,7 +8,7 @@ from tests.containers.lab import run, say, wait_for
 from tests.containers.nodes import wait_updated
 from tests.containers.pods import STORE_KEYS, STORE_SETTINGS
 from tests.containers.programs import IMAGE
-from tests.rooms import ROOT
+from tools.repository import ROOT
 
 _CHART = (*("perdure", ROOT / "deploy" / "chart"), "--namespace", "perdure")
 _VOTERS_SECONDS = 400  # a cluster waits two minutes before it adds voters

@@ -9,7 +9,7 @@ from tests.containers import nodes
 from tests.containers.kubernetes import get, kubectl
 from tests.containers.lab import run, say
 from tests.containers.nodes import Manifests, wait_updated
-from tests.rooms import ROOT
+from tools.repository import ROOT
 
 _CERTIFICATE = ROOT / "deploy" / "kubernetes" / "components" / "tls" / "certificate.yaml"
 _SCHEMAS = {

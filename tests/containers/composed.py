@@ -11,7 +11,7 @@ from tests.conformance.http_client import Admin, CallOptions, Ingress
 from tests.containers.calls import Address, Calls
 from tests.containers.engine import Engine
 from tests.containers.lab import output, preparing, run, say, wait_for
-from tests.rooms import ROOT
+from tools.repository import ROOT
 
 _FILE = ROOT / "deploy" / "compose.yaml"
 _PROJECT = "perdure-composed"

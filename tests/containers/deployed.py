@@ -22,7 +22,7 @@ from tests.containers.lab import LOGS, output, run, say, wait_for
 from tests.containers.nodes import Manifests, perdure, status, wait_updated
 from tests.containers.policies import run_policies
 from tests.containers.programs import build_images, run_programs
-from tests.rooms import ROOT
+from tools.repository import ROOT
 
 from perdure import __version__
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from tests.containers.lab import FOLDER, GROUP, LOGS, Missing, run, say, start, wait_for
 from tests.containers.packages import PROGRAMS, install_conda
-from tests.rooms import ROOT
+from tools.repository import ROOT
 
 PREVIOUS = "bfe97c29"
 """The last commit of release 0.3.0, from which clusters are upgraded node by node."""

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
-from tests.rooms import ROOT
+from tools.repository import ROOT
 
 FOLDER = Path(tempfile.gettempdir()) / "perdure-lab"
 """All data of the lab: programs, images, volumes and logs."""

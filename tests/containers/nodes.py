@@ -13,7 +13,7 @@ from tests.containers.composed import is_well
 from tests.containers.kubernetes import get, kubectl
 from tests.containers.lab import output, run, wait_for
 from tests.containers.pods import STORE_KEYS, STORE_SETTINGS
-from tests.rooms import ROOT
+from tools.repository import ROOT
 
 NODES = ("perdure-0", "perdure-1", "perdure-2")
 _SECONDS = 300

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.planted_text import files_with
+from tests.support.planted_text import files_with
 
 from perdure import (
     AesGcmCodec,

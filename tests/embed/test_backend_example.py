@@ -11,7 +11,7 @@ from textwrap import indent
 import pytest
 from tests.conformance.http_client import HttpClient, wait_until
 from tests.conformance.processes import ChildProcess
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 EXAMPLE = ROOT / "examples/python/backend"

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 from perdure import Embedded, Pool, Retry, RetryLater, Service, StepFailed, TerminalError, step
 from perdure.cli.main import cli

@@ -17,7 +17,7 @@ from pathlib import Path
 from types import ModuleType
 
 import pytest
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 from perdure import App, Service
 from perdure.embed import dev_process

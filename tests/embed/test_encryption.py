@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.planted_text import read_unpacked
+from tests.support.planted_text import read_unpacked
 
 from perdure import (
     AesGcmCodec,

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.planted_text import files_with
+from tests.support.planted_text import files_with
 
 from perdure import Embedded, Object, handler, state, step, stream
 from perdure.testing import Durable

@@ -14,7 +14,7 @@ from functools import partial
 import pytest
 from tests.embed import parity_program
 from tests.embed.parity_program import ORDER, SERVICES, TOO_LARGE, Async, Log, Sync
-from tests.polling import next_pause
+from tests.support.polling import next_pause
 
 from perdure import Embedded, SyncClient, TerminalError
 from perdure.testing import Durable, Stuck

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 from click.testing import CliRunner
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 from perdure import Embedded, Service, TerminalError, Workflow, handler, signal
 from perdure.cli.main import cli

@@ -16,8 +16,8 @@ import fastapi
 import httpx
 import pytest
 from fastapi.responses import StreamingResponse
-from tests.rooms import ROOT
 from tests.sdk.connected_processes import server
+from tools.repository import ROOT
 
 import perdure
 from perdure import (

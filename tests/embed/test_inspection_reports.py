@@ -18,7 +18,7 @@ from typing import Any
 import pydantic
 import pytest
 from tests.embed.test_runs import admin
-from tests.sdk import test_mix_ups
+from tests.sdk.api import test_mix_ups
 
 from perdure import (
     AesGcmCodec,

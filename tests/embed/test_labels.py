@@ -10,8 +10,8 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from tests.embed.test_started import Inverting
+from tests.sdk.api.test_handlers import make
 from tests.sdk.simulated_server import SimulatedServer
-from tests.sdk.test_handlers import make
 
 from perdure import (
     App,

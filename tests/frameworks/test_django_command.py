@@ -7,7 +7,7 @@ from unittest.mock import patch
 import pytest
 from django.conf import settings
 from django.test import override_settings
-from tests.rooms import ROOT
+from tools.repository import ROOT
 
 from perdure.cli.debugging.saved_test import _django_parts
 from perdure.django.management.commands.perdure import Command

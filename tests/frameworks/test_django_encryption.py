@@ -9,7 +9,7 @@ from django.conf import settings
 from django.test import override_settings
 from tests.frameworks import django_app as tasks
 from tests.frameworks.task_results import finish
-from tests.planted_text import read_unpacked
+from tests.support.planted_text import read_unpacked
 
 from perdure import AesGcmCodec, App, Embedded
 from perdure.django.backend import _make_entry

@@ -14,9 +14,9 @@ from pathlib import Path
 
 import httpx
 import pytest
-from tests.polling import next_pause
-from tests.ports import free_port
 from tests.postgres.database import Database
+from tests.support.polling import next_pause
+from tests.support.ports import free_port
 
 pytestmark = pytest.mark.slow
 

@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from tests.ports import free_port
 from tests.postgres.database import Database
+from tests.support.ports import free_port
 
 from perdure.django.outbox import PROPERTIES
 from perdure.node.sources.postgres import PROPERTIES as TAKEN

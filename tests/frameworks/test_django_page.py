@@ -17,8 +17,8 @@ from urllib.request import urlopen
 
 import django
 import pytest
-from tests.ports import free_port
 from tests.postgres.database import Database
+from tests.support.ports import free_port
 
 PAGE = (Path(__file__).parents[2] / "docs/python/django.md").read_text()
 BLOCKS = re.findall(r"```(\w*)\n(.*?)```", PAGE, re.DOTALL)

@@ -13,9 +13,9 @@ from django.conf import settings
 from django.test import override_settings
 from tests.admin.api.running_node import wait_for
 from tests.frameworks import django_app as tasks
-from tests.ports import free_port
-from tests.rooms import ROOT
 from tests.sdk.connected_processes import server
+from tests.support.ports import free_port
+from tools.repository import ROOT
 
 from perdure.django.queues import SHARED_GROUP, find_shared_services, services_for
 

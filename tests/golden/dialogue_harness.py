@@ -13,7 +13,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 from tests.engine.engine_harness import FIRST_MS, EngineHarness
 from tests.golden import frame_text
-from tests.sim.loop import SimLoop
+from tests.simulator.environment.loop import SimLoop
 
 from perdure.core.errors import Overloaded
 from perdure.core.ids import InvocationId, format_invocation_id

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import yaml
-from tests.rooms import ROOT
+from tools.repository import ROOT
 
 COMPOSE = ROOT / "deploy" / "compose.yaml"
 SECRETS = "/run/secrets"

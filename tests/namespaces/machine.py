@@ -30,7 +30,7 @@ from typing import Any
 from tests.namespaces.compose import SECRETS, Image, Mount, Service
 from tests.namespaces.links import Link, both_ways
 from tests.namespaces.switch import GATEWAY, NETWORK
-from tests.rooms import ROOT
+from tools.repository import ROOT
 
 _MODULE = "tests.namespaces"
 _CLONE_NEWNS = 0x0002_0000

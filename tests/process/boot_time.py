@@ -14,10 +14,10 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.ports import free_port
 from tests.process.calls import request
 from tests.process.echo_service import HANDLER, RESULT, SERVICE
 from tests.process.processes import ManagedProcess, ServerProcess, wait_listening
+from tests.support.ports import free_port
 
 _CONNECTIONS = 64
 _SAMPLES_EVERY = 1_000

@@ -13,7 +13,6 @@ from itertools import chain, count
 from pathlib import Path
 from urllib.parse import quote
 
-from tests.ports import free_ports
 from tests.process.calls import request
 from tests.process.driver import CrashRun, RunOptions
 from tests.process.processes import (
@@ -24,6 +23,7 @@ from tests.process.processes import (
     watch,
 )
 from tests.process.programs import CELL
+from tests.support.ports import free_ports
 
 NODES = 3
 PARTITIONS = 8

@@ -16,13 +16,13 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from tests.ports import free_ports
 from tests.process.calls import NoResponse, request
 from tests.process.cluster import ClusterNode, ClusterRun, ClusterServers
 from tests.process.driver import RunOptions
 from tests.process.dying_server import VARIABLE
 from tests.process.processes import ROOT, ProcessFailed, clean_environment, wait_listening, watch
 from tests.process.programs import cell_key
+from tests.support.ports import free_ports
 
 _MEMBERS = "PERDURE_CLUSTER__MEMBERS"
 _PORTS_EACH = 5

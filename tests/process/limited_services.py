@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from tests.running_handlers import RunningHandlers
+from tests.support.running_handlers import RunningHandlers
 
 from perdure import Service, step
 

@@ -14,9 +14,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TypeVar
 
-from tests.polling import next_pause
-from tests.ports import free_port
 from tests.process.calls import NoResponse, post_json, request
+from tests.support.polling import next_pause
+from tests.support.ports import free_port
 
 ROOT = Path(__file__).resolve().parents[2]
 # Exit codes of the command.

@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.ports import free_port
 from tests.process.calls import request
 from tests.process.cluster import ClusterNode, ClusterServers
 from tests.process.commands import perdure
 from tests.process.processes import ManagedProcess, wait_listening
+from tests.support.ports import free_port
 
 from perdure.admin.metrics import cluster_metrics
 

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 from tests.cluster.metadata.backends import EtcdServer
-from tests.ports import free_ports
 from tests.process.calls import request
 from tests.process.cluster import ClusterNode, ClusterServers
 from tests.process.counters import (
@@ -25,6 +24,7 @@ from tests.process.counters import (
 from tests.process.processes import watch
 from tests.process.test_zone_loss import TwoZones
 from tests.storage.s3_bucket import CREDENTIALS, make_bucket, moto_server
+from tests.support.ports import free_ports
 
 pytestmark = pytest.mark.long
 

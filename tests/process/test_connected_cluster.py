@@ -14,7 +14,6 @@ from itertools import count
 from pathlib import Path
 
 import pytest
-from tests.ports import free_ports
 from tests.process.calls import NoResponse, post_json, request
 from tests.process.cluster import ClusterServers
 from tests.process.connected_program import STEPS
@@ -22,6 +21,7 @@ from tests.process.ledger import LedgerReader, check_steps
 from tests.process.processes import ManagedProcess, ServerProcess, watch
 from tests.process.tcp_balancer import TcpBalancer
 from tests.process.worker_processes import WorkersProcess
+from tests.support.ports import free_ports
 from tests.web.proxies import ReverseProxy
 
 from perdure.core.limits import PORTS_PER_ENGINE_PROCESS

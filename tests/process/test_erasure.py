@@ -8,11 +8,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.planted_text import files_with
 from tests.process.calls import request
 from tests.process.cluster import ClusterNode, ClusterServers
 from tests.process.processes import InterpreterProcess, wait_listening, watch
 from tests.process.programs import CELL
+from tests.support.planted_text import files_with
 
 _STREET, _CUSTOMER = "17 Example Street", "cust-4711"
 _JSON = {"content-type": "application/json"}

@@ -6,9 +6,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.ports import free_port
 from tests.process.calls import NoResponse, post_json, request
 from tests.process.processes import ManagedProcess, ServerProcess, wait_listening, watch
+from tests.support.ports import free_port
 
 pytestmark = pytest.mark.slow
 

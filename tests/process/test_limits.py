@@ -12,10 +12,10 @@ from itertools import count
 from pathlib import Path
 
 import pytest
-from tests.ports import free_port
 from tests.process.calls import NoResponse, Response, post_json, request
 from tests.process.cluster import ClusterServers
 from tests.process.processes import ManagedProcess, wait_listening, watch
+from tests.support.ports import free_port
 
 pytestmark = pytest.mark.slow
 

@@ -11,12 +11,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.ports import free_ports
 from tests.process.calls import NoResponse, request
 from tests.process.cluster import ClusterNode
 from tests.process.commands import perdure
 from tests.process.processes import EXIT_CONFIGURATION, watch
 from tests.process.test_connected_cluster import Clients, check_results
+from tests.support.ports import free_ports
 
 from perdure.core.limits import PORTS_PER_ENGINE_PROCESS
 

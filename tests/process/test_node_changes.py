@@ -12,13 +12,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.ports import free_ports
 from tests.process.calls import NoResponse, request
 from tests.process.cluster import ClusterNode, ClusterRun, ClusterServers
 from tests.process.commands import perdure
 from tests.process.crash import load
 from tests.process.driver import RunOptions
 from tests.process.processes import ROOT, clean_environment, watch
+from tests.support.ports import free_ports
 
 pytestmark = pytest.mark.long
 

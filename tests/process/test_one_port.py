@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 from tests.admin.api.running_node import wait_for
-from tests.ports import free_port
-from tests.rooms import ROOT
 from tests.sdk.connected_processes import write_program
+from tests.support.ports import free_port
+from tools.repository import ROOT
 
 from perdure.cli import exit_codes
 

@@ -6,12 +6,12 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from tests.ports import free_port
 from tests.process.calls import request
 from tests.process.cluster import ClusterNode, ClusterServers
 from tests.process.echo_service import HANDLER, SERVICE
 from tests.process.load_balancer import LoadBalancer
 from tests.process.processes import ManagedProcess, wait_listening, watch
+from tests.support.ports import free_port
 
 pytestmark = pytest.mark.long
 

@@ -9,11 +9,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.ports import free_port
 from tests.process.calls import NoResponse, request
 from tests.process.cluster import ClusterServers
 from tests.process.processes import ManagedProcess, wait_listening
 from tests.process.token_service import TOKENS
+from tests.support.ports import free_port
 
 _DEADLINE_SECONDS = 120.0
 _JSON = {"content-type": "application/json"}

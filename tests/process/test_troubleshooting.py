@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.ports import free_ports
 from tests.process.calls import request
 from tests.process.cluster import ClusterNode, ClusterServers
 from tests.process.counters import (
@@ -22,6 +21,7 @@ from tests.process.counters import (
 )
 from tests.process.processes import watch
 from tests.storage.test_table_check import damage_branch_pages
+from tests.support.ports import free_ports
 
 pytestmark = pytest.mark.long
 

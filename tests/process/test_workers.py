@@ -8,12 +8,12 @@ import time
 from pathlib import Path
 
 import pytest
-from tests.ports import free_ports
 from tests.process.calls import request
 from tests.process.crash import load
 from tests.process.driver import RunOptions
 from tests.process.processes import EXIT_CONFIGURATION, ManagedProcess
 from tests.process.worker_processes import WorkersProcess, WorkersRun
+from tests.support.ports import free_ports
 
 from perdure.core.limits import PORTS_PER_ENGINE_PROCESS
 from perdure.server.engine_processes.config import MARKER

@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.ports import free_ports
 from tests.process.calls import request
 from tests.process.cluster import PARTITIONS, ClusterNode, ClusterServers
 from tests.process.commands import perdure, perdure_here
 from tests.process.processes import ManagedProcess, wait_listening, watch
+from tests.support.ports import free_ports
 
 pytestmark = pytest.mark.long
 

@@ -15,7 +15,6 @@ import tarfile
 import tempfile
 from pathlib import Path
 
-from tests.ports import free_port, free_ports
 from tests.process.calls import post_json, request
 from tests.process.processes import (
     ROOT,
@@ -25,6 +24,7 @@ from tests.process.processes import (
     wait_listening,
     watch,
 )
+from tests.support.ports import free_port, free_ports
 
 # As long as a directory is to be of use: results must not expire.
 RETENTION = "36500d"

@@ -13,8 +13,8 @@ from urllib.error import HTTPError, URLError
 
 import pytest
 from tests.admin.api.running_node import wait_for
-from tests.ports import free_ports
 from tests.sdk.connected_processes import Server, ledger, write_program
+from tests.support.ports import free_ports
 
 pytestmark = pytest.mark.slow
 

@@ -12,7 +12,7 @@ from urllib.request import urlopen
 import pytest
 from tests.admin.api.running_node import wait_for
 from tests.sdk.connected_processes import ledger, server
-from tests.sdk.test_serving import _BASE_INSTALLATION
+from tests.sdk.serving.test_serving import _BASE_INSTALLATION
 from tests.server.supervised import (
     COMMANDS,
     PROGRAM,

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import pytest
 from tests.cluster.metadata.simulated_quorum import OUTSIDER, SimQuorum, run_scenario
-from tests.sim import seeds
+from tests.simulator import seeds
 
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.core.errors import CredentialsRefused, MetadataUnavailable

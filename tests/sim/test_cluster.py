@@ -9,21 +9,21 @@ from dataclasses import replace
 from unittest.mock import Mock
 
 import pytest
-from tests.sim import cluster_run
-from tests.sim.cluster_faults import DARK, PLAIN, ROUGH, STALE, Fault
-from tests.sim.cluster_monitor import Monitor, watching
-from tests.sim.cluster_mutations import MUTATIONS, Mutation
-from tests.sim.cluster_seed import (
+from tests.simulator.cluster import cluster_run
+from tests.simulator.cluster.cluster_faults import DARK, PLAIN, ROUGH, STALE, Fault
+from tests.simulator.cluster.cluster_monitor import Monitor, watching
+from tests.simulator.cluster.cluster_mutations import MUTATIONS, Mutation
+from tests.simulator.cluster.cluster_seed import (
     Setting,
     plan_of,
     run_seed,
     run_with_unreliable_registers,
     setting_of,
 )
-from tests.sim.cost_curve import measure
-from tests.sim.loop import SimLoop, run
-from tests.sim.seeds import batches, chosen, repeatable
-from tests.sim.simulated_cluster import SPREAD, THREE, Omissions, SimulatedCluster
+from tests.simulator.cluster.simulated_cluster import SPREAD, THREE, Omissions, SimulatedCluster
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.leadership.cost_curve import measure
+from tests.simulator.seeds import batches, chosen, repeatable
 
 from perdure.cluster.log import replication_sender
 from perdure.cluster.protocol.log_replica import ReplicaCore

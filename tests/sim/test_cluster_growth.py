@@ -4,9 +4,9 @@ from collections import Counter
 from collections.abc import AsyncIterator
 
 import pytest
-from tests.sim.cluster_growth import GrowingCluster
-from tests.sim.loop import SimLoop, run
-from tests.sim.seeds import batches, chosen, repeatable
+from tests.simulator.cluster.cluster_growth import GrowingCluster
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.seeds import batches, chosen, repeatable
 
 from perdure.cluster.control.partition_leadership import Replica
 from perdure.core.executor import Executor

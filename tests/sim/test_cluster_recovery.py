@@ -9,10 +9,10 @@ from contextlib import suppress
 from itertools import product
 
 import pytest
-from tests.sim.cluster_machine import Machine
-from tests.sim.loop import SimLoop, run
-from tests.sim.simulated_cluster import Shape
-from tests.sim.simulated_data_loss import PARTITION, WIDE, SimulatedDataLoss
+from tests.simulator.cluster.cluster_machine import Machine
+from tests.simulator.cluster.simulated_cluster import Shape
+from tests.simulator.cluster.simulated_data_loss import PARTITION, WIDE, SimulatedDataLoss
+from tests.simulator.environment.loop import SimLoop, run
 
 from perdure.admin.maintenance.recovery import plan_recovery, remove_lost, reopen_logs
 from perdure.admin.maintenance.unsafe_close import UnsafeCloser

@@ -5,11 +5,11 @@ from collections import Counter
 from collections.abc import Sequence
 
 import pytest
-from tests.sim.cluster_faults import PLAIN, ROUGH
-from tests.sim.cluster_snapshots import ClusterWithSnapshots
-from tests.sim.loop import SimLoop, run
-from tests.sim.seeds import batches, chosen, repeatable
-from tests.sim.simulated_node import Violation
+from tests.simulator.cluster.cluster_faults import PLAIN, ROUGH
+from tests.simulator.cluster.cluster_snapshots import ClusterWithSnapshots
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.node.simulated_node import Violation
+from tests.simulator.seeds import batches, chosen, repeatable
 
 from perdure.core.invariant import InvariantViolation
 from perdure.node.snapshots.cluster_barrier import SnapshotBarrier, _Cut

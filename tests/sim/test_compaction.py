@@ -10,11 +10,11 @@ from collections.abc import Sequence
 
 import pytest
 from msgspec.structs import replace
-from tests.sim import simulated_node
-from tests.sim.loop import SimLoop
-from tests.sim.ports import SimStore, SimTables
-from tests.sim.seeds import batches, chosen, repeatable
-from tests.sim.simulated_node import Faults, NodeLife, SimulatedNode
+from tests.simulator.environment.loop import SimLoop
+from tests.simulator.environment.ports import SimStore, SimTables
+from tests.simulator.node import simulated_node
+from tests.simulator.node.simulated_node import Faults, NodeLife, SimulatedNode
+from tests.simulator.seeds import batches, chosen, repeatable
 
 from perdure.core.errors import PerdureError
 from perdure.core.ids import PartitionId

@@ -8,11 +8,11 @@ from functools import partial
 
 import msgspec
 import pytest
-from tests.sim.cluster_machine import Machine
-from tests.sim.loop import SimLoop, run
-from tests.sim.service import Program
-from tests.sim.simulated_data_loss import SimulatedDataLoss
-from tests.sim.simulated_node import KEYS, PARTITIONS
+from tests.simulator.cluster.cluster_machine import Machine
+from tests.simulator.cluster.simulated_data_loss import SimulatedDataLoss
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.node.simulated_node import KEYS, PARTITIONS
+from tests.simulator.services.service import Program
 
 from perdure.cluster.protocol import segment_chain
 from perdure.cluster.protocol.log_types import NodeId

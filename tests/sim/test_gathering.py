@@ -11,14 +11,13 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
-from tests.sim import simulated_cluster, simulated_node
-from tests.sim.cluster_clients import ClusterClients, _resolve
-from tests.sim.cluster_faults import PLAIN
-from tests.sim.loop import SimLoop, run
-from tests.sim.registered_service import make_catalogue
-from tests.sim.seeds import batches, chosen, repeatable
-from tests.sim.simulated_cluster import THREE, SimulatedCluster
-from tests.sim.simulated_node import (
+from tests.simulator.cluster import simulated_cluster
+from tests.simulator.cluster.cluster_clients import ClusterClients, _resolve
+from tests.simulator.cluster.cluster_faults import PLAIN
+from tests.simulator.cluster.simulated_cluster import THREE, SimulatedCluster
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.node import simulated_node
+from tests.simulator.node.simulated_node import (
     DAY_MS,
     Faults,
     NodeLife,
@@ -27,6 +26,8 @@ from tests.sim.simulated_node import (
     Violation,
     _program_of,
 )
+from tests.simulator.seeds import batches, chosen, repeatable
+from tests.simulator.services.registered_service import make_catalogue
 
 from perdure.core.ids import InvocationId, make_invocation_id
 from perdure.engine.commands.actions import Outcome

@@ -12,8 +12,8 @@ from functools import partial
 
 from tests.node.snapshots.test_generation_pruning import save_set
 from tests.node.snapshots.test_generations import FIRST, SECOND, THIRD
-from tests.sim.object_store import BucketFaults, SimBucket, SimObjectStore
-from tests.sim.seeds import chosen, repeatable
+from tests.simulator.environment.object_store import BucketFaults, SimBucket, SimObjectStore
+from tests.simulator.seeds import chosen, repeatable
 
 from perdure.core.errors import ObjectStoreUnavailable, SnapshotForeign
 from perdure.node.snapshots.generation_pruning import prune_erased

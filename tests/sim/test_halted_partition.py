@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Callable
 
 import pytest
-from tests.sim.loop import SimLoop, run
-from tests.sim.simulated_node import HEALED, KEYS, PARTITIONS, NodeLife, SimulatedNode
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.node.simulated_node import HEALED, KEYS, PARTITIONS, NodeLife, SimulatedNode
 
 from perdure.core.errors import PartitionUnavailable, PerdureError
 from perdure.core.hashing import key_partition_key

@@ -6,13 +6,13 @@ from contextlib import suppress
 
 import pytest
 from msgspec.structs import replace
-from tests.sim.cluster_machine import ClusterLife
-from tests.sim.loop import SimLoop, run
-from tests.sim.ports import SimClock
-from tests.sim.sdk_service import SdkCaller, SdkProcess, catalogue_of
-from tests.sim.simulated_cluster import SimulatedCluster
-from tests.sim.simulated_node import DAY_MS, PARTITIONS
 from tests.sim.test_rolling_upgrade import _is_formed, _versions
+from tests.simulator.cluster.cluster_machine import ClusterLife
+from tests.simulator.cluster.simulated_cluster import SimulatedCluster
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.environment.ports import SimClock
+from tests.simulator.node.simulated_node import DAY_MS, PARTITIONS
+from tests.simulator.services.sdk_service import SdkCaller, SdkProcess, catalogue_of
 
 from perdure import App, Retry, Service, label, step
 from perdure.core.errors import PerdureError

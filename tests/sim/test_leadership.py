@@ -8,8 +8,12 @@ from collections import Counter
 from collections.abc import Callable
 
 import pytest
-from tests.sim.leadership_scenarios import play, some_leader, wait_until_balanced
-from tests.sim.simulated_leadership import FakeReplica, SimNode, SimulatedLeadership
+from tests.simulator.leadership.leadership_scenarios import play, some_leader, wait_until_balanced
+from tests.simulator.leadership.simulated_leadership import (
+    FakeReplica,
+    SimNode,
+    SimulatedLeadership,
+)
 
 from perdure.admin.maintenance.cluster_status import clustered_status
 from perdure.cluster.protocol import membership, segment_chain

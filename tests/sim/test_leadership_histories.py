@@ -8,9 +8,9 @@ import random
 from collections import Counter
 
 import pytest
-from tests.sim.leadership_scenarios import play, some_leader, wait_until_balanced
-from tests.sim.seeds import batches, chosen
-from tests.sim.simulated_leadership import SimNode, SimulatedLeadership
+from tests.simulator.leadership.leadership_scenarios import play, some_leader, wait_until_balanced
+from tests.simulator.leadership.simulated_leadership import SimNode, SimulatedLeadership
+from tests.simulator.seeds import batches, chosen
 
 from perdure.cluster.protocol.leadership import Effect, LeadershipCore
 from perdure.core.invariant import InvariantViolation

@@ -7,8 +7,8 @@ from collections import Counter
 
 import msgspec
 import pytest
-from tests.sim.seeds import batches, chosen, repeatable
-from tests.sim.simulated_log import SimulatedLog
+from tests.simulator.log.simulated_log import SimulatedLog
+from tests.simulator.seeds import batches, chosen, repeatable
 
 from perdure.cluster.protocol.log_replica import Checkpoint, ReplicaCore
 from perdure.core.errors import PerdureError

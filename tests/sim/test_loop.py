@@ -4,7 +4,7 @@ import asyncio
 import random
 
 import pytest
-from tests.sim.loop import Deadlock, SimLoop, run
+from tests.simulator.environment.loop import Deadlock, SimLoop, run
 
 
 async def _wander(loop: SimLoop) -> list[tuple[int, int, float]]:

@@ -3,11 +3,16 @@
 import asyncio
 
 import pytest
-from tests.sim.loop import SimLoop, run
-from tests.sim.simulated_cluster import Shape
-from tests.sim.simulated_data_loss import SimulatedDataLoss, allow, examine, problems_with
-from tests.sim.simulated_node import PARTITIONS
-from tests.sim.simulated_zones import ZoneLoss
+from tests.simulator.cluster.simulated_cluster import Shape
+from tests.simulator.cluster.simulated_data_loss import (
+    SimulatedDataLoss,
+    allow,
+    examine,
+    problems_with,
+)
+from tests.simulator.cluster.simulated_zones import ZoneLoss
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.node.simulated_node import PARTITIONS
 
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import mark_lost

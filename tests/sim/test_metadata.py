@@ -9,8 +9,8 @@ import random
 
 import pytest
 from tests.cluster.metadata.simulated_quorum import OUTSIDER, SimQuorum, run_scenario
-from tests.sim import seeds
-from tests.sim.registers import Found, Lost, Operation, Wrote, find_violation
+from tests.simulator import seeds
+from tests.simulator.metadata.registers import Found, Lost, Operation, Wrote, find_violation
 
 from perdure.cluster.metadata.raft.client import RaftMetadata
 from perdure.cluster.metadata.register_store import Conflict, Unknown, Versioned

@@ -19,9 +19,9 @@ from tests.cluster.transport.fabric_harness import (
     peer,
     until,
 )
-from tests.sim.loop import SimLoop, run
-from tests.sim.network import SimHostNetwork, SimNetwork
-from tests.sim.seeds import batches, chosen
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.environment.network import SimHostNetwork, SimNetwork
+from tests.simulator.seeds import batches, chosen
 
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import Peer

@@ -5,9 +5,9 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 
 import pytest
-from tests.sim.ports import SimStore
-from tests.sim.seeds import batches, chosen, repeatable
-from tests.sim.simulated_node import SimulatedNode
+from tests.simulator.environment.ports import SimStore
+from tests.simulator.node.simulated_node import SimulatedNode
+from tests.simulator.seeds import batches, chosen, repeatable
 
 from perdure.cluster.log.group_commit import WalWriter
 from perdure.core.errors import PerdureError
@@ -103,7 +103,7 @@ COMMIT = SimStore.commit
     [
         ("perdure.cluster.log.group_commit.WalWriter.stage", _ack_before_sync),
         ("perdure.engine.state_machine.StateMachine._is_next", _apply_repeats),
-        ("tests.sim.ports.SimStore.commit", _commit_in_halves),
+        ("tests.simulator.environment.ports.SimStore.commit", _commit_in_halves),
         ("perdure.node.partition.timers.TimerService.start", _start_nothing),
         ("perdure.node.partition.outbox_sender.OutboxSender.start", _start_nothing),
     ],

@@ -3,10 +3,10 @@
 from collections import Counter
 
 import pytest
-from tests.sim.loop import SimLoop, run
-from tests.sim.seeds import batches, chosen, repeatable
-from tests.sim.simulated_node import Violation
-from tests.sim.simulated_node_changes import ChangingCluster
+from tests.simulator.cluster.simulated_node_changes import ChangingCluster
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.node.simulated_node import Violation
+from tests.simulator.seeds import batches, chosen, repeatable
 
 from perdure.cluster.log.segment_copy import SegmentCopy
 

@@ -5,9 +5,9 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 
 import pytest
-from tests.sim.node_snapshots import NodeWithSnapshots
-from tests.sim.seeds import batches, chosen, repeatable
-from tests.sim.simulated_node import Violation
+from tests.simulator.node.node_snapshots import NodeWithSnapshots
+from tests.simulator.node.simulated_node import Violation
+from tests.simulator.seeds import batches, chosen, repeatable
 
 SEEDS = chosen(share=2)
 

@@ -3,12 +3,12 @@
 import asyncio
 import random
 
-from tests.sim.cluster_machine import ClusterLife
-from tests.sim.loop import SimLoop, run
-from tests.sim.ports import SimClock
-from tests.sim.sdk_service import SdkCaller, SdkProcess, catalogue_of
-from tests.sim.simulated_cluster import SimulatedCluster
-from tests.sim.simulated_node import DAY_MS, PARTITIONS
+from tests.simulator.cluster.cluster_machine import ClusterLife
+from tests.simulator.cluster.simulated_cluster import SimulatedCluster
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.environment.ports import SimClock
+from tests.simulator.node.simulated_node import DAY_MS, PARTITIONS
+from tests.simulator.services.sdk_service import SdkCaller, SdkProcess, catalogue_of
 
 from perdure import App, Retry, Service, step
 from perdure.core.errors import InvocationPaused, OutcomeUnknown, PartitionUnavailable, PerdureError

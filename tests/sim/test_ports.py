@@ -7,8 +7,8 @@ from functools import partial
 from typing import Any
 
 import pytest
-from tests.sim.loop import SimLoop, run
-from tests.sim.ports import SimClock, SimEntropy, SimExecutor
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.environment.ports import SimClock, SimEntropy, SimExecutor
 
 from perdure.core.clock import Clock, SystemClock
 from perdure.core.entropy import Entropy, SystemEntropy

@@ -5,13 +5,13 @@ import subprocess
 import sys
 
 import pytest
-from tests.rooms import ROOT
-from tests.sim.product import coverage, scenario
-from tests.sim.product.generator import generate
-from tests.sim.product.scenario import Call, Deploy, Gate, Scenario, Start, Story, Work
-from tests.sim.product.shrinker import shrink
-from tests.sim.product.simulation import simulate
-from tests.sim.seeds import chosen, repeatable
+from tests.simulator.product import coverage, scenario
+from tests.simulator.product.generator import generate
+from tests.simulator.product.scenario import Call, Deploy, Gate, Scenario, Start, Story, Work
+from tests.simulator.product.shrinker import shrink
+from tests.simulator.product.simulation import simulate
+from tests.simulator.seeds import chosen, repeatable
+from tools.repository import ROOT
 
 _SMOKE_SEEDS = 100
 _BATCH_SEEDS = 10
@@ -54,7 +54,7 @@ def test_a_run_depends_only_on_its_seed() -> None:
     seed = next(each for each in range(1000) if len(generate(each).actions) > 2)
     simulate(generate(seed + 1), seed + 1)
     ledger = simulate(generate(seed), seed).ledger.format()
-    command = [sys.executable, "-m", "tests.sim.product", "--only", str(seed)]
+    command = [sys.executable, "-m", "tests.simulator.product", "--only", str(seed)]
     environment = {**os.environ, "PYTHONHASHSEED": "12345", "PYTHONPATH": str(ROOT / "src")}
     other = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, check=False)
     assert ledger in other.stdout.decode(), other.stderr

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from math import inf
 
 import pytest
-from tests.sim.product.cluster import NODE_FAULTS, WORKER_FAULTS, Cluster
+from tests.simulator.product.cluster import NODE_FAULTS, WORKER_FAULTS, Cluster
 
 from perdure import App, Pool, Service, TerminalError, step, streams
 from perdure.engine.commands.apply_version import APPLY_VERSION, LIFECYCLE

@@ -1,9 +1,9 @@
 """Every invariant of the whole-product simulator notices a rule that the product has lost."""
 
 import pytest
-from tests.sim.product.invariants import INVARIANTS
-from tests.sim.product.mutations import MUTATIONS, Mutation
-from tests.sim.product.simulation import simulate
+from tests.simulator.product.invariants import INVARIANTS
+from tests.simulator.product.mutations import MUTATIONS, Mutation
+from tests.simulator.product.simulation import simulate
 
 
 def test_every_invariant_has_a_mutation() -> None:

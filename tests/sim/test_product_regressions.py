@@ -1,8 +1,8 @@
 """Scenarios in which the product simulator has found bugs."""
 
 import pytest
-from tests.sim.product.ledger import Kind
-from tests.sim.product.scenario import (
+from tests.simulator.product.ledger import Kind
+from tests.simulator.product.scenario import (
     Action,
     Call,
     Erase,
@@ -13,7 +13,7 @@ from tests.sim.product.scenario import (
     Store,
     Story,
 )
-from tests.sim.product.simulation import Report, simulate
+from tests.simulator.product.simulation import Report, simulate
 
 from perdure.sdk.client.erasure import Erasure
 

@@ -3,9 +3,9 @@
 from typing import Any
 
 import pytest
-from tests.sim.product.cluster import Cluster
-from tests.sim.product.ledger import Kind, Ledger
-from tests.sim.product.scenario import (
+from tests.simulator.product.cluster import Cluster
+from tests.simulator.product.ledger import Kind, Ledger
+from tests.simulator.product.scenario import (
     Ask,
     Bulk,
     Call,
@@ -18,7 +18,7 @@ from tests.sim.product.scenario import (
     Timeout,
     Work,
 )
-from tests.sim.product.simulation import simulate
+from tests.simulator.product.simulation import simulate
 
 from perdure.node.invoker.invocation_session import InvocationSession
 from perdure.node.invoker.step_owners import StepOwners

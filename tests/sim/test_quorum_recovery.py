@@ -6,11 +6,11 @@ from itertools import product
 from unittest.mock import patch
 
 import pytest
-from tests.sim import simulated_voters
-from tests.sim.ports import SimEntropy
-from tests.sim.simulated_voters import SimulatedVoters, run_seed
-from tests.sim.voter_machine import Process, SimFolder, root_of
-from tests.sim.voter_node import VoterNode
+from tests.simulator.environment.ports import SimEntropy
+from tests.simulator.metadata import simulated_voters
+from tests.simulator.metadata.simulated_voters import SimulatedVoters, run_seed
+from tests.simulator.metadata.voter_machine import Process, SimFolder, root_of
+from tests.simulator.metadata.voter_node import VoterNode
 
 from perdure.core import failpoint
 from perdure.core.errors import MembershipRefused

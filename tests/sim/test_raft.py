@@ -12,10 +12,10 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
-from tests.sim import seeds
-from tests.sim.raft_members import run_bare, run_hardened
-from tests.sim.raft_mutations import MUTATIONS, mutated
-from tests.sim.simulated_raft import SimulatedRaft, Violation
+from tests.simulator import seeds
+from tests.simulator.metadata.raft_members import run_bare, run_hardened
+from tests.simulator.metadata.raft_mutations import MUTATIONS, mutated
+from tests.simulator.metadata.simulated_raft import SimulatedRaft, Violation
 
 from perdure.cluster.metadata.raft.message_filter import MessageFilter
 from perdure.cluster.metadata.raft.peer_connection import PeerConnection

@@ -3,7 +3,7 @@
 import random
 
 import pytest
-from tests.sim.registers import Found, Lost, Operation, Wrote, find_violation
+from tests.simulator.metadata.registers import Found, Lost, Operation, Wrote, find_violation
 
 A1, B2 = (1, b"a"), (2, b"b")
 

@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 from msgspec.structs import replace
-from tests.sim.cluster_machine import ClusterLife
-from tests.sim.loop import SimLoop, run
-from tests.sim.simulated_cluster import Shape
-from tests.sim.simulated_zones import ZonedCluster
+from tests.simulator.cluster.cluster_machine import ClusterLife
+from tests.simulator.cluster.simulated_cluster import Shape
+from tests.simulator.cluster.simulated_zones import ZonedCluster
+from tests.simulator.environment.loop import SimLoop, run
 
 from perdure.cluster.metadata.register_store import CasOutcome
 from perdure.cluster.protocol.leadership import LeadershipCore

@@ -6,13 +6,13 @@ from functools import partial
 
 import pytest
 from msgspec.structs import replace
-from tests.sim.cluster_machine import Machine, NodeClient
-from tests.sim.cluster_upgrade import UpgradedCluster, old_releases_keep_workflows
-from tests.sim.loop import SimLoop, run
-from tests.sim.seeds import batches, chosen, repeatable
-from tests.sim.simulated_cluster import TWO_ZONES, Shape, SimulatedCluster, _led_count
-from tests.sim.simulated_node import DAY_MS, PARTITIONS
-from tests.sim.simulated_zones import ZonedCluster
+from tests.simulator.cluster.cluster_machine import Machine, NodeClient
+from tests.simulator.cluster.cluster_upgrade import UpgradedCluster, old_releases_keep_workflows
+from tests.simulator.cluster.simulated_cluster import TWO_ZONES, Shape, SimulatedCluster, _led_count
+from tests.simulator.cluster.simulated_zones import ZonedCluster
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.node.simulated_node import DAY_MS, PARTITIONS
+from tests.simulator.seeds import batches, chosen, repeatable
 
 from perdure.cluster.protocol.membership import ZoneQuorum
 from perdure.core.errors import DataDirectoryTooNew

@@ -6,11 +6,11 @@ from collections.abc import Awaitable, Callable
 from itertools import count
 
 import pytest
-from tests.sim.cluster_machine import ClusterLife, NodeClient
-from tests.sim.loop import SimLoop, run
-from tests.sim.service import Program
-from tests.sim.simulated_cluster import SimulatedCluster
-from tests.sim.simulated_node import DAY_MS, PARTITIONS
+from tests.simulator.cluster.cluster_machine import ClusterLife, NodeClient
+from tests.simulator.cluster.simulated_cluster import SimulatedCluster
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.node.simulated_node import DAY_MS, PARTITIONS
+from tests.simulator.services.service import Program
 
 from perdure.core.errors import PerdureError
 from perdure.core.hashing import key_partition_key

@@ -6,15 +6,15 @@ import random
 from typing import Any
 
 import pytest
-from tests.sim.cluster_clients import ClusterClients
-from tests.sim.cluster_machine import ClusterLife
-from tests.sim.cluster_monitor import watching
-from tests.sim.loop import SimLoop, run
-from tests.sim.ports import SimClock
-from tests.sim.sdk_service import SdkCaller, SdkProcess, catalogue_of
-from tests.sim.seeds import chosen, repeatable
-from tests.sim.simulated_cluster import SimulatedCluster
-from tests.sim.simulated_node import DAY_MS, PARTITIONS, Request
+from tests.simulator.cluster.cluster_clients import ClusterClients
+from tests.simulator.cluster.cluster_machine import ClusterLife
+from tests.simulator.cluster.cluster_monitor import watching
+from tests.simulator.cluster.simulated_cluster import SimulatedCluster
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.environment.ports import SimClock
+from tests.simulator.node.simulated_node import DAY_MS, PARTITIONS, Request
+from tests.simulator.seeds import chosen, repeatable
+from tests.simulator.services.sdk_service import SdkCaller, SdkProcess, catalogue_of
 
 from perdure import App, Workflow, continue_as_new, current_step, handler, state, step, uuid4
 from perdure.core.hashing import workflow_invocation_id

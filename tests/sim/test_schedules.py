@@ -7,11 +7,11 @@ from functools import partial
 from typing import Any
 
 import pytest
-from tests.sim.cluster_machine import Machine, NodeClient
-from tests.sim.loop import SimLoop, run
-from tests.sim.seeds import batches, chosen, repeatable
-from tests.sim.simulated_cluster import SimulatedCluster
-from tests.sim.simulated_node import HEALED, PARTITIONS, Faults, NodeLife, SimulatedNode
+from tests.simulator.cluster.cluster_machine import Machine, NodeClient
+from tests.simulator.cluster.simulated_cluster import SimulatedCluster
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.node.simulated_node import HEALED, PARTITIONS, Faults, NodeLife, SimulatedNode
+from tests.simulator.seeds import batches, chosen, repeatable
 
 from perdure.core.errors import PerdureError
 from perdure.core.hashing import key_partition_key

@@ -6,11 +6,11 @@ from collections.abc import Mapping
 import pytest
 from msgspec.structs import replace
 from tests.engine.pool_checks import check_pools
-from tests.sim.cluster_faults import PLAIN
-from tests.sim.cluster_machine import ClusterLife
-from tests.sim.loop import SimLoop, run
-from tests.sim.seeds import batches, chosen, repeatable
-from tests.sim.simulated_cluster import THREE, SimulatedCluster
+from tests.simulator.cluster.cluster_faults import PLAIN
+from tests.simulator.cluster.cluster_machine import ClusterLife
+from tests.simulator.cluster.simulated_cluster import THREE, SimulatedCluster
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.seeds import batches, chosen, repeatable
 
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import make_invocation_id, partition_key_of

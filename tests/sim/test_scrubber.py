@@ -8,10 +8,10 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 from tests.node.snapshots.scheduler_harness import SchedulerHarness, play
-from tests.sim import simulated_node
-from tests.sim.loop import SimLoop
-from tests.sim.seeds import batches, chosen, repeatable
-from tests.sim.simulated_node import PARTITIONS, Faults, NodeLife, SimulatedNode
+from tests.simulator.environment.loop import SimLoop
+from tests.simulator.node import simulated_node
+from tests.simulator.node.simulated_node import PARTITIONS, Faults, NodeLife, SimulatedNode
+from tests.simulator.seeds import batches, chosen, repeatable
 
 from perdure.core.errors import PerdureError
 from perdure.core.limits import SCRUB_URGENT_MS

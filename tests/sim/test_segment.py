@@ -6,10 +6,10 @@
 from collections import Counter
 
 import pytest
-from tests.sim.seeds import batches, chosen
-from tests.sim.segment_actors import Rules, Shape, Violation
-from tests.sim.segment_mutations import MUTATIONS, Mutation
-from tests.sim.simulated_segment import SimulatedSegment
+from tests.simulator.log.segment_actors import Rules, Shape, Violation
+from tests.simulator.log.segment_mutations import MUTATIONS, Mutation
+from tests.simulator.log.simulated_segment import SimulatedSegment
+from tests.simulator.seeds import batches, chosen
 
 from perdure.core.invariant import InvariantViolation
 

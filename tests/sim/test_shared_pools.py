@@ -9,14 +9,14 @@ import random
 
 import pytest
 from msgspec.structs import replace
-from tests.sim.cluster_clients import ClusterClients
-from tests.sim.cluster_faults import PLAIN
-from tests.sim.cluster_machine import ClusterLife
-from tests.sim.loop import SimLoop, run
-from tests.sim.seeds import batches, chosen, repeatable
-from tests.sim.simulated_cluster import THREE, SimulatedCluster
-from tests.sim.simulated_node import Request, Violation
 from tests.sim.test_scopes import REQUESTS, FixedRules
+from tests.simulator.cluster.cluster_clients import ClusterClients
+from tests.simulator.cluster.cluster_faults import PLAIN
+from tests.simulator.cluster.cluster_machine import ClusterLife
+from tests.simulator.cluster.simulated_cluster import THREE, SimulatedCluster
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.node.simulated_node import Request, Violation
+from tests.simulator.seeds import batches, chosen, repeatable
 
 from perdure.core.ids import InvocationId, make_invocation_id
 from perdure.engine.commands.actions import Action

@@ -3,12 +3,12 @@
 import asyncio
 
 import pytest
-from tests.sim.cluster_machine import ClusterLife
-from tests.sim.cluster_monitor import watching
-from tests.sim.loop import SimLoop, run
-from tests.sim.seeds import chosen, repeatable
-from tests.sim.simulated_cluster import Shape, SimulatedCluster
-from tests.sim.simulated_node import PARTITIONS
+from tests.simulator.cluster.cluster_machine import ClusterLife
+from tests.simulator.cluster.cluster_monitor import watching
+from tests.simulator.cluster.simulated_cluster import Shape, SimulatedCluster
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.node.simulated_node import PARTITIONS
+from tests.simulator.seeds import chosen, repeatable
 
 from perdure.admin.maintenance.cluster_status import MaintenanceResults, read_cluster_status
 from perdure.admin.metrics.readiness import readiness_blockers

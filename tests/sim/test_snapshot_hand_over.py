@@ -5,12 +5,12 @@ import random
 from collections.abc import Awaitable, Callable
 
 import pytest
-from tests.sim.cluster_faults import PLAIN
-from tests.sim.cluster_machine import ClusterLife
-from tests.sim.cluster_snapshots import ClusterWithSnapshots, no_registers
-from tests.sim.loop import SimLoop, run
-from tests.sim.object_store import BucketFaults
-from tests.sim.simulated_node import PARTITIONS
+from tests.simulator.cluster.cluster_faults import PLAIN
+from tests.simulator.cluster.cluster_machine import ClusterLife
+from tests.simulator.cluster.cluster_snapshots import ClusterWithSnapshots, no_registers
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.environment.object_store import BucketFaults
+from tests.simulator.node.simulated_node import PARTITIONS
 
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.core.errors import SnapshotsUnavailable

@@ -10,13 +10,13 @@ import sys
 from contextlib import suppress
 
 import pytest
-from tests.sim.cluster_faults import PLAIN, ROUGH
-from tests.sim.cluster_machine import ClusterLife
-from tests.sim.cluster_snapshots import ClusterWithSnapshots
-from tests.sim.loop import SimLoop, run
-from tests.sim.object_store import SimObjectStore
-from tests.sim.seeds import repeatable
-from tests.sim.simulated_node import PARTITIONS
+from tests.simulator.cluster.cluster_faults import PLAIN, ROUGH
+from tests.simulator.cluster.cluster_machine import ClusterLife
+from tests.simulator.cluster.cluster_snapshots import ClusterWithSnapshots
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.environment.object_store import SimObjectStore
+from tests.simulator.node.simulated_node import PARTITIONS
+from tests.simulator.seeds import repeatable
 
 from perdure.core.errors import PerdureError
 from perdure.node.snapshots.restore import verify_set

@@ -3,9 +3,9 @@
 from collections import Counter
 
 import pytest
-from tests.sim.loop import run
-from tests.sim.seeds import batches, chosen
-from tests.sim.simulated_snapshots import SimulatedSnapshots, Violation
+from tests.simulator.environment.loop import run
+from tests.simulator.node.simulated_snapshots import SimulatedSnapshots, Violation
+from tests.simulator.seeds import batches, chosen
 
 from perdure.core.errors import PerdureError
 from perdure.core.invariant import InvariantViolation

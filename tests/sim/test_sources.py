@@ -8,11 +8,11 @@ from functools import partial
 
 import pytest
 from tests.node.sources.memory_source import MemoryBroker, Topic
-from tests.sim.cluster_machine import Machine, NodeClient
-from tests.sim.loop import SimLoop, run
-from tests.sim.seeds import batches, chosen, repeatable
-from tests.sim.simulated_cluster import SimulatedCluster
-from tests.sim.simulated_node import HEALED, PARTITIONS, Faults, NodeLife, SimulatedNode
+from tests.simulator.cluster.cluster_machine import Machine, NodeClient
+from tests.simulator.cluster.simulated_cluster import SimulatedCluster
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.node.simulated_node import HEALED, PARTITIONS, Faults, NodeLife, SimulatedNode
+from tests.simulator.seeds import batches, chosen, repeatable
 
 from perdure.core.errors import PerdureError
 from perdure.core.ids import first_partition_key, partition_of

@@ -6,12 +6,12 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 import pytest
-from tests.sim import cluster_machine
-from tests.sim.loop import SimLoop, run
-from tests.sim.seeds import batches, chosen, repeatable
-from tests.sim.service import Broken
-from tests.sim.simulated_node import Violation
-from tests.sim.simulated_split import SplittingCluster
+from tests.simulator.cluster import cluster_machine
+from tests.simulator.cluster.simulated_split import SplittingCluster
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.node.simulated_node import Violation
+from tests.simulator.seeds import batches, chosen, repeatable
+from tests.simulator.services.service import Broken
 
 from perdure.node.runtime.interfaces import RuntimeOptions
 

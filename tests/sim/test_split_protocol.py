@@ -14,7 +14,7 @@ from contextlib import suppress
 import msgspec
 import pytest
 from tests.cluster.flaky_registers import FlakyRegisters
-from tests.sim.loop import SimLoop, run
+from tests.simulator.environment.loop import SimLoop, run
 
 from perdure.cluster.metadata.register_store import CasOutcome, Versioned
 from perdure.cluster.protocol.membership import CLUSTER_KEY, ClusterMeta, NodeMeta

@@ -14,14 +14,14 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
-from tests.sim.cluster_clients import ClusterClients
-from tests.sim.cluster_machine import ClusterLife
-from tests.sim.loop import SimLoop, run
-from tests.sim.ports import SimClock
-from tests.sim.sdk_service import SdkCaller, SdkProcess, catalogue_of, post
-from tests.sim.seeds import batches, chosen, repeatable
-from tests.sim.simulated_cluster import SimulatedCluster
-from tests.sim.simulated_node import DAY_MS, PARTITIONS, Request
+from tests.simulator.cluster.cluster_clients import ClusterClients
+from tests.simulator.cluster.cluster_machine import ClusterLife
+from tests.simulator.cluster.simulated_cluster import SimulatedCluster
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.environment.ports import SimClock
+from tests.simulator.node.simulated_node import DAY_MS, PARTITIONS, Request
+from tests.simulator.seeds import batches, chosen, repeatable
+from tests.simulator.services.sdk_service import SdkCaller, SdkProcess, catalogue_of, post
 
 from perdure import App, Service, step, streams
 from perdure.core.errors import PerdureError

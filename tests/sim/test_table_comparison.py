@@ -1,8 +1,8 @@
 """Replicas with other tables than the rest are found by their digests, and copy the right ones."""
 
 import pytest
-from tests.sim.loop import SimLoop, run
-from tests.sim.simulated_cluster import SimulatedCluster
+from tests.simulator.cluster.simulated_cluster import SimulatedCluster
+from tests.simulator.environment.loop import SimLoop, run
 
 from perdure.cluster.protocol.table_digests import TablesComparison, live_replicas
 from perdure.engine.tables.keys import object_group, state_suffix

@@ -2,8 +2,8 @@
 
 import msgspec
 import pytest
-from tests.sim.loop import SimLoop, run
-from tests.sim.simulated_node import HEALED, NodeLife, SimulatedNode
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.node.simulated_node import HEALED, NodeLife, SimulatedNode
 
 from perdure.core.errors import DataDirectoryTooNew, DataDirectoryTooOld, PerdureError
 from perdure.engine.tables.meta import STORE_FORMAT_OLDEST, STORE_FORMAT_VERSION, Meta

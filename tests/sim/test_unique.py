@@ -6,16 +6,16 @@ from itertools import pairwise
 
 import pytest
 from msgspec.structs import replace
-from tests.sim import simulated_cluster
-from tests.sim.cluster_clients import _resolve
-from tests.sim.cluster_faults import PLAIN
-from tests.sim.cluster_machine import NodeClient
-from tests.sim.loop import SimLoop, run
-from tests.sim.seeds import batches, chosen, repeatable
-from tests.sim.simulated_cluster import THREE, SimulatedCluster
-from tests.sim.simulated_node import DAY_MS, Request
 from tests.sim.test_gathering import GatheringClients, Runs, check
 from tests.sim.test_rolling_upgrade import _is_formed, _versions
+from tests.simulator.cluster import simulated_cluster
+from tests.simulator.cluster.cluster_clients import _resolve
+from tests.simulator.cluster.cluster_faults import PLAIN
+from tests.simulator.cluster.cluster_machine import NodeClient
+from tests.simulator.cluster.simulated_cluster import THREE, SimulatedCluster
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.node.simulated_node import DAY_MS, Request
+from tests.simulator.seeds import batches, chosen, repeatable
 
 from perdure.core.errors import PerdureError
 from perdure.core.ids import make_invocation_id, partition_key_of

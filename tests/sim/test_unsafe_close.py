@@ -7,16 +7,16 @@ returns with its old disk copies the tables again.
 from functools import partial
 
 import pytest
-from tests.sim.cluster_machine import ClusterLife, Machine
-from tests.sim.loop import SimLoop, run
-from tests.sim.simulated_data_loss import (
+from tests.simulator.cluster.cluster_machine import ClusterLife, Machine
+from tests.simulator.cluster.simulated_data_loss import (
     PARTITION,
     SimulatedDataLoss,
     allow,
     examine,
     problems_with,
 )
-from tests.sim.simulated_node import PARTITIONS
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.node.simulated_node import PARTITIONS
 
 from perdure.cluster.protocol import segment_chain
 from perdure.cluster.protocol.leadership import ReplicaState

@@ -5,8 +5,8 @@ import random
 from unittest.mock import patch
 
 import pytest
-from tests.sim.loop import OWNER, SimLoop, run
-from tests.sim.simulated_cluster import SimulatedCluster
+from tests.simulator.cluster.simulated_cluster import SimulatedCluster
+from tests.simulator.environment.loop import OWNER, SimLoop, run
 
 from perdure.admin.maintenance.pending_features import check_finalizable
 from perdure.cluster.protocol.membership import NodeMeta

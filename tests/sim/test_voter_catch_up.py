@@ -4,11 +4,11 @@ import asyncio
 from unittest.mock import patch
 
 import pytest
-from tests.sim import simulated_voters
-from tests.sim.disk import PowerLoss
-from tests.sim.loop import OWNER
-from tests.sim.simulated_voters import SimulatedVoters, run_seed
-from tests.sim.voter_machine import SimFolder
+from tests.simulator.environment.disk import PowerLoss
+from tests.simulator.environment.loop import OWNER
+from tests.simulator.metadata import simulated_voters
+from tests.simulator.metadata.simulated_voters import SimulatedVoters, run_seed
+from tests.simulator.metadata.voter_machine import SimFolder
 
 from perdure.core import failpoint
 from perdure.node.bootstrap.quorum_file import read_quorums

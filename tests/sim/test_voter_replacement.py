@@ -9,10 +9,10 @@ from unittest.mock import patch
 
 import pytest
 from msgspec.structs import replace
-from tests.sim import simulated_voters
-from tests.sim.simulated_voters import SimulatedVoters, run_seed
-from tests.sim.voter_machine import Machine, SimFolder
-from tests.sim.voter_node import VoterNode
+from tests.simulator.metadata import simulated_voters
+from tests.simulator.metadata.simulated_voters import SimulatedVoters, run_seed
+from tests.simulator.metadata.voter_machine import Machine, SimFolder
+from tests.simulator.metadata.voter_node import VoterNode
 
 from perdure.cluster.control.gossip import Gossiper
 from perdure.cluster.control.node_changes import Change, NodeChanges, Progress

@@ -1,4 +1,4 @@
-"""Metadata registers while their voters change and machines fail (tests/sim/simulated_voters.py).
+"""Metadata registers while their voters change and machines fail.
 
 ``SIM_SEEDS`` and ``SEED`` choose the seeds. Each mutation must be noticed.
 """
@@ -7,8 +7,8 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
-from tests.sim import seeds
-from tests.sim.simulated_voters import Violation, run_seed
+from tests.simulator import seeds
+from tests.simulator.metadata.simulated_voters import Violation, run_seed
 
 from perdure.cluster.metadata.raft.configuration import Quorum
 from perdure.cluster.metadata.raft.state_machine import Applied, RegisterMap, encode_registers

@@ -9,11 +9,11 @@ from typing import Any
 
 import msgspec
 import pytest
-from tests.sim.cluster_clients import ClusterClients
-from tests.sim.simulated_node import DAY_MS, Request
-from tests.sim.simulated_workers import WorkerCluster, simulate
-from tests.sim.worker_processes import SimWorker
-from tests.sim.worker_program import WORKER
+from tests.simulator.cluster.cluster_clients import ClusterClients
+from tests.simulator.node.simulated_node import DAY_MS, Request
+from tests.simulator.workers.simulated_workers import WorkerCluster, simulate
+from tests.simulator.workers.worker_processes import SimWorker
+from tests.simulator.workers.worker_program import WORKER
 
 from perdure import App, Retry, Service, current_step, step
 from perdure.core.ids import make_invocation_id, partition_key_of

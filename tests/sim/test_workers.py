@@ -4,10 +4,10 @@ import sys
 from unittest.mock import patch
 
 import pytest
-from tests.sim.seeds import batches, chosen, repeatable
-from tests.sim.simulated_node import Violation
-from tests.sim.simulated_workers import simulate
-from tests.sim.worker_mutations import MUTATIONS, Mutation
+from tests.simulator.node.simulated_node import Violation
+from tests.simulator.seeds import batches, chosen, repeatable
+from tests.simulator.workers.simulated_workers import simulate
+from tests.simulator.workers.worker_mutations import MUTATIONS, Mutation
 
 pytestmark = [
     pytest.mark.slow,

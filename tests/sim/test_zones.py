@@ -7,14 +7,20 @@ from functools import partial
 from itertools import count, product
 
 import pytest
-from tests.sim.cluster_machine import ClusterLife
-from tests.sim.cluster_seed import run_seed, setting_of
-from tests.sim.loop import SimLoop, run
-from tests.sim.seeds import chosen, repeatable
-from tests.sim.simulated_cluster import LOPSIDED, THREE_ZONES, TWO_ZONES, NoProgress, Shape
-from tests.sim.simulated_data_loss import SimulatedDataLoss
-from tests.sim.simulated_node import PARTITIONS, Violation
-from tests.sim.simulated_zones import ZonedCluster, ZoneLoss
+from tests.simulator.cluster.cluster_machine import ClusterLife
+from tests.simulator.cluster.cluster_seed import run_seed, setting_of
+from tests.simulator.cluster.simulated_cluster import (
+    LOPSIDED,
+    THREE_ZONES,
+    TWO_ZONES,
+    NoProgress,
+    Shape,
+)
+from tests.simulator.cluster.simulated_data_loss import SimulatedDataLoss
+from tests.simulator.cluster.simulated_zones import ZonedCluster, ZoneLoss
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.node.simulated_node import PARTITIONS, Violation
+from tests.simulator.seeds import chosen, repeatable
 
 from perdure.cluster.log import witness_search
 from perdure.cluster.protocol import controller

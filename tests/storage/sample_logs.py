@@ -3,8 +3,8 @@
 import random
 from dataclasses import dataclass, field
 
-from tests.sim.disk import SimDisk
-from tests.sim.ports import SimEntropy
+from tests.simulator.environment.disk import SimDisk
+from tests.simulator.environment.ports import SimEntropy
 
 from perdure.storage.disk import Disk
 from perdure.storage.wal import SegmentKey, Wal, WalIdentity, WalSizes

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import lmdb
 import pytest
-from tests.planted_text import files_with
+from tests.support.planted_text import files_with
 
 from perdure.core import failpoint
 from perdure.core.errors import SnapshotDamaged, StoreUnreadable

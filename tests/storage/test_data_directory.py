@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
-from tests.sim.disk import SimDisk
+from tests.simulator.environment.disk import SimDisk
 
 from perdure.core.errors import (
     DataDirectoryDamaged,

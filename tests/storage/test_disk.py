@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from tests.sim.disk import PowerLoss, SimDisk
+from tests.simulator.environment.disk import PowerLoss, SimDisk
 
 from perdure.storage.disk import (
     Disk,

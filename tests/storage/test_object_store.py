@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 from botocore.session import Session
 from msgspec.structs import replace
-from tests.sim.object_store import SimBucket, SimObjectStore
+from tests.simulator.environment.object_store import SimBucket, SimObjectStore
 from tests.storage.s3_bucket import CREDENTIALS, make_bucket, moto_server
 
 from perdure.core.entropy import SystemEntropy

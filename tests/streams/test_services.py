@@ -9,8 +9,8 @@ import pytest
 from tests.conformance.http_client import wait_until
 from tests.conformance.processes import ChildProcess, is_listening
 from tests.conformance.server import Server
-from tests.ports import free_port
 from tests.process.calls import post_json, request
+from tests.support.ports import free_port
 
 _FOLDER = Path(__file__).parent
 _DEADLINE_S = 30.0

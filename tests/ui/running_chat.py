@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.conformance.processes import ChildProcess
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples/python/chat_agent"
 _DEADLINE_S = 60

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from tests.conformance.services import install_packages
-from tests.ui.vendoring import CHECKSUM, FOLDER, JOINED, checksum, join
+from tools.ui_vendoring import CHECKSUM, FOLDER, JOINED, checksum, join
 
 from perdure.admin.ui.bundler import join_modules
 

@@ -7,9 +7,9 @@ from functools import partial
 from typing import Any
 
 import pytest
-from tests.sim.loop import SimLoop
-from tests.sim.loop import run as simulate
-from tests.sim.ports import SimClock
+from tests.simulator.environment.loop import SimLoop
+from tests.simulator.environment.loop import run as simulate
+from tests.simulator.environment.ports import SimClock
 from tests.web.loopback import Echo, origin_at, run, send_request, serving
 
 from perdure.core.entropy import SystemEntropy

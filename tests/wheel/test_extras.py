@@ -15,10 +15,10 @@ import pytest
 from tests.conformance.http_client import wait_until
 from tests.conformance.processes import ChildProcess, is_listening
 from tests.conformance.server import Server
-from tests.environments import install
-from tests.ports import free_port
-from tests.rooms import ROOT
+from tests.support.ports import free_port
 from tests.test_package import build, copy_checkout
+from tools.environments import install
+from tools.repository import ROOT
 
 # For each installation, the modules that its extras must make importable. Extras that add a
 # feature to the server are installed together with it.

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from msgspec.structs import replace
-from tests.polling import next_pause
+from tests.support.polling import next_pause
 
 from perdure.core.invariant import InvariantViolation
 from perdure.core.task_supervisor import Supervisor

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 from msgspec.structs import replace
 from tests.admin.api.running_node import HttpResponse, RunningNode
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 from perdure.node.config.model import AdminConfig
 from perdure.node.config.values import Address

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 from tests.admin.api.running_node import RunningNode, wait_for
 from tests.cli.terminal import Terminal
-from tests.planted_text import files_with
+from tests.support.planted_text import files_with
 
 from perdure.admin.api.erasure import erase as erasure
 from perdure.admin.maintenance import scrub_progress

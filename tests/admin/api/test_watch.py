@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 from tests.admin.api.running_node import RunningNode, wait_for
-from tests.sim.loop import SimLoop, run
+from tests.simulator.environment.loop import SimLoop, run
 
 from perdure.admin.api.dashboard.watch import events
 from perdure.core.ids import format_invocation_id, make_invocation_id

@@ -190,7 +190,7 @@ def break_crash_loops(node: RunningNode, port: int) -> str:
 
 
 def report_status(node: RunningNode, status: WorkerStatus) -> None:
-    """Stands in for a worker. tests/sdk/test_worker_problems.py has real ones."""
+    """Stands in for a worker. tests/sdk/serving/test_worker_problems.py has real ones."""
     process = WorkerInfo(id="s", machine="media-2", pid=42, deployment="dp", caller="", since_ms=1)
     administration: Any = node.node.administration
     watch = administration._node.workers

@@ -23,7 +23,7 @@ from tests.namespaces.links import Link
 from tests.namespaces.machine import IMAGES, Container, Machine
 from tests.process.calls import NoResponse, Response, post_json, request
 from tests.process.processes import ProcessFailed
-from tests.rooms import ROOT
+from tools.repository import ROOT
 
 NEW_RELEASE = str(ROOT / "src")
 _OLD_COMMIT = "369d2893"  # release 0.5.0

@@ -8,8 +8,8 @@ import pytest
 import uvloop
 from msgspec.structs import replace
 from tests.cluster.transport.fabric_harness import SECRET
-from tests.sim.leadership_scenarios import play
-from tests.sim.simulated_leadership import SimulatedLeadership
+from tests.simulator.leadership.leadership_scenarios import play
+from tests.simulator.leadership.simulated_leadership import SimulatedLeadership
 
 from perdure.cluster.protocol.membership import WorkerState
 from perdure.cluster.transport.certificates import make_certificates

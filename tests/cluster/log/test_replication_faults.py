@@ -1,6 +1,7 @@
 """Tests that committed records survive kills, power losses and broken connections.
 
-Like tests/sim/simulated_segment.py, but with real sessions, and log files on simulated disks.
+Like tests/simulator/log/simulated_segment.py, but with real sessions, and log files on simulated
+disks.
 """
 
 import asyncio
@@ -9,7 +10,7 @@ from collections.abc import Iterable
 
 import pytest
 from tests.cluster.simulated_nodes import Node, SimulatedNodes, simulate
-from tests.sim.seeds import batches, chosen
+from tests.simulator.seeds import batches, chosen
 
 from perdure.core.errors import MetadataConflict, PerdureError
 from perdure.core.invariant import InvariantViolation

@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from tests.cluster.metadata.simulated_quorum import SimQuorum
-from tests.ports import free_port
-from tests.sim.disk import SimDisk
-from tests.sim.loop import SimLoop, run
+from tests.simulator.environment.disk import SimDisk
+from tests.simulator.environment.loop import SimLoop, run
+from tests.support.ports import free_port
 
 from perdure.cluster.metadata.etcd import EtcdMetadata, EtcdSettings
 from perdure.cluster.metadata.file_store import FileMetadata

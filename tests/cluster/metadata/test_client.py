@@ -4,8 +4,8 @@ import asyncio
 import random
 
 import msgspec
-from tests.sim.loop import SimLoop, run
-from tests.sim.ports import SimClock, SimEntropy
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.environment.ports import SimClock, SimEntropy
 
 from perdure.cluster.metadata.raft.client import RaftMetadata
 from perdure.cluster.metadata.raft.configuration import Quorums

@@ -19,7 +19,7 @@ from tests.cluster.metadata.backends import (
     RaftBackend,
     SimLocalBackend,
 )
-from tests.sim.registers import Found, Lost, Operation, Wrote, find_violation
+from tests.simulator.metadata.registers import Found, Lost, Operation, Wrote, find_violation
 
 from perdure.cluster.metadata.register_store import (
     METADATA_KEY_BYTES_MAX,

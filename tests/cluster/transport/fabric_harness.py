@@ -7,9 +7,9 @@ from typing import Any, Protocol
 
 import uvloop
 from tests.cluster.transport.diagnostics import Blob, Echo, Text
-from tests.sim.loop import SimLoop, run
-from tests.sim.network import SimNetwork
-from tests.sim.ports import SimEntropy
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.environment.network import SimNetwork
+from tests.simulator.environment.ports import SimEntropy
 
 from perdure.cluster.protocol.handshake import ClusterIdentity
 from perdure.cluster.protocol.log_types import NodeId

@@ -9,9 +9,9 @@ import pytest
 from tests.conformance.http_client import wait_until
 from tests.conformance.processes import ChildProcess, is_listening
 from tests.conformance.server import Server
-from tests.ports import free_port
 from tests.process.calls import Response, request
 from tests.process.processes import watch
+from tests.support.ports import free_port
 
 from perdure import Service, TerminalError
 from perdure.core.errors import BadRequest

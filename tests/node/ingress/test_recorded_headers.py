@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 from tests.node.webhooks.receiver import JSON, SAMPLE, Scene, with_node
-from tests.planted_text import read_unpacked
+from tests.support.planted_text import read_unpacked
 from tests.web.loopback import until
 
 from perdure.node.config.model import Config

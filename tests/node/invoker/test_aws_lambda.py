@@ -21,7 +21,7 @@ from tests.conformance.services import install_packages, nodejs_binary
 from tests.embed.test_engine import Stock, shop
 from tests.node.invoker.lambda_function import Answer, LambdaApi, Reply, crash, failure, handler
 from tests.node.invoker.lambda_node import running
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 from perdure import App, aws_lambda
 from perdure.core.keep_alive import keep_alive_options

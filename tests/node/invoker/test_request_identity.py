@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from tests.admin.api.running_node import RunningNode, serve, wait_for
 from tests.conformance.processes import is_listening
 from tests.conformance.services import install_packages, nodejs_binary
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 from perdure.core.errors import InvalidConfiguration
 from perdure.core.limits import IDENTITY_LEEWAY_S, IDENTITY_TOKEN_REUSED_S

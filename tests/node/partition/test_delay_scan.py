@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 
 from tests.engine.engine_harness import EngineHarness
-from tests.sim.loop import SimLoop, run
+from tests.simulator.environment.loop import SimLoop, run
 
 from perdure.core.errors import HandlerFailed, NoDeployment, PartitionUnavailable
 from perdure.core.ids import InvocationId

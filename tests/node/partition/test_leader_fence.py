@@ -2,8 +2,8 @@
 
 import asyncio
 
-from tests.sim.loop import SimLoop, run
-from tests.sim.ports import SimClock
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.environment.ports import SimClock
 
 from perdure.core.limits import FENCE_FRESH_MS
 from perdure.node.partition.leader_fence import Fence

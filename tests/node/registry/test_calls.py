@@ -3,7 +3,7 @@
 import random
 
 import pytest
-from tests.sim.ports import SimEntropy
+from tests.simulator.environment.ports import SimEntropy
 
 from perdure.core.clock import SystemClock
 from perdure.core.errors import BadRequest, CommandPrecondition, NotFound, PerdureError

@@ -4,7 +4,7 @@ import random
 
 import pytest
 from tests.node.registry.test_calls import _catalogue
-from tests.sim.ports import SimEntropy
+from tests.simulator.environment.ports import SimEntropy
 
 from perdure.core.clock import SystemClock
 from perdure.core.errors import BadRequest, CommandPrecondition

@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from tests.sim.registered_service import MANIFEST
+from tests.simulator.services.registered_service import MANIFEST
 
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy

@@ -3,9 +3,9 @@
 import asyncio
 
 import pytest
-from tests.sim.loop import SimLoop
-from tests.sim.simulated_node import HEALED, SimulatedNode
 from tests.sim.test_compaction import CompactingLife
+from tests.simulator.environment.loop import SimLoop
+from tests.simulator.node.simulated_node import HEALED, SimulatedNode
 
 from perdure.core.errors import DiskFull
 from perdure.core.limits import MIB

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from types import SimpleNamespace
 
 import pytest
-from tests.sim.loop import SimLoop, run
+from tests.simulator.environment.loop import SimLoop, run
 
 from perdure.cluster.log.log_follower import Follower
 from perdure.core.invariant import InvariantViolation

@@ -6,11 +6,11 @@ from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
 import msgspec
-from tests.sim.loop import SimLoop, run
-from tests.sim.object_store import SimBucket, SimObjectStore
-from tests.sim.ports import SimEntropy, SimExecutor
-from tests.sim.simulated_node import HEALED, PARTITIONS, NodeLife, SimulatedNode
-from tests.sim.table_backup import SimHeldTables, SimImage
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.environment.object_store import SimBucket, SimObjectStore
+from tests.simulator.environment.ports import SimEntropy, SimExecutor
+from tests.simulator.environment.table_backup import SimHeldTables, SimImage
+from tests.simulator.node.simulated_node import HEALED, PARTITIONS, NodeLife, SimulatedNode
 
 from perdure.cluster.metadata.register_store import Versioned
 from perdure.core.ids import PartitionId, make_invocation_id, partition_key_of

@@ -5,13 +5,13 @@ import random
 from collections.abc import Callable, Coroutine
 
 import pytest
-from tests.sim.cluster_faults import PLAIN
-from tests.sim.cluster_machine import ClusterLife
-from tests.sim.cluster_snapshots import ClusterWithSnapshots
-from tests.sim.disk import SimDisk
-from tests.sim.loop import SimLoop, run
-from tests.sim.ports import SimStore, SimTables
-from tests.sim.simulated_node import PARTITIONS, Request
+from tests.simulator.cluster.cluster_faults import PLAIN
+from tests.simulator.cluster.cluster_machine import ClusterLife
+from tests.simulator.cluster.cluster_snapshots import ClusterWithSnapshots
+from tests.simulator.environment.disk import SimDisk
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.environment.ports import SimStore, SimTables
+from tests.simulator.node.simulated_node import PARTITIONS, Request
 
 from perdure.core.errors import PartitionUnavailable, PerdureError, SnapshotsUnavailable
 from perdure.core.ids import partition_key_of, partition_of

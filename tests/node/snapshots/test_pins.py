@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 from tests.node.snapshots.scheduler_harness import SchedulerHarness, play
-from tests.sim.simulated_node import PARTITIONS
+from tests.simulator.node.simulated_node import PARTITIONS
 
 from perdure.core.errors import ErasedDataPinned, SnapshotNotFound
 from perdure.core.limits import SNAPSHOT_ORPHAN_MS

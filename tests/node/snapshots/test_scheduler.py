@@ -6,7 +6,7 @@ from dataclasses import replace
 import msgspec
 import pytest
 from tests.node.snapshots.scheduler_harness import SchedulerHarness, fresh_id, ids, play
-from tests.sim.simulated_node import PARTITIONS
+from tests.simulator.node.simulated_node import PARTITIONS
 
 from perdure.core.errors import SnapshotForeign, SnapshotsUnavailable
 from perdure.core.limits import SNAPSHOT_GRACE_MS

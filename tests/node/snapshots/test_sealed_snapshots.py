@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 from tests.admin.api.running_node import RunningNode
-from tests.planted_text import read_unpacked
+from tests.support.planted_text import read_unpacked
 
 from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import InvalidConfiguration, ObjectStoreRefused

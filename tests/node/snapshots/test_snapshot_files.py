@@ -7,10 +7,10 @@ from pathlib import Path
 import msgspec
 import pytest
 from msgspec.structs import replace
-from tests.sim.disk import SimDisk
-from tests.sim.object_store import SimBucket, SimObjectStore
-from tests.sim.ports import SimStore, SimTables
-from tests.sim.table_backup import SimHeldTables, rows_of
+from tests.simulator.environment.disk import SimDisk
+from tests.simulator.environment.object_store import SimBucket, SimObjectStore
+from tests.simulator.environment.ports import SimStore, SimTables
+from tests.simulator.environment.table_backup import SimHeldTables, rows_of
 
 from perdure.core.errors import SnapshotDamaged, SnapshotForeign
 from perdure.core.invariant import InvariantViolation

@@ -8,9 +8,9 @@ from pathlib import Path
 from threading import Barrier
 
 import pytest
-from tests.sim.loop import SimLoop, run
-from tests.sim.object_store import BucketFaults, SimBucket, SimObjectStore
-from tests.sim.ports import SimEntropy, SimExecutor
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.environment.object_store import BucketFaults, SimBucket, SimObjectStore
+from tests.simulator.environment.ports import SimEntropy, SimExecutor
 from tests.storage.s3_bucket import CREDENTIALS, make_bucket, moto_server
 
 from perdure.core.errors import ObjectStoreUnavailable

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from tests.engine.engine_harness import EngineHarness
 from tests.engine.entries import output
 from tests.node.sources.memory_source import MemoryBroker, MemoryClient, Topic
-from tests.sim.loop import SimLoop, run
-from tests.sim.ports import SimClock, SimEntropy
-from tests.sim.registered_service import make_catalogue
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.environment.ports import SimClock, SimEntropy
+from tests.simulator.services.registered_service import make_catalogue
 
 from perdure.core.errors import Overloaded, PerdureError
 from perdure.core.limits import MESSAGE_BYTES_MAX, SOURCE_PARKED_MAX, SOURCE_RETRY_MS_INITIAL

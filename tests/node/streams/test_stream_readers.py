@@ -4,8 +4,8 @@ import asyncio
 
 from msgspec.structs import replace
 from tests.engine.engine_harness import EngineHarness
-from tests.sim.loop import SimLoop, run
-from tests.sim.ports import SimClock
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.environment.ports import SimClock
 
 from perdure.core.ids import format_invocation_id
 from perdure.engine.commands.stream_commands import CreateStream, DeleteStream

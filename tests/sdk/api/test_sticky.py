@@ -1,0 +1,118 @@
+"""``sticky=True``: all attempts of an invocation run on one host."""
+
+import json
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from urllib.error import HTTPError
+
+import pytest
+from tests.admin.api.running_node import wait_for
+from tests.sdk.connected_processes import Server, connected, server
+from tests.support.ports import free_port
+
+pytestmark = pytest.mark.slow
+
+PROGRAM = """
+import os
+from perdure import Service, running, signal, step
+
+files = Service("Files")
+
+@step
+async def host() -> str:
+    return os.environ["PERDURE_HOSTNAME"]
+
+@files.handler(sticky=True, inactivity_timeout=0.05)
+async def convert() -> list[str]:
+    first = await host()
+    await signal("go", bool)
+    return [first, await host()]
+
+@files.handler
+async def wake(id: str) -> None:
+    await running(id).signal("go", True)
+"""
+
+
+@pytest.fixture
+def program(tmp_path: Path) -> Path:
+    file = tmp_path / "files.py"
+    file.write_text(PROGRAM)
+    return file
+
+
+@contextmanager
+def worker(program: Path, node: Server, host: str, *options: str) -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PERDURE_HOSTNAME", host)
+        with connected(program, node.ingress_url, *options):
+            yield
+
+
+def start_suspended(node: Server) -> str:
+    id: str = node.call("Files/convert/send")["invocationId"]
+    wait_for(
+        lambda: node.admin("GET", f"perdure/invocations/{id}")["status"],
+        lambda status: status == "suspended",
+    )
+    return id
+
+
+def wake_without_host(node: Server, id: str) -> None:
+    node.call("Files/wake", id)
+    why = wait_for(
+        lambda: node.admin("GET", f"perdure/invocations/{id}/why"),
+        lambda found: "move" in found["actions"],
+    )
+    assert "host one" in why["sentence"]
+
+
+def test_invocations_wait_for_their_host_until_they_are_moved(
+    tmp_path: Path, program: Path
+) -> None:
+    with server(tmp_path / "data") as node:
+        with worker(program, node, "one", "--version=1"):
+            moved, staying = start_suspended(node), start_suspended(node)
+        node.kill()
+        node.start()
+        with worker(program, node, "two", "--version=1"):
+            wake_without_host(node, moved)
+            problems = node.admin("GET", "perdure/cluster")["problems"]
+            assert any("a worker on host one" in each["what"] for each in problems)
+            node.admin("PATCH", f"perdure/invocations/{moved}/move")
+            assert node.attach(moved) == ["one", "two"]
+
+            wake_without_host(node, staying)
+            # The host returns with new code, while the pinned version still runs elsewhere.
+            with worker(program, node, "one", "--version=2"):
+                assert node.attach(staying) == ["one", "one"]
+
+
+def test_all_invocations_of_a_host_can_be_moved(tmp_path: Path, program: Path) -> None:
+    with server(tmp_path / "data") as node, worker(program, node, "one"):
+        ids = {start_suspended(node), start_suspended(node)}
+        command = [sys.executable, "-m", "perdure", "invocations", "move", "--yes", "--json"]
+        command += ["--from", "one", "--to", "two", "--admin-url", node.admin_url]
+        assert set(json.loads(subprocess.check_output(command))["succeeded"]) == ids
+        listed = node.admin("GET", "perdure/invocations")["invocations"]
+        assert [each["sticky_host"] for each in listed] == ["two", "two"]
+
+
+def test_a_service_at_an_address_is_refused(tmp_path: Path, program: Path) -> None:
+    port = free_port()
+    command = [sys.executable, "-m", "perdure", "run", str(program), "--port", str(port)]
+    with (
+        server(tmp_path / "data") as node,
+        subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as service,
+    ):
+        try:
+            assert service.stdout is not None and service.stdout.readline()
+            with pytest.raises(HTTPError) as refused:
+                node.admin("POST", "deployments", {"uri": f"http://127.0.0.1:{port}"})
+            with refused.value as response:
+                assert b"Files/convert has sticky=True" in response.read()
+        finally:
+            service.kill()

@@ -1,0 +1,110 @@
+"""The command line of the whole-product simulator. See tests/simulator/README.md."""
+
+import argparse
+import gc
+import sys
+import time
+from collections import Counter, defaultdict
+from concurrent.futures import ProcessPoolExecutor
+from functools import partial
+
+from tests.simulator.product.backend import BackendFactory
+from tests.simulator.product.cluster import Cluster
+from tests.simulator.product.generator import generate
+from tests.simulator.product.invariants import INVARIANTS
+from tests.simulator.product.shrinker import shrink
+from tests.simulator.product.simulation import CRASHED, OUT_OF_TIME, simulate
+from tests.simulator.product.single_node import SingleNode
+
+BACKENDS: dict[str, BackendFactory] = {"node": SingleNode, "cluster": Cluster}
+_PROGRESS_SEEDS = 500
+_SEEDS_SHOWN = 8
+_GC_THRESHOLD = 200_000  # allocations; about one collection for every few seeds
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests.simulator.product", description=__doc__)
+    parser.add_argument("--seeds", type=int, default=1000, help="how many seeds to run")
+    parser.add_argument("--from", type=int, default=0, dest="first", help="the first seed")
+    parser.add_argument("--jobs", type=int, default=1, help="how many processes to use")
+    parser.add_argument("--only", type=int, metavar="SEED", help="show one seed in detail")
+    parser.add_argument("--shrink", type=int, metavar="SEED", help="reduce a seed's failures")
+    parser.add_argument("--invariant", help="shrink only the violation of this invariant")
+    parser.add_argument("--backend", choices=BACKENDS, default="node")
+    arguments = parser.parse_args()
+    backend = BACKENDS[arguments.backend]
+    _tune_collector()
+    if arguments.only is not None:
+        return _show(arguments.only, backend)
+    if arguments.shrink is not None:
+        return _shrink(arguments.shrink, arguments.invariant, backend)
+    seeds = range(arguments.first, arguments.first + arguments.seeds)
+    return _survey(seeds, arguments.jobs, backend)
+
+
+def _tune_collector() -> None:
+    gc.freeze()
+    gc.set_threshold(_GC_THRESHOLD)
+
+
+def _show(seed: int, backend: BackendFactory) -> int:
+    scenario = generate(seed)
+    report = simulate(scenario, seed, backend)
+    print(*scenario.stories, *scenario.actions, scenario.setup, report.ledger.format(), sep="\n\n")
+    for name, evidence in report.violations.items():
+        print(f"\nviolated: {name}", *evidence, sep="\n  ")
+    return bool(report.violations)
+
+
+def _shrink(seed: int, only: str | None, backend: BackendFactory) -> int:
+    scenario = generate(seed)
+    names = [name for name in simulate(scenario, seed, backend).violations if only in (None, name)]
+    for name in names:
+        small = shrink(
+            scenario, lambda each, name=name: name in simulate(each, seed, backend).violations
+        )
+        report = simulate(small, seed, backend)
+        print(
+            report.ledger.format(),
+            f"\nviolated: {name}\n  {report.violations[name][0]}\n",
+            sep="\n",
+        )
+        print(f"def test_{name.replace('-', '_')}() -> None:")
+        print(f"    scenario = {small!r}")
+        print(f"    assert not simulate(scenario, seed={seed}).violations\n", flush=True)
+    return bool(names)
+
+
+def _run_seed(backend: BackendFactory, seed: int) -> tuple[list[str], Counter[str], float]:
+    started = time.process_time()
+    report = simulate(generate(seed), seed, backend)
+    return [*report.violations], report.cases, time.process_time() - started
+
+
+def _survey(seeds: range, jobs: int, backend: BackendFactory) -> int:
+    failing, cases, cpu_s = defaultdict[str, list[int]](list), Counter[str](), 0.0
+    with ProcessPoolExecutor(jobs, initializer=_tune_collector) as pool:
+        results = pool.map(partial(_run_seed, backend), seeds, chunksize=10)
+        for done, (seed, (violated, reached, seconds)) in enumerate(
+            zip(seeds, results, strict=True), 1
+        ):
+            for name in violated:
+                failing[name].append(seed)
+                print(f"seed {seed} violates {name}", flush=True)
+            cases += reached
+            cpu_s += seconds
+            if done % _PROGRESS_SEEDS == 0 or done == len(seeds):
+                count = len(set().union(*failing.values()))
+                print(
+                    f"{done} seeds, {count} failing, {cpu_s / done:.3f} s of CPU each", flush=True
+                )
+    print(f"\n{'invariant':36}{'cases':>9}{'failing':>9}  seeds")
+    for name in (*INVARIANTS, CRASHED, OUT_OF_TIME):
+        failed = failing.get(name, [])
+        shown = " ".join(map(str, failed[:_SEEDS_SHOWN]))
+        print(f"{name:36}{cases[name]:9}{len(failed):9}  {shown}")
+    return bool(failing)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

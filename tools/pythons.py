@@ -1,0 +1,100 @@
+"""Runs the SDK, embedding and Django tests on other Python versions: ``make test-pythons``.
+
+By default, these are the oldest and the newest version among the classifiers in pyproject.toml.
+An interpreter on PATH is preferred. Otherwise, micromamba installs one from conda-forge.
+"""
+
+import argparse
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+from tools.environments import install
+from tools.repository import ROOT
+
+_FOLDERS = ("tests/sdk", "tests/embed", "tests/frameworks")
+# The type checkers are configured for a fixed version, whichever interpreter runs them.
+_IGNORED = "tests/sdk/test_typing.py"
+_ENVIRONMENTS = ROOT / ".venv" / "pythons"
+_SHOW_VERSION = "import sys; print('%d.%d' % sys.version_info[:2], sys.executable)"
+
+
+class UnavailableError(Exception):
+    """No interpreter of the requested version could be found or installed."""
+
+
+def default_versions() -> list[str]:
+    """Returns the oldest and the newest supported version."""
+    minors = re.findall(r'Python :: 3\.(\d+)"', (ROOT / "pyproject.toml").read_text())
+    return [f"3.{choose(map(int, minors))}" for choose in (min, max)]
+
+
+def find_interpreter(version: str) -> str:
+    """Returns the path of an interpreter, installing one if necessary."""
+    prefix = _ENVIRONMENTS / f"conda-{version}"
+    installed = prefix / "bin" / "python"
+    for candidate in (f"python{version}", "python3", str(installed)):
+        if found := _interpreter_of(candidate, version):
+            return found
+    if shutil.which("micromamba") is None:
+        raise UnavailableError(f"neither python{version} nor micromamba is on PATH")
+    command = ["micromamba", "create", "--yes", "--quiet", "--prefix", str(prefix)]
+    command += ["--override-channels", "--channel", "conda-forge", f"python={version}"]
+    subprocess.run(command, check=False)
+    if found := _interpreter_of(str(installed), version):
+        return found
+    raise UnavailableError(f"python{version} is not on PATH, and micromamba could not install it")
+
+
+def _interpreter_of(command: str, version: str) -> str | None:
+    """Runs the command to check its version, because a pyenv shim may exist but not work."""
+    if shutil.which(command) is None:
+        return None
+    done = subprocess.run(
+        [command, "-c", _SHOW_VERSION], capture_output=True, text=True, check=False
+    )
+    found, _, path = done.stdout.strip().partition(" ")
+    return path if found == version else None
+
+
+def _run(version: str, options: list[str]) -> tuple[bool, str]:
+    """Tests one version. Returns whether the outcome is acceptable, and a summary."""
+    if version == f"{sys.version_info.major}.{sys.version_info.minor}":
+        return True, "covered by `make test` and `make test-all`"
+    try:
+        interpreter = find_interpreter(version)
+    except UnavailableError as error:
+        return os.environ.get("CI", "").lower() in ("", "0", "false"), f"NOT TESTED: {error}"
+    print(f"Testing on Python {version} ({interpreter})", flush=True)
+    requirements = ("--editable", ".[django]", "--group", "sdk-tests")
+    try:
+        python = install(_ENVIRONMENTS / version, interpreter, *requirements)
+    except subprocess.CalledProcessError:
+        return False, "FAILED: the dependencies could not be installed"
+    has_paths = any(Path(option.partition("::")[0]).exists() for option in options)
+    command = [python, "-m", "pytest", "--ignore", _IGNORED, *options]
+    passed = (
+        subprocess.run([*command, *(() if has_paths else _FOLDERS)], check=False).returncode == 0
+    )
+    return passed, "passed" if passed else "FAILED"
+
+
+def main() -> int:
+    """Tests each version, prints a summary, and returns the exit code."""
+    parser = argparse.ArgumentParser(
+        description=__doc__, epilog="Other options go to pytest.", allow_abbrev=False
+    )
+    parser.add_argument("--versions", nargs="+", default=default_versions(), metavar="VERSION")
+    arguments, pytest_options = parser.parse_known_args()
+    os.chdir(ROOT)
+    results = {version: _run(version, pytest_options) for version in arguments.versions}
+    for version, (_, summary) in results.items():
+        print(f"Python {version}: {summary}")
+    return 0 if all(is_acceptable for is_acceptable, _ in results.values()) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
