@@ -2,56 +2,15 @@
 
 import ast
 import re
-from collections.abc import Iterator
-from typing import NamedTuple
 
+from tests.support.log_events import Event, logged_events
 from tests.support.syntax import nodes
 from tools.repository import PACKAGES, ROOT
 
 PAGE = ROOT / "docs" / "logs.md"
 
-# ``report`` writes events that an operator has asked for.
-_LEVELS = {
-    "debug": "debug",
-    "info": "info",
-    "report": "info",
-    "warning": "warning",
-    "error": "error",
-}
 _NAME = re.compile(r"[a-z][a-z0-9_]*(\.[a-z][a-z0-9_]*)+")
 _ROW = re.compile(r"^\| `([^`]+)` \| (\w+) \| ([^|]*)\| ([^|]+) \|$", re.MULTILINE)
-
-
-class Event(NamedTuple):
-    """A log event, as found in the code or on the page."""
-
-    event: str
-    level: str
-    fields: tuple[str, ...]
-
-
-def logged_events() -> Iterator[tuple[str, Event]]:
-    """Yields the events of all calls ``log.<level>("event", …)``, with file and line."""
-    for room in PACKAGES:
-        for path in sorted((ROOT / room).rglob("*.py")):
-            place = path.relative_to(ROOT).as_posix()
-            if place == "sdk/own_log.py":  # its logger is the standard library's
-                continue
-            for item in nodes(path):
-                match item:
-                    case ast.Call(func=ast.Attribute(value=ast.Name(id="log"), attr=level)) if (
-                        level in _LEVELS
-                    ):
-                        yield f"{place}:{item.lineno}", _read(item, level)
-                    case _:
-                        pass
-
-
-def _read(call: ast.Call, level: str) -> Event:
-    event = call.args[0]
-    name = event.value if isinstance(event, ast.Constant) else ast.unparse(event)
-    fields = sorted(word.arg or "**" for word in call.keywords if word.arg != "cause")
-    return Event(str(name), _LEVELS[level], tuple(fields))
 
 
 def listed_events() -> list[Event]:
@@ -89,8 +48,8 @@ def test_events_are_sorted() -> None:
 
 def test_loggers_are_named_log() -> None:
     """The other tests find events by this name."""
-    for room in PACKAGES:
-        for path in sorted((ROOT / room).rglob("*.py")):
+    for package in PACKAGES:
+        for path in sorted((ROOT / package).rglob("*.py")):
             for item in nodes(path):
                 if isinstance(item, ast.Assign) and isinstance(item.value, ast.Call):
                     function = ast.unparse(item.value.func)
