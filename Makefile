@@ -1,12 +1,16 @@
 # `make help` lists the targets. `make demo` and `make test` need no prior set-up.
-# ROOMS are the top-level packages: the folders that have a DESIGN.md.
-ROOMS := $(patsubst %/DESIGN.md,%,$(wildcard */DESIGN.md))
+PACKAGES := $(patsubst %/DESIGN.md,%,$(wildcard */DESIGN.md))
+# ROOM is the former name of this variable.
+PACKAGE ?= $(ROOM)
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
-# The demos only need the server and an SDK. All other targets also need the development tools.
+CONSTRAINTS := constraints.txt
+# Most installed modules are never imported, so compiling them all would only waste time.
+PIP_INSTALL = $(BIN)/python -m pip install --quiet --no-compile --constraint $(CONSTRAINTS)
+# A target depends on $(SERVER), or on $(GROUP)-NAME for a dependency group of pyproject.toml.
 SERVER := $(VENV)/.server
-TOOLS := $(VENV)/.tools
+GROUP := $(VENV)/.group
 # Tests start many servers, so always cache bytecode, and keep the cache in .venv.
 unexport PYTHONDONTWRITEBYTECODE
 export PYTHONPYCACHEPREFIX := $(CURDIR)/$(VENV)/pycache
@@ -17,58 +21,87 @@ ROUNDS ?= 3
 PROCESSES := 2
 PYTEST_OPTIONS = --quiet --numprocesses $(PROCESSES) --dist loadfile --no-loadscope-reorder
 PYTEST = $(BIN)/python -m pytest $(PYTEST_OPTIONS)
+# For targets whose duration the caller chooses.
+PYTEST_UNLIMITED = $(BIN)/python -m pytest --timeout 0 -s
 
-.PHONY: help links install demo cluster-demo check quick test test-all test-slow test-pythons sdks compat \
-	release site proto ui-vendor test-ui test-kafka bench bench-cluster bench-features bench-growth \
-	bench-ratios chaos chaos-workers compose kubernetes crash grow sim sim-cluster soak soak-http histories
+.PHONY: $(shell sed -n 's/^\([a-z-]*\):.*/\1/p' Makefile)
+# Two runs of pip must not change .venv at the same time.
+.NOTPARALLEL:
 
 help:  ## List the targets.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 22
 
-links:  ## Recreate the symlinks in src/perdure/ and admin/ui/manual, if the checkout lost them.
-	for room in $(ROOMS); do ln -sfn ../../$$room src/perdure/$$room; done
-	ln -sfn ../../docs admin/ui/manual
+links:  ## Recreate the symlinks, if Git checked them out as plain files.
+	@echo "Recreating the checkout's symlinks"
+	@for package in $(PACKAGES); do ln -sfn ../../$$package src/perdure/$$package; done
+	@ln -sfn ../../docs admin/ui/manual
+	@ln -sfn ../kubernetes/base deploy/chart/manifests
+	@ln -sfn ../kubernetes/components/zones deploy/chart/zones
 
-install: $(TOOLS)  ## Create .venv with the server and the development tools.
+install: $(GROUP)-dev  ## Install the server and all development tools in .venv.
 
-$(SERVER): pyproject.toml setup.py
-	$(PYTHON) -m venv $(VENV)
-	$(BIN)/python -m pip install --quiet --editable '.[server]' restate-sdk hypercorn
-	touch $@
+hooks:  ## Configure Git to check your commit messages in this checkout.
+	git config core.hooksPath .ci/hooks
 
-$(TOOLS): $(SERVER)
-	$(BIN)/python -m pip install --quiet --upgrade 'pip>=25.1'
-	$(BIN)/python -m pip install --quiet --group dev
-	test ! -e .git || git config core.hooksPath .ci/hooks
-	touch $@
+$(BIN)/pip:
+	@$(PYTHON) -c 'import sys; sys.version_info >= (3, 11) or sys.exit("perdure needs Python 3.11 or newer. Choose an interpreter with PYTHON=python3.13.")'
+	@echo "Creating $(VENV) with $$($(PYTHON) --version)"
+	@$(PYTHON) -m venv $(VENV)
+
+$(SERVER): pyproject.toml setup.py constraints.txt | $(BIN)/pip
+	@test -d src/perdure/core || $(MAKE) --no-print-directory links
+	@echo "Installing the server and its dependencies in $(VENV)"
+	@$(PIP_INSTALL) --upgrade pip
+	@$(PIP_INSTALL) --build-constraint $(CONSTRAINTS) --editable '.[server]'
+	@touch $@
+
+$(GROUP)-%: $(SERVER)
+	@echo "Installing the '$*' dependency group in $(VENV)"
+	@$(PIP_INSTALL) --build-constraint $(CONSTRAINTS) --group $*
+	@touch $@
+
+# Doesn't depend on `install`, which fails while the pins contradict pyproject.toml.
+constraints: | $(BIN)/pip  ## Refresh constraints.txt with the newest versions (KEEP=1 to change only what must change).
+	@$(PIP_INSTALL) uv
+	$(BIN)/python -m tools.constraints $(if $(KEEP),--keep)
+
+generate: install $(GROUP)-proto  ## Refresh all generated files: protobuf bindings, reference pages and golden files.
+	$(BIN)/python -m tools.generate
 
 demo: $(SERVER)  ## Show a purchase that survives a kill -9.
 	$(BIN)/python -m examples.demo
 
-cluster-demo: $(SERVER)  ## Show a three-node cluster that keeps selling while two nodes are killed.
+cluster-demo: $(GROUP)-restate  ## Show a three-node cluster that keeps selling while two nodes are killed.
 	$(BIN)/python -m examples.cluster_demo
 
-check: install  ## Run the linter, the type checker, and the layout, style and documentation checks.
+lint: $(GROUP)-lint  ## Run the linter, and check the formatting and the imports.
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
+	$(BIN)/lint-imports
+
+check: lint install  ## Run `make lint`, the type checker, and the layout, style and documentation checks.
 	$(BIN)/mypy
 	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
 	$(BIN)/mypy --config-file tests/mypy_windows.ini
 	$(PYTEST) --suite check
 
 # Leaves out `ai`, whose frameworks take seconds to import.
-quick: install  ## Run the unit tests without the slow ones (ROOM=engine for one package).
-	$(PYTEST) -m 'not slow and not long' $(addprefix tests/,$(or $(ROOM),$(filter-out ai,$(ROOMS)) golden))
+quick: install  ## Run the unit tests without the slow ones (PACKAGE=engine for one package).
+	$(PYTEST) -m 'not slow and not long' $(addprefix tests/,$(or $(PACKAGE),$(filter-out ai,$(PACKAGES)) golden))
 
 # tests/support/suites.py divides the tests among check, test, test-all and test-ui.
 test: PROCESSES := 3
-test: install  ## Run the fast tests and the smoke tests: kill -9, a cluster, the README. Three minutes on two cores.
+test: $(GROUP)-test  ## Run the fast tests and the smoke tests: kill -9, a cluster, the README.
 	$(PYTEST) --suite test
 
 # Slow tests spend much of their time waiting, so they get more workers than cores.
 test-all: PROCESSES := 4
 test-all: install  ## Run the tests that `make test` leaves out: slow tests, official SDKs, agents, PostgreSQL, more seeds.
 	$(PYTEST) --suite test-all
+
+test-newest:  ## Run `make test check test-all` with the newest versions of all libraries, in build/newest (TARGETS=test).
+	rm -rf build/newest
+	$(MAKE) $(or $(TARGETS),test check test-all) VENV=build/newest CONSTRAINTS=/dev/null
 
 test-slow: install  ## Run only the tests marked `long`, a subset of test-all.
 	$(PYTEST) -m long
@@ -83,24 +116,20 @@ sdks: install  ## Test the Go, Java, Kotlin and Rust SDKs, if their tools are in
 compat: install  ## Run the conformance suite against perdure and Restate's server, and list the differences (TESTS=).
 	$(BIN)/python -m tests.conformance.compare $(TESTS)
 
-release: install  ## Build the wheel and the source archive in dist/, and test both in clean environments.
-	$(BIN)/python -m pip install --quiet --group release
+release: install $(GROUP)-release  ## Build the wheel and the source archive in dist/, and test both in clean environments.
 	$(BIN)/python -m tools.release
 
-site: install  ## Build the documentation as a searchable website in build/site/html.
-	$(BIN)/python -m pip install --quiet --group site
+site: install $(GROUP)-site  ## Build the documentation as a searchable website in build/site/html.
 	$(BIN)/python -m tools.website
 
-proto: install  ## Regenerate the protobuf bindings.
-	$(BIN)/python -m pip install --quiet --group proto
+proto: install $(GROUP)-proto  ## Regenerate the protobuf bindings.
 	$(BIN)/python -m grpc_tools.protoc -I perdure/proto=proto --python_out=src --pyi_out=src \
 		$(patsubst proto/%,perdure/proto/%,$(wildcard proto/*.proto proto/*/*.proto))
 
 ui-vendor: install  ## Update the vendored libraries of the web UI.
 	$(BIN)/python -m tools.ui_vendoring
 
-test-ui: install  ## Test the web UI in Chromium, if it is installed, and save screenshots in build/ui.
-	$(BIN)/python -m pip install --quiet --group ui
+test-ui: install $(GROUP)-ui  ## Test the web UI in Chromium, if it is installed, and save screenshots in build/ui.
 	$(BIN)/python -m pytest --quiet --suite test-ui
 
 test-kafka: install  ## Test subscriptions against a real Kafka broker, if Java 17 and Maven are installed.
@@ -124,10 +153,9 @@ bench-ratios: install  ## Measure what features cost relative to their baselines
 	$(BIN)/python -m bench.ratios $(BENCH)
 
 crash: install  ## Run kill -9 KILLS times under random load, and time a start with 100,000 invocations.
-	CRASH_KILLS=$(KILLS) $(BIN)/python -m pytest tests/process -s
+	CRASH_KILLS=$(KILLS) $(PYTEST_UNLIMITED) tests/process
 
-chaos: install  ## Inject network, process, disk and zone faults into a cluster; needs root (FAULT= ZONES= SECONDS= SEED= TIMES=).
-	$(BIN)/python -m pip install --quiet --group chaos
+chaos: install $(GROUP)-chaos  ## Inject network, process, disk and zone faults into a cluster; needs root (FAULT= ZONES= SECONDS= SEED= TIMES=).
 	$(BIN)/python -m tests.chaos $(addprefix --fault ,$(FAULT)) $(if $(SECONDS),--seconds $(SECONDS)) \
 		$(addprefix --zones ,$(ZONES)) $(if $(SEED),--seed $(SEED)) $(if $(TIMES),--rounds $(TIMES))
 
@@ -143,7 +171,7 @@ kubernetes: install  ## Test docs/kubernetes.md on a real cluster under load; ne
 	$(BIN)/python -m tests.containers kubernetes $(if $(KEEP),--keep)
 
 sim: install  ## Run the power-loss simulations with SEEDS seeds (SEED=n for a single one).
-	SIM_SEEDS=$(SEEDS) $(BIN)/python -m pytest tests/sim -s
+	SIM_SEEDS=$(SEEDS) $(PYTEST_UNLIMITED) tests/sim
 
 sim-cluster: install  ## Simulate SEEDS whole clusters in JOBS processes, starting at seed FROM.
 	PYTHONHASHSEED=0 $(BIN)/python -m tests.simulator.cluster.cluster_run --seeds $(SEEDS) \
@@ -153,10 +181,10 @@ histories: install  ## Run and replay SEEDS random programs on the SDK's event l
 	$(BIN)/python -m tests.sdk.random_program --seeds $(SEEDS) --from $(or $(FROM),0)
 
 grow: install  ## Scale from one node to three, five and back to three under load and crashes, ROUNDS times.
-	GROW_ROUNDS=$(ROUNDS) $(BIN)/python -m pytest tests/process/test_growth.py -s
+	GROW_ROUNDS=$(ROUNDS) $(PYTEST_UNLIMITED) tests/process/test_growth.py
 
 soak: install  ## Run a mixed load for MINUTES, and report the growth of memory, descriptors, threads and disk.
 	$(BIN)/python -m bench.soak $(if $(MINUTES),--minutes $(MINUTES))
 
 soak-http: install  ## Send a million HTTP streams through one client and server.
-	SOAK_STREAMS=1000000 $(BIN)/python -m pytest tests/web -k soak -s
+	SOAK_STREAMS=1000000 $(PYTEST_UNLIMITED) tests/web -k soak

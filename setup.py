@@ -1,20 +1,30 @@
-"""Checks the checkout before a build. The package itself is configured in pyproject.toml."""
+"""Locates the packages of a checkout. Everything else is configured in pyproject.toml.
+
+src/perdure/ has a symlink to each top-level package. Git for Windows checks out symlinks as plain
+files, so wherever a link is missing, the build reads its target instead.
+"""
 
 import os
 import sys
 from pathlib import Path
 
-from setuptools import setup
+from setuptools import find_packages, setup
 
-# In a checkout, src/perdure/ links to the top-level packages, and a lost link would produce an
-# incomplete wheel. A source distribution has no top-level packages, so it has nothing to check.
-for page in Path().glob("*/DESIGN.md"):
-    if not Path("src/perdure", page.parent, "__init__.py").is_file():
-        raise SystemExit(
-            f"src/perdure/{page.parent} is not a link to {page.parent}/: run `make links`"
-        )
+TOP_LEVEL = (
+    *("admin", "ai", "cli", "cluster", "core", "embed", "engine"),
+    *("node", "proto", "sdk", "server", "storage", "web"),
+)
+MANUAL = "perdure.admin.ui.manual"
+LINKS = {f"perdure.{name}": name for name in TOP_LEVEL} | {MANUAL: "docs"}
+
+packages = [*find_packages("src"), MANUAL]
+package_dir = {"": "src"}
+for package, target in LINKS.items():
+    if not Path("src", *package.split(".")).is_dir():
+        package_dir[package] = target
+        packages += [package, *(f"{package}.{child}" for child in find_packages(target))]
 
 if os.environ.get("PERDURE_COMPILE", "") not in ("", "0"):
     print("PERDURE_COMPILE no longer has an effect: perdure runs as plain Python", file=sys.stderr)
 
-setup()
+setup(packages=sorted(set(packages)), package_dir=package_dir)

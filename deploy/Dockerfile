@@ -2,6 +2,7 @@
 FROM python:3.13-slim AS build
 WORKDIR /source
 COPY . .
+ENV PIP_CONSTRAINT=/source/constraints.txt PIP_BUILD_CONSTRAINT=/source/constraints.txt
 RUN pip wheel --no-cache-dir --wheel-dir /wheels ".[server,kafka,lambda,msk,postgres,s3,sql,traces]" dumb-init
 
 FROM python:3.13-slim

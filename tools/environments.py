@@ -7,6 +7,10 @@ import sys
 from functools import cache
 from pathlib import Path
 
+from tools.repository import ROOT
+
+# `make test-newest` sets the variable to an empty file.
+_CONSTRAINTS = ROOT / os.environ.get("CONSTRAINTS", "constraints.txt")
 # uv doesn't read pip's configuration, so these settings are passed on as environment variables.
 _PIP_SETTINGS = {
     "index-url": "UV_DEFAULT_INDEX",
@@ -19,18 +23,20 @@ _PIP_SETTINGS = {
 
 
 def install(folder: Path, interpreter: str | Path, *requirements: str | Path) -> Path:
-    """Installs packages in a virtual environment, creating it if necessary.
+    """Installs the pinned versions of packages in a virtual environment, creating it if necessary.
 
     Returns the path of the environment's interpreter.
     """
     python = folder / "bin" / "python"
     if not python.exists():
-        _uv("venv", "--clear", "--no-project", "--python", interpreter, folder)
-    _uv("pip", "install", "--python", python, *requirements)
+        run_uv("venv", "--clear", "--no-project", "--python", interpreter, folder)
+    pins = ("--constraints", _CONSTRAINTS, "--build-constraints", _CONSTRAINTS)
+    run_uv("pip", "install", "--python", python, *pins, *requirements)
     return python
 
 
-def _uv(*arguments: str | Path) -> None:
+def run_uv(*arguments: str | Path) -> None:
+    """Runs uv with the package indexes and certificates that pip is configured to use."""
     command = [sys.executable, "-m", "uv", "--quiet", "--no-python-downloads", *arguments]
     subprocess.run(command, env={**_pip_settings(), **os.environ}, check=True)
 
