@@ -11,14 +11,13 @@ from collections.abc import Generator
 
 import pytest
 from hypothesis import settings
-from tests.support import isolation
+from tests.support import isolation, skips
+from tests.support.parallel import ParallelWorker
 from tests.support.suites import Suite, SuiteSelection
+from tools.ci import is_ci
 
 from perdure.core import structured_logging
 from perdure.core.limits import GC_THRESHOLDS
-
-# Rooms with tests of many seconds: whole clusters and browsers.
-_LONGEST = {"process", "sim", "ui"}
 
 # At import time, because other conftest files and test modules read the environment as they load.
 isolation.reset_inherited_state()
@@ -26,7 +25,7 @@ isolation.reset_inherited_state()
 # Without deadlines: a busy machine makes any example slow.
 settings.register_profile("local", deadline=None)
 settings.register_profile("ci", deadline=None, derandomize=True, print_blob=True)
-settings.load_profile("ci" if os.environ.get("CI") else "local")
+settings.load_profile("ci" if is_ci() else "local")
 # LangChain's plugin takes a second of each start of pytest, also of those that tests begin.
 os.environ.setdefault("PYTEST_ADDOPTS", "-p no:langsmith_plugin")
 
@@ -67,17 +66,11 @@ def pytest_collection_finish() -> None:
 def pytest_configure(config: pytest.Config) -> None:
     if suite := config.getoption("--suite"):
         config.pluginmanager.register(SuiteSelection(Suite(suite), config.rootpath))
-
-
-@pytest.hookimpl(trylast=True)
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """In a parallel run, puts modules with slow tests first.
-
-    Workers take one module at a time, so a slow module at the end would leave the others idle.
-    """
-    if hasattr(config, "workerinput"):
-        slow = {item.path for item in items if item.get_closest_marker("slow")}
-        items.sort(key=lambda item: (item.path not in slow, item.path.parent.name not in _LONGEST))
+    if is_ci():
+        config.pluginmanager.register(skips)
+    if worker := getattr(config, "workerinput", None):
+        number = int(worker["workerid"].removeprefix("gw"))
+        config.pluginmanager.register(ParallelWorker(number, worker["workercount"]))
 
 
 @pytest.hookimpl(wrapper=True)

@@ -4,6 +4,7 @@ import re
 from itertools import combinations
 
 import pytest
+import yaml
 from tests.simulator import seeds
 from tests.support.suites import Suite, may_contain, suite_of
 from tools.repository import ROOT
@@ -11,19 +12,38 @@ from tools.repository import ROOT
 _MARKERS = [each for size in range(4) for each in combinations(("slow", "long", "smoke"), size)]
 
 
+def _stages() -> list[str]:
+    return re.search(r"^STAGES=\((.*)\)$", (ROOT / ".ci/run").read_text(), re.MULTILINE)[1].split()
+
+
 @pytest.mark.parametrize("suite", Suite)
 def test_ci_runs_each_suite_once(suite: Suite) -> None:
     makefile = (ROOT / "Makefile").read_text()
-    (recipe,) = re.findall(rf"^{suite}: install.*\n((?:\t.*\n)+)", makefile, re.MULTILINE)
+    (recipe,) = re.findall(rf"^{suite}: .*##.*\n((?:\t.*\n)+)", makefile, re.MULTILINE)
 
     assert recipe.endswith(f" --suite {suite}\n")
-    assert (ROOT / ".ci/run").read_text().splitlines().count(f"make {suite}") == 1
+    assert re.search(rf"\bmake {suite}\s", (ROOT / ".ci/run").read_text())
+    assert _stages().count(suite) == 1
+
+
+def test_github_workflow_runs_the_same_stages() -> None:
+    workflow = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text())
+
+    assert workflow["jobs"]["stage"]["strategy"]["matrix"]["stage"] == _stages()
+
+
+def test_slow_module_is_imported_by_make_test_only_for_its_smoke_tests() -> None:
+    module, source = "tests/core/test_new.py", "pytestmark = pytest.mark.slow\n"
+
+    assert may_contain(module, source, Suite.ALL)
+    assert not may_contain(module, source, Suite.TEST)
+    assert may_contain(module, source + "@pytest.mark.smoke", Suite.TEST)
 
 
 def test_module_is_collected_by_the_suite_of_each_of_its_tests() -> None:
     modules = [path.relative_to(ROOT).as_posix() for path in (ROOT / "tests").rglob("test_*.py")]
     for module in (*modules, "tests/new_folder/test_new.py"):
-        assert all(may_contain(module, suite_of(module, markers)) for markers in _MARKERS), module
+        assert all(may_contain(module, "", suite_of(module, each)) for each in _MARKERS), module
 
 
 @pytest.mark.parametrize("count", [0, 1, 32, 160])

@@ -12,6 +12,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tools.ci import is_ci
 from tools.environments import install
 from tools.repository import ROOT
 
@@ -67,7 +68,7 @@ def _run(version: str, options: list[str]) -> tuple[bool, str]:
     try:
         interpreter = find_interpreter(version)
     except UnavailableError as error:
-        return os.environ.get("CI", "").lower() in ("", "0", "false"), f"NOT TESTED: {error}"
+        return not is_ci(), f"NOT TESTED: {error}"
     print(f"Testing on Python {version} ({interpreter})", flush=True)
     requirements = ("--editable", ".[django]", "--group", "sdk-tests")
     try:

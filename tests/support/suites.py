@@ -4,6 +4,7 @@
 ``suite_of`` has an answer for every test, so a new test or folder can't be left out or run twice.
 """
 
+import re
 from collections.abc import Collection
 from enum import StrEnum
 from fnmatch import fnmatch
@@ -36,6 +37,10 @@ _MODULES = {
 }
 # Markers that move a test to `make test-all`. Hypothesis adds its marker to every property test.
 _DEFERRED = frozenset(["slow", "long", "hypothesis"])
+# A module that is slow as a whole is recognized without importing it. That saves time, and lets it
+# import libraries that `make test` doesn't install.
+_SLOW_MODULE = re.compile(r"^pytestmark = \[?\s*pytest\.mark\.(slow|long)\b", re.MULTILINE)
+_SMOKE_TEST = re.compile(r"\bmark\.smoke\b|\bbatches\(")
 
 
 def suite_of(module: str, markers: Collection[str]) -> Suite:
@@ -46,9 +51,12 @@ def suite_of(module: str, markers: Collection[str]) -> Suite:
     return default if _DEFERRED.isdisjoint(markers) else Suite.ALL
 
 
-def may_contain(module: str, suite: Suite) -> bool:
+@cache
+def may_contain(module: str, source: str, suite: Suite) -> bool:
     """Returns whether a module can have tests of a suite. If not, it need not be imported."""
-    return suite in (suite_of(module, ()), suite_of(module, ["slow"]))
+    is_all_slow = _SLOW_MODULE.search(source) and not _SMOKE_TEST.search(source)
+    markers = ["slow"] if is_all_slow else []
+    return suite in (suite_of(module, markers), suite_of(module, ["slow"]))
 
 
 class SuiteSelection:
@@ -61,15 +69,20 @@ class SuiteSelection:
     def pytest_ignore_collect(self, collection_path: Path) -> bool | None:
         if not collection_path.match("test_*.py"):
             return None
-        return None if may_contain(self._module(collection_path), self._suite) else True
+        module, source = self._module(collection_path), collection_path.read_text()
+        return None if may_contain(module, source, self._suite) else True
 
     def pytest_collection_modifyitems(
         self, config: pytest.Config, items: list[pytest.Item]
     ) -> None:
         modules = {path: self._module(path) for path in {item.path for item in items}}
+        sources = {path: path.read_text() for path in modules}
         selected, deselected = list[pytest.Item](), list[pytest.Item]()
         for item in items:
             suite = suite_of(modules[item.path], {mark.name for mark in item.iter_markers()})
+            if suite is not self._suite:
+                is_collected = may_contain(modules[item.path], sources[item.path], suite)
+                assert is_collected, f"`make {suite}` would never run {item.nodeid}"
             (selected if suite is self._suite else deselected).append(item)
         config.hook.pytest_deselected(items=deselected)
         items[:] = selected
