@@ -61,7 +61,7 @@ $(GROUP)-%: $(SERVER)
 	@touch $@
 
 # Doesn't depend on `install`, which fails while the pins contradict pyproject.toml.
-constraints: | $(BIN)/pip  ## Refresh constraints.txt with the newest versions (KEEP=1 to change only what must change).
+constraints: | $(BIN)/pip  ## Refresh constraints.txt with releases that are at least a week old (KEEP=1 to change only what must change).
 	@$(PIP_INSTALL) uv
 	$(BIN)/python -m tools.constraints $(if $(KEEP),--keep)
 

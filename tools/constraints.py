@@ -10,6 +10,9 @@ import tomllib
 from tools.environments import run_uv
 from tools.repository import ROOT
 
+# A newer release may not have reached every mirror yet, and is the most likely to be yanked.
+_AGE_MIN = "7 days"
+
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tools.constraints", description=__doc__)
@@ -22,7 +25,7 @@ def main() -> None:
         *(f"--group={group}" for group in document["dependency-groups"]),
         *("--universal", f"--python-version={oldest_python}", "--no-emit-package=perdure"),
         *("--no-annotate", "--custom-compile-command=make constraints"),
-        *(() if arguments.keep else ("--upgrade",)),
+        *(() if arguments.keep else ("--upgrade", f"--exclude-newer={_AGE_MIN}")),
         "--output-file=constraints.txt",
     )
 
