@@ -9,7 +9,7 @@ import math
 from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import TYPE_CHECKING, Any
-from uuid import uuid4
+from uuid import uuid4  # noqa: TID251 - only for the opaque IDs of isolated workers
 
 import msgspec
 

@@ -5,7 +5,7 @@ import uuid
 from base64 import urlsafe_b64encode
 from datetime import UTC, datetime
 from functools import partial
-from random import Random
+from random import Random  # noqa: TID251 - seeded by the invocation
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
 import msgspec

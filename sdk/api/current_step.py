@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any
-from uuid import uuid4
+from uuid import uuid4  # noqa: TID251 - only for steps called outside a handler
 from weakref import WeakKeyDictionary, ref
 
 from perdure.core.limits import STEP_PROGRESS_BYTES_MAX
@@ -109,7 +109,7 @@ class CurrentStep:
 running_step: ContextVar[CurrentStep | None] = ContextVar("running_step", default=None)
 stand_in: ContextVar[CurrentStep | None] = ContextVar("stand_in", default=None)
 """The placeholder that ``current_step()`` returns when a step is called outside a handler."""
-starters: "WeakKeyDictionary[threading.Thread, ref[CurrentStep]]" = WeakKeyDictionary()
+starters: "WeakKeyDictionary[threading.Thread, ref[CurrentStep]]" = WeakKeyDictionary()  # noqa: TID251 - only a type
 """The step that started each thread. See ``step_threads``."""
 executing = set[Any]()
 """The steps whose functions are running in this process."""

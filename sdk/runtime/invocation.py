@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine
 from contextvars import Context
 from functools import partial
 from math import inf
-from random import Random
+from random import Random  # noqa: TID251 - only a type
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from perdure.core.clock import Clock

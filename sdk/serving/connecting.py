@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlencode, urlsplit
-from uuid import uuid4
+from uuid import uuid4  # noqa: TID251 - only for the worker's opaque ID
 
 import msgspec
 

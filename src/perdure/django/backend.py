@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from functools import cache, partial
 from os import PathLike
-from secrets import token_hex
+from secrets import token_hex  # noqa: TID251 - Django doesn't run in the simulator
 from typing import Any
 
 from django.apps import apps

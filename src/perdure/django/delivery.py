@@ -4,7 +4,7 @@ import logging
 from collections import defaultdict
 from collections.abc import Iterator
 from functools import partial
-from secrets import token_hex
+from secrets import token_hex  # noqa: TID251 - Django doesn't run in the simulator
 from typing import TYPE_CHECKING, Any
 
 import msgspec
