@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 import yaml
-from tests.test_kubernetes import KUBERNETES, Manifest, check_manifests, documents
+from tests.support.kubernetes_manifests import KUBERNETES, Manifest, check_manifests, documents
 
 CHART = KUBERNETES.with_name("chart")
 _BASE = ("network-policy", "disruptions", "services", "nodes")

@@ -12,25 +12,17 @@ from typing import Any
 import pytest
 import yaml
 from tests.namespaces.compose import read_image
+from tests.support.container_image import DEPLOY, PORTS, config_of
+from tools.repository import PACKAGES, ROOT
 
 from perdure.core.limits import ENGINE_STOP_MS
 from perdure.node.config.model import Config
-from perdure.node.config.resolution import resolve
 from perdure.server.engine_processes.config import process_configs
 
-ROOT = Path(__file__).resolve().parent.parent
-DEPLOY = ROOT / "deploy"
 # Extras of programs that serve handlers; `server` includes what a node needs of them.
 FOR_SERVICES = {
     *("django", "encryption", "fast", "google-adk", "identity"),
     *("langchain", "langgraph", "openai-agents", "pydantic-ai"),
-}
-PORTS = {
-    Config().ingress.bind_address.port,
-    Config().admin.bind_address.port,
-    Config().bind_address.port,
-    Config().cluster.bind_address.port,
-    Config().cluster.bind_address.port + 1,  # the metadata member
 }
 
 
@@ -39,15 +31,6 @@ def composed_services() -> dict[str, dict[str, Any]]:
         "services"
     ]
     return services
-
-
-def image_environment() -> dict[str, str]:
-    text = (DEPLOY / "Dockerfile").read_text()
-    return dict(re.findall(r"(PERDURE_\w+)=(\S+)", text))
-
-
-def config_of(environment: dict[str, str]) -> Config:
-    return resolve(None, {**image_environment(), **environment}, {}).config
 
 
 def test_image_exposes_all_ports() -> None:
@@ -63,8 +46,8 @@ def test_image_installs_the_init_that_it_starts() -> None:
 
 def test_dockerignore_lists_all_sources() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    rooms = [path.name for path in (ROOT / "src" / "perdure").iterdir() if path.is_symlink()]
     files = ["pyproject.toml", "setup.py", project["readme"], *project["license-files"]]
+    files += ["constraints.txt"]
     files += ["docs/*.md", "docs/errors", "docs/python"]  # the manual that nodes serve
     ignored, *others = [
         line
@@ -72,7 +55,9 @@ def test_dockerignore_lists_all_sources() -> None:
         if not line.startswith("#")
     ]
     assert ignored == "*"
-    assert sorted(line[1:] for line in others if line[0] == "!") == sorted(["src", *rooms, *files])
+    assert sorted(line[1:] for line in others if line[0] == "!") == sorted(
+        ["src", *PACKAGES, *files]
+    )
 
 
 def test_image_has_all_extras_of_nodes() -> None:

@@ -3,12 +3,13 @@
 import ast
 import re
 import subprocess
+from functools import cache
 from pathlib import Path
 
 import pytest
+from tools.repository import ROOT
 from tools.website import llms_text
 
-ROOT = Path(__file__).resolve().parent.parent
 DOCS = ROOT / "docs"
 MANUAL = [*DOCS.glob("*.md"), *DOCS.glob("python/*.md")]
 # Readers who don't find these in a heading conclude that perdure lacks the feature.
@@ -47,6 +48,7 @@ def _pages() -> list[str]:
 PAGES = _pages()
 
 
+@cache
 def _anchors(page: Path) -> set[str]:
     """Returns the anchors of a page's headings, as GitHub generates them."""
     headings = re.findall(r"^#+ (.*)$", _FENCED.sub("", page.read_text()), re.MULTILINE)
@@ -80,11 +82,8 @@ def test_python_examples_parse() -> None:
         ast.parse(body, filename=name)
 
 
-def test_language_models_get_the_same_index(request: pytest.FixtureRequest) -> None:
-    page = DOCS / "llms.txt"
-    if request.config.getoption("--rewrite"):
-        page.write_text(llms_text(""))
-    assert page.read_text() == llms_text(""), "pytest tests/test_docs.py --rewrite"
+def test_language_models_get_the_same_index() -> None:
+    assert (DOCS / "llms.txt").read_text() == llms_text(""), "run `make generate`"
 
 
 def test_index_lists_all_pages() -> None:

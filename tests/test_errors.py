@@ -1,10 +1,9 @@
 """Each error code has one class, one page and one row of the index."""
 
-import ast
 import re
 
 import pytest
-from tests.support.syntax import nodes
+from tests.support.syntax import outline, python_files
 from tools.repository import ROOT, SOURCES
 
 from perdure.core.errors import PerdureError, catalogue
@@ -39,12 +38,9 @@ def test_codes_are_unique() -> None:
 
 def test_errors_are_declared_in_core() -> None:
     names = {kind.__name__ for kind in catalogue().values()}
-    for room in sorted(set(SOURCES) - {"core"}):
-        for path in (ROOT / room).rglob("*.py"):
-            for item in nodes(path):
-                if isinstance(item, ast.ClassDef):
-                    bases = {base.id for base in item.bases if isinstance(base, ast.Name)}
-                    assert not bases & names, f"{path}: {item.name} belongs in core/errors.py"
+    for path in python_files(*sorted(set(SOURCES) - {"core"})):
+        bases = outline(path).base_classes & names
+        assert not bases, f"{path}: subclasses of {min(bases)} belong in core/errors.py"
 
 
 @pytest.mark.parametrize("code", CODES)

@@ -1,12 +1,11 @@
 """The manual's guarantees and the checks that enforce them refer to each other."""
 
 import re
-from pathlib import Path
 from typing import NamedTuple
 
 from tests.simulator.product.invariants import INVARIANTS
+from tools.repository import ROOT
 
-ROOT = Path(__file__).resolve().parent.parent
 PAGE = ROOT / "docs" / "reliability.md"
 _COMMENT = re.compile(r"<!--(.*?)-->", re.DOTALL)
 

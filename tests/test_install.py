@@ -2,13 +2,12 @@
 
 import re
 import tomllib
-from pathlib import Path
 
 import pytest
+from tools.repository import ROOT
 
-ROOT = Path(__file__).resolve().parent.parent
 # Where pip finds perdure on a new machine. Once the package index has it, this is "perdure": then
-# run these tests with --rewrite, which changes the pages.
+# run `make generate`, which changes the pages.
 SOURCE = "."
 _COMMAND = re.compile(r"^( *(?:\S+=1 )?pip install ')(?:\.|perdure)(?=\[[^]]+\]')", re.MULTILINE)
 _FIRST_PAGES = {"README.md", "docs/install.md", "docs/quickstart.md"}
@@ -26,7 +25,7 @@ def test_commands_that_install_have_the_same_source(request: pytest.FixtureReque
         if text != wanted and request.config.getoption("--rewrite"):
             page.write_text(wanted)
         else:
-            assert text == wanted, f"{page.name} installs perdure from elsewhere: --rewrite"
+            assert text == wanted, f"{page.name} installs from another source: run `make generate`"
     assert found >= _FIRST_PAGES
 
 

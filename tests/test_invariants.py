@@ -5,7 +5,7 @@ from functools import cache
 
 from tools.repository import ROOT, SOURCES
 
-FOLDERS = (*SOURCES, "tests", "bench", "examples", "deploy", "docs")
+FOLDERS = (*SOURCES, "tests", "tools", "bench", "examples", "deploy", "docs")
 LIST = "cluster/DESIGN.md"
 
 _REFERENCE = re.compile(r"\bI-(\d+)\b")
@@ -30,12 +30,13 @@ def _listed() -> list[int]:
     return [int(number) for number, _ in _ENTRY.findall(section)]
 
 
+@cache
 def _references(suffix: str) -> dict[int, str]:
     """Returns the numbers that files with this suffix refer to, each with one of the files."""
     return {
         int(number): name
         for name, text in _texts().items()
-        if name.endswith(suffix)
+        if name.endswith(suffix) and "I-" in text
         for number in _REFERENCE.findall(text)
     }
 

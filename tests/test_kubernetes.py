@@ -3,83 +3,30 @@
 import re
 import shutil
 import subprocess
-from collections.abc import Iterator
 from itertools import combinations
 from pathlib import Path
-from typing import Any
 
-import kubernetes_validate
 import pytest
 import yaml
-from tests.test_deploy import PORTS, config_of
+from tests.support.container_image import PORTS, config_of
+from tests.support.kubernetes_manifests import KUBERNETES, Manifest, check_manifests, documents
 
 import perdure
 from perdure.cluster.protocol.node_changes import LEAVING_MS
 from perdure.core.limits import ENGINE_STOP_MS
 from perdure.node.config.model import Config
 
-KUBERNETES = Path(__file__).resolve().parent.parent / "deploy" / "kubernetes"
 KUSTOMIZE = "sigs.k8s.io/kustomize/kustomize/v5@v5.8.2"
 MANIFESTS = sorted(
     path.relative_to(KUBERNETES).as_posix()
     for path in KUBERNETES.rglob("*.yaml")
     if path.name != "kustomization.yaml"
 )
-_OTHER_APIS = ("monitoring.coreos.com/", "cert-manager.io/")  # of operators, without a schema here
-Manifest = dict[str, Any]
-
-
-def documents(name: str) -> list[Manifest]:
-    found: list[Manifest] = list(yaml.safe_load_all((KUBERNETES / name).read_text()))
-    return found
 
 
 def nodes() -> Manifest:
     (stateful_set,) = documents("base/nodes.yaml")
     return stateful_set
-
-
-def pods(manifests: list[Manifest]) -> Iterator[Manifest]:
-    """Yields the specifications of all pods that the manifests create."""
-    for manifest in manifests:
-        spec = manifest.get("spec", {})
-        template = spec.get("jobTemplate", {}).get("spec", spec).get("template")
-        if template is not None:
-            yield template["spec"]
-
-
-def check_manifests(manifests: list[Manifest]) -> None:
-    """Checks manifests against the schemas of the API, and pods against the restricted profile."""
-    version = kubernetes_validate.latest_version()
-    for manifest in manifests:
-        if not manifest["apiVersion"].startswith(_OTHER_APIS):
-            kubernetes_validate.validate(manifest, version, strict=True)
-    for pod in pods(manifests):
-        assert breaches_of_restricted_profile(pod) == []
-
-
-def breaches_of_restricted_profile(pod: dict[str, Any]) -> list[str]:
-    """Returns what the profile "restricted" of the Pod Security Standards rejects."""
-    found = [name for name in ("hostNetwork", "hostPID", "hostIPC") if pod.get(name)]
-    kinds = {"configMap", "csi", "downwardAPI", "emptyDir", "ephemeral", "persistentVolumeClaim"}
-    for volume in pod.get("volumes", []):
-        if not volume.keys() - {"name"} <= kinds | {"projected", "secret"}:
-            found.append(f"volume {volume['name']}")
-    for container in [*pod.get("initContainers", []), *pod["containers"]]:
-        own = container.get("securityContext", {})
-        both = {**pod.get("securityContext", {}), **own}
-        controls = {
-            "privileged": not own.get("privileged"),
-            "allowPrivilegeEscalation": own.get("allowPrivilegeEscalation") is False,
-            "capabilities": own.get("capabilities", {}).get("drop") == ["ALL"]
-            and set(own["capabilities"].get("add", [])) <= {"NET_BIND_SERVICE"},
-            "runAsNonRoot": both.get("runAsNonRoot") is True and both.get("runAsUser") != 0,
-            "seccompProfile": both.get("seccompProfile", {}).get("type")
-            in ("RuntimeDefault", "Localhost"),
-            "hostPort": not any("hostPort" in port for port in container.get("ports", [])),
-        }
-        found += [f"{container['name']}: {name}" for name, is_met in controls.items() if not is_met]
-    return found
 
 
 # --- Files ----------------------------------------------------------------------------------------

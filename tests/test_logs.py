@@ -50,7 +50,7 @@ def test_loggers_are_named_log() -> None:
     """The other tests find events by this name."""
     for package in PACKAGES:
         for path in sorted((ROOT / package).rglob("*.py")):
-            for item in nodes(path):
+            for item in nodes(path, if_contains=r"logger\("):
                 if isinstance(item, ast.Assign) and isinstance(item.value, ast.Call):
                     function = ast.unparse(item.value.func)
                     if function in ("logger", "telemetry.logger"):

@@ -11,9 +11,8 @@ import tempfile
 import venv
 from pathlib import Path
 
-from tests.test_package import build, copy_checkout
-
-ROOT = Path(__file__).resolve().parent.parent
+from tools.distributions import build, copy_checkout
+from tools.repository import ROOT
 
 
 def main() -> int:

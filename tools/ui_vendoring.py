@@ -13,7 +13,9 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-FOLDER = Path(__file__).resolve().parents[1] / "admin/ui/static/vendor"
+from tools.repository import ROOT
+
+FOLDER = ROOT / "admin/ui/static/vendor"
 JOINED = "libraries.js"
 CHECKSUM = "c697d53a0ccdb49613a6ef0084e8e297abf13d361cbcf5333a23f5ff337cc8c5"
 

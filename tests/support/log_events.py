@@ -2,6 +2,7 @@
 
 import ast
 from collections.abc import Iterator
+from functools import cache
 from typing import NamedTuple
 
 from tests.support.syntax import nodes
@@ -15,6 +16,7 @@ _LEVELS = {
     "warning": "warning",
     "error": "error",
 }
+_CALL = rf"log\.({'|'.join(_LEVELS)})\("
 
 
 class Event(NamedTuple):
@@ -25,14 +27,19 @@ class Event(NamedTuple):
     fields: tuple[str, ...]
 
 
-def logged_events() -> Iterator[tuple[str, Event]]:
-    """Yields the events of all calls ``log.<level>("event", …)``, with file and line."""
+@cache
+def logged_events() -> tuple[tuple[str, Event], ...]:
+    """Returns the events of all calls ``log.<level>("event", …)``, with file and line."""
+    return tuple(_find_events())
+
+
+def _find_events() -> Iterator[tuple[str, Event]]:
     for package in PACKAGES:
         for path in sorted((ROOT / package).rglob("*.py")):
             place = path.relative_to(ROOT).as_posix()
             if place == "sdk/own_log.py":  # its logger is the standard library's
                 continue
-            for item in nodes(path):
+            for item in nodes(path, if_contains=_CALL):
                 match item:
                     case ast.Call(func=ast.Attribute(value=ast.Name(id="log"), attr=level)) if (
                         level in _LEVELS
