@@ -15,12 +15,12 @@ from perdure.cli.options import client_options
 from perdure.cli.permissions import PERMISSIONS
 from perdure.sdk.serving import command_line
 
-COMMAND = "python -m perdure.cli.reference_page > docs/cli.md"
+COMMAND = "make generate"
 
 _INTRODUCTION = f"""\
 # Command line reference
 
-<!-- Generated: {COMMAND} -->
+<!-- This page is generated. To update it, run `{COMMAND}`. -->
 
 The `perdure` command runs nodes and workers, and manages them through the admin API. Add `--help`
 to any command to see its part of this page, or run `perdure --version` to print the version.

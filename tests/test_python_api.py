@@ -1,19 +1,19 @@
 """docs/python/api.md is up to date, and documents every public name and parameter."""
 
 import re
-from pathlib import Path
 
 import pytest
 from tools.api_reference import described, entries, exported, is_shared, text
+from tools.repository import ROOT
 
 import perdure
 
-PAGE = Path(__file__).resolve().parents[1] / "docs" / "python" / "api.md"
+PAGE = ROOT / "docs" / "python" / "api.md"
 ADAPTERS = ("pydantic_ai", "openai_agents", "openai_mcp", "langgraph", "google_adk")
 
 
 def test_page_is_up_to_date() -> None:
-    assert PAGE.read_text() == text(), "python -m tools.api_reference > docs/python/api.md"
+    assert PAGE.read_text() == text(), "run `make generate`"
 
 
 def test_every_top_level_name_has_an_entry() -> None:

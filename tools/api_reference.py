@@ -1,6 +1,6 @@
 """Generates docs/python/api.md from the docstrings of the public names.
 
-``python -m tools.api_reference > docs/python/api.md``
+Run ``make generate`` to update the page. A test checks that it is up to date.
 
 The source is parsed rather than imported, so optional dependencies such as Django aren't needed.
 In a docstring, indented blocks are Python examples. "See ``X``" becomes a link, and means that the
@@ -13,13 +13,14 @@ from collections import Counter
 from collections.abc import Iterator
 from functools import cache
 from inspect import cleandoc
-from pathlib import Path
 from textwrap import dedent
 from typing import NamedTuple
 
+from tools.repository import ROOT
+
 _HEAD = """# Python API
 
-<!-- Generated: python -m tools.api_reference > docs/python/api.md -->
+<!-- This page is generated. To update it, run `make generate`. -->
 <!-- fmt:off -->
 
 This page documents every public name in perdure's Python SDK. For an introduction, see the
@@ -152,7 +153,7 @@ _SECTION_TITLES = {"Args": "Parameters"}
 _SECTION = re.compile(r"^(Args|Attributes|Returns|Yields|Raises):\n((?:    .*\n?)+)", re.MULTILINE)
 _SEE = re.compile(r"\b[Ss]ee\s+``([\w.]+)``")
 _WIDTH = 100
-_ROOT = Path(__file__).resolve().parents[1] / "src" / "perdure"
+_PACKAGE = ROOT / "src" / "perdure"
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 Definition = ast.ClassDef | Function
@@ -230,7 +231,7 @@ def is_shared(module: str, name: str) -> bool:
 
 @cache
 def _module(name: str) -> ast.Module:
-    path = _ROOT.joinpath(*name.split("."))
+    path = _PACKAGE.joinpath(*name.split("."))
     return ast.parse(
         (path / "__init__.py" if path.is_dir() else path.with_suffix(".py")).read_text()
     )

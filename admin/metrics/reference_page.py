@@ -1,7 +1,6 @@
 """Generates docs/metrics.md from the metric definitions.
 
-Run ``python -m perdure.admin.metrics.reference_page > docs/metrics.md`` after changing a metric. A
-test checks that the page is up to date.
+Run ``make generate`` to update the page. A test checks that it is up to date.
 """
 
 from perdure.admin.metrics.collector import METRICS
@@ -11,7 +10,7 @@ from perdure.core.summary import QUANTILES, RECENT_COUNT
 _QUANTILES = ", ".join(f"{quantile:g}" for quantile in QUANTILES)
 _HEAD = f"""# Metrics
 
-<!-- Generated: python -m perdure.admin.metrics.reference_page > docs/metrics.md -->
+<!-- This page is generated. To update it, run `make generate`. -->
 
 Each node serves metrics in the Prometheus text format at `GET /metrics`, on the node's own port
 (`bind-address`, 127.0.0.1:5122 by default). `GET /health` on the same port returns the node's

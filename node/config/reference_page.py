@@ -1,8 +1,6 @@
 """Generates docs/configuration.md from the definitions of the settings.
 
-A test checks that the page is up to date. To regenerate the page, run:
-
-``python -m perdure.node.config.reference_page > docs/configuration.md``
+Run ``make generate`` to update the page. A test checks that it is up to date.
 """
 
 from inspect import cleandoc
@@ -15,7 +13,7 @@ from perdure.node.config.restate_keys import CONSEQUENCES, TRANSLATIONS
 
 _HEAD = f"""# Configuration
 
-<!-- Generated: python -m perdure.node.config.reference_page > docs/configuration.md -->
+<!-- This page is generated. To update it, run `make generate`. -->
 
 Every setting has a default, so you can start a node without any configuration. Settings are read
 from the following sources, with later sources overriding earlier ones:

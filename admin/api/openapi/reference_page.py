@@ -1,7 +1,6 @@
 """Generates docs/admin-api.md from the admin API's routes.
 
-Run ``python -m perdure.admin.api.openapi.reference_page > docs/admin-api.md`` to update the page. A
-test checks that it is up to date.
+Run ``make generate`` to update the page. A test checks that it is up to date.
 """
 
 from collections.abc import Iterator
@@ -16,6 +15,8 @@ from perdure.node.access.permissions import PublicAccess
 
 _INTRODUCTION = """\
 # Admin API
+
+<!-- This page is generated. To update it, run `make generate`. -->
 
 Use the admin API to manage deployments, invocations and the cluster. Every node serves it on its admin port (9070 by default) over
 HTTP/1.1 and HTTP/2. Tools built for Restate's admin API work with it, including those that use [SQL](sql.md). Every path is also
