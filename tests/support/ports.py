@@ -1,21 +1,23 @@
-"""Free ports of 127.0.0.1, which belong to one test process.
+"""Reserves ports on 127.0.0.1 for one test process.
 
-They are below the range from which the kernel chooses ports of outgoing connections. So a port that
-was free is still free when a server opens it, or opens it again after a restart.
+The ports are below the range that the kernel uses for outgoing connections, and each is locked
+against the user's other test processes until this one exits. So a port is still free when a server
+opens it much later, or reopens it after a restart.
 """
 
+import fcntl
 import os
 import random
 import socket
+import tempfile
+import threading
+from functools import cache
+from pathlib import Path
 
-_ALL = range(15_000, 32_000)
-# pytest-xdist numbers its processes: gw0, gw1, …
-_PROCESSES = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
-_NUMBER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")) % _PROCESSES
-_EACH = len(_ALL) // _PROCESSES
-_OWN = _ALL[_NUMBER * _EACH : (_NUMBER + 1) * _EACH]
-_dice = random.Random()  # tests may seed the common one
-_given: set[int] = set()
+_PORTS = range(15_000, 32_000)
+_random = random.Random()  # tests may seed the global generator
+_reserved: set[int] = set()
+_reserving = threading.Lock()
 
 
 def free_port() -> int:
@@ -26,16 +28,39 @@ def free_port() -> int:
 def free_ports(count: int) -> int:
     """Returns the first of ``count`` adjacent free ports.
 
-    No port is returned twice: its owner may open it much later, and a server identifies a
-    deployment by its address.
+    No port is returned twice, because a server identifies a deployment by its address.
     """
-    for _ in range(len(_ALL)):
-        first = _dice.randrange(_OWN.start, _OWN.stop - count)
-        block = range(first, first + count)
-        if _given.isdisjoint(block) and all(map(_is_free, block)):
-            _given.update(block)
-            return first
-    raise RuntimeError(f"{_OWN} has no {count} free ports side by side")
+    with _reserving:
+        for _ in _PORTS:
+            first = _random.randrange(_PORTS.start, _PORTS.stop - count)
+            ports = range(first, first + count)
+            # The lock comes first: probing another process's port could make its server fail.
+            if _reserved.isdisjoint(ports) and _lock(ports) and all(map(_is_free, ports)):
+                _reserved.update(ports)
+                return first
+    raise RuntimeError(f"{_PORTS} doesn't have {count} adjacent free ports")
+
+
+def is_listening(port: int) -> bool:
+    """Returns whether a process accepts connections on a port."""
+    with socket.socket() as probe:
+        probe.settimeout(1)
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+def _lock(ports: range) -> bool:
+    """Locks one byte of a shared file per port. The kernel unlocks them when the process exits."""
+    try:
+        fcntl.lockf(_lock_file(), fcntl.LOCK_EX | fcntl.LOCK_NB, len(ports), ports.start)
+    except (BlockingIOError, PermissionError):
+        return False
+    return True
+
+
+@cache
+def _lock_file() -> int:
+    path = Path(tempfile.gettempdir()) / f"perdure-test-ports-{os.getuid()}.lock"
+    return os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
 
 
 def _is_free(port: int) -> bool:
