@@ -97,7 +97,7 @@ if TYPE_CHECKING:
     from perdure.sdk.serving.web_application import connected as connected
     from perdure.sdk.serving.web_application import lifespan as lifespan
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"
 
 # Public names by module. Each is imported on first use, so that a client doesn't load the server.
 _MODULES = {
