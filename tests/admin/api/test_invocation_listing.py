@@ -166,7 +166,8 @@ def test_completed_invocation_has_all_fields(server: RunningNode) -> None:
     assert ran["name"] == "first"
     (result,) = [entry for entry in entries if entry["type"] == "RunCompletion"]
     assert result["completion_ids"] == ran["completion_ids"]
-    assert all(entry["size"] >= 0 and entry["appended_at"].endswith("Z") for entry in entries)
+    assert ran["size"] > len("first")
+    assert all(entry["appended_at"].endswith("Z") for entry in entries)
 
 
 @pytest.mark.parametrize(("bytes_max", "count"), [(1 << 20, 2), (1, 1)])

@@ -87,7 +87,7 @@ def test_metrics_after_restart_and_halted_partition(tmp_path: Path, service: str
         scrape = await harness.scrape()
         assert scrape.total("perdure_node_generation") == 2
         assert (await harness.watch("/health")).json()["node_id"] == "N1:2"
-        assert scrape.total("perdure_boot_replayed_records") >= 0
+        assert scrape.total("perdure_boot_replayed_records") == 0  # a clean stop flushes everything
         assert scrape.total("restate_partition_start_total") == PARTITION_COUNT
 
         halted = _processors(harness)[1]
