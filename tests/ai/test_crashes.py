@@ -13,7 +13,7 @@ from langgraph.graph import END, START, StateGraph
 from pydantic_ai import Agent
 from pydantic_ai.messages import ToolCallPart
 from pydantic_ai.models.function import FunctionModel
-from tests.ai.test_pydantic_ai import CITIES, Script
+from tests.ai.scripted_model import CITIES, Script
 from tests.sdk.simulated_server import SimulatedServer
 
 from perdure import step

@@ -25,43 +25,22 @@ from pydantic_ai.messages import (
     PartDeltaEvent,
     TextPart,
     ToolCallPart,
-    ToolReturnPart,
 )
 from pydantic_ai.models.fallback import FallbackModel
 from pydantic_ai.models.function import AgentInfo, FunctionModel
 from pydantic_ai.models.instrumented import InstrumentationSettings
 from pydantic_ai.models.test import TestModel
 from pydantic_ai.tools import DeferredToolRequests
+from tests.ai.scripted_model import CITIES, Script
 
 from perdure import Object, Retry, Service, TerminalError, awakeable, handler, state, step
 from perdure.ai.pydantic_ai import Durable
 from perdure.testing import Durable as Engine
 from perdure.testing import Stuck
 
-CITIES = ("Rome", "Oslo", "Lima")
-
 
 class Weather(BaseModel):
     degrees: int
-
-
-class Script:
-    """A model that calls tools first, and then says what they returned."""
-
-    def __init__(self, *calls: ToolCallPart, fails: tuple[Exception, ...] = ()) -> None:
-        self.requests = 0
-        self._calls = calls
-        self._fails = iter(fails)
-
-    def respond(self, messages: list[ModelMessage], info: AgentInfo) -> ModelResponse:
-        self.requests += 1
-        if (failure := next(self._fails, None)) is not None:
-            raise failure
-        returned = [part for part in messages[-1].parts if isinstance(part, ToolReturnPart)]
-        if self._calls and not returned:
-            return ModelResponse(parts=list(self._calls))
-        text = ", ".join(str(part.content) for part in returned)
-        return ModelResponse(parts=[TextPart(text or f"message {len(messages)}")])
 
 
 def make_agent(script: Script, **options: Any) -> Agent[None, str]:

@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 from tests.cli.fake_admin_server import FakeAdminServer
+from tests.cli.node_process import node_words, running
 from tests.cli.terminal import Done, Terminal
-from tests.cli.test_node import node_words, running
 from tests.process.processes import clean_environment
 
 from perdure.cli.admin_client import AdminClient

@@ -4,27 +4,13 @@ import ssl
 from pathlib import Path
 
 from tests.cli.terminal import Terminal
+from tests.cli.tls_handshake import connect
 
 from perdure.cli import exit_codes
 from perdure.cluster.transport.authentication import make_context
 from perdure.cluster.transport.certificates import make_certificates
 
 _SECRET = "a secret of the whole cluster"
-
-
-def connect(client: ssl.SSLContext, server: ssl.SSLContext, server_name: str) -> ssl.SSLObject:
-    """Performs a TLS handshake in memory; returns the side of the server."""
-    to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
-    sides = [
-        client.wrap_bio(to_client, to_server, server_hostname=server_name),
-        server.wrap_bio(to_server, to_client, server_side=True),
-    ]
-    for side in sides * 3:  # the server may ask for another key first
-        try:
-            side.do_handshake()
-        except ssl.SSLWantReadError:
-            continue  # it is the other side's turn
-    return sides[1]
 
 
 def test_node_accepts_the_made_certificate(terminal: Terminal, tmp_path: Path) -> None:

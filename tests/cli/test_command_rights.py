@@ -6,9 +6,9 @@ from pathlib import Path
 
 import click
 import pytest
+from tests.cli.command_tree import COMMANDS
 from tests.cli.fake_admin_server import FakeAdminServer
 from tests.cli.terminal import Terminal
-from tests.cli.test_main import COMMANDS
 
 from perdure.admin.api.application import ROUTES
 from perdure.admin.api.http.routes import Router

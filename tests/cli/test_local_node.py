@@ -8,8 +8,8 @@ from tempfile import TemporaryDirectory
 
 import pytest
 from tests.cli.fake_admin_server import FakeAdminServer
+from tests.cli.node_process import node_words, running
 from tests.cli.terminal import Terminal
-from tests.cli.test_node import node_words, running
 
 from perdure.cli import connecting, options
 from perdure.cli.local_node import DEFAULT_PLACE

@@ -9,6 +9,7 @@ from typing import NoReturn
 
 import click
 import pytest
+from tests.cli.command_tree import COMMANDS
 from tests.cli.terminal import Terminal
 
 import perdure
@@ -29,21 +30,6 @@ from perdure.core.errors import (
 )
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "cli.md"
-
-
-def commands(command: click.Command, words: tuple[str, ...] = ()) -> list[tuple[str, ...]]:
-    if not isinstance(command, click.Group):
-        return [words]
-    context = click.Context(command)
-    found: list[tuple[str, ...]] = []
-    for name in command.list_commands(context):
-        inner = command.get_command(context, name)
-        assert inner is not None
-        found += commands(inner, (*words, name))
-    return found
-
-
-COMMANDS = commands(cli)
 
 
 @pytest.mark.parametrize("words", COMMANDS, ids=" ".join)

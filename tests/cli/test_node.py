@@ -9,13 +9,14 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import IO, Any
+from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
+from tests.cli.node_process import ROOT, node_words, running
 from tests.cli.terminal import Done, Terminal
 
 from perdure.admin.invocation_status import ALIASES, STATUSES
@@ -25,7 +26,6 @@ from perdure.core.status_words import SYNONYMS
 
 pytestmark = pytest.mark.slow
 
-ROOT = Path(__file__).resolve().parents[2]
 _DEADLINE_SECONDS = 20.0
 
 
@@ -64,37 +64,6 @@ class Shop:
         deadline = time.monotonic() + _DEADLINE_SECONDS
         while (found := read()) != wanted:
             assert time.monotonic() < deadline, f"{found!r} instead of {wanted!r}"
-
-
-@contextlib.contextmanager
-def running(log: Path, *words: str) -> Generator[tuple[subprocess.Popen[str], str], None, None]:
-    """Starts a process, and returns it with its first line on stdout."""
-    environment = {name: value for name, value in os.environ.items() if "PERDURE" not in name}
-    with (
-        log.open("w") as stderr,
-        subprocess.Popen(
-            [sys.executable, "-m", *words],
-            cwd=ROOT,
-            env=environment,
-            stdout=subprocess.PIPE,
-            stderr=stderr,
-            text=True,
-        ) as process,
-    ):
-        stdout: IO[str] | None = process.stdout
-        assert stdout is not None
-        try:
-            line = stdout.readline()
-            assert line, log.read_text()
-            yield process, line
-        finally:
-            process.kill()
-
-
-def node_words(verb: str, folder: Path) -> list[str]:
-    addresses = ("--ingress-address", "--admin-address", "--bind-address")
-    flags = [word for flag in addresses for word in (flag, "127.0.0.1:0")]
-    return ["perdure", verb, "--json", "--base-dir", str(folder / "data"), *flags]
 
 
 @pytest.fixture(scope="module")

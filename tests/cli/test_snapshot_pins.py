@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from tests.cli.terminal import Terminal
-from tests.node.snapshots.test_restore import OWNER, add_member, make_set
+from tests.support.snapshot_sets import OWNER, add_member, make_set
 
 from perdure.core.entropy import SystemEntropy
 from perdure.node.snapshots import pins, snapshot_files

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 from tests.cli.terminal import Done, Terminal
-from tests.node.snapshots.test_restore import OWNER, add_member, make_set
+from tests.support.snapshot_sets import OWNER, add_member, make_set
 
 from perdure.cli import exit_codes
 from perdure.node.config.model import SnapshotsConfig

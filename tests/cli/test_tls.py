@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 from tests.cli.fake_admin_server import serving
+from tests.cli.node_process import node_words, running
 from tests.cli.terminal import Terminal
-from tests.cli.test_certificate import connect
-from tests.cli.test_node import node_words, running
+from tests.cli.tls_handshake import connect
 from tests.support.ports import free_ports
 
 from perdure.cli import exit_codes

@@ -1,7 +1,7 @@
 """A bulk retry repeats each failed call once, either by itself or through a caller."""
 
 import pytest
-from tests.embed.test_runs import admin
+from tests.embed.admin_requests import admin
 
 from perdure import (
     Gather,

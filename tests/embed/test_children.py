@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from tests.embed.test_runs import admin
+from tests.embed.admin_requests import admin
 
 from perdure import Gather, Service, TerminalError, Unique, signal, step, sync
 from perdure.testing import Durable

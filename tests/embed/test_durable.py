@@ -7,7 +7,7 @@ from datetime import timedelta
 from itertools import count, repeat
 
 import pytest
-from tests.embed.test_engine import Stock, buy, charge, shop
+from tests.support.sample_shop import Stock, buy, charge, shop
 
 from perdure import (
     Handler,

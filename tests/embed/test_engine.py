@@ -8,60 +8,34 @@ import signal
 import subprocess
 import sys
 import urllib.request
-import weakref
 from concurrent.futures import ThreadPoolExecutor
-from contextvars import ContextVar
 from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.support.sample_shop import (
+    Stock,
+    buy,
+    loops,
+    nap,
+    remember_loop,
+    see_users,
+    shop,
+    user,
+)
 
 from perdure import (
     App,
     Client,
-    Object,
     RetryLater,
     Service,
     SyncClient,
     TerminalError,
     Unreachable,
-    handler,
-    state,
-    step,
 )
 from perdure.core.errors import DataDirectoryLocked
 from perdure.embed.engine import Embedded
 from perdure.server.listeners import HttpListeners
-
-shop = Service("Shop", elsewhere=True)
-
-
-class Stock(Object, elsewhere=True):
-    left = state(10)
-
-    @handler
-    async def reserve(self, count: int) -> int:
-        if count > self.left:
-            raise TerminalError("sold out", code=409)
-        self.left -= count
-        return self.left
-
-
-@step
-async def charge(card: str) -> str:
-    return f"charged {card}"
-
-
-@shop.handler
-async def nap(seconds: float) -> None:
-    await asyncio.sleep(seconds)
-
-
-@shop.handler
-async def buy(item: str, card: str) -> str:
-    left, payment = await asyncio.gather(Stock(item).reserve(1), charge(card))
-    await asyncio.sleep(0.01)
-    return f"{payment}, {left} left"
 
 
 def test_state_survives_a_stop(tmp_path: Path) -> None:
@@ -159,14 +133,6 @@ def _get(url: str) -> dict[str, list[dict[str, str]]]:
         return dict(json.load(response))
 
 
-_loops = list[weakref.ref[asyncio.AbstractEventLoop]]()
-
-
-@shop.handler
-async def remember_loop() -> None:
-    _loops.append(weakref.ref(asyncio.get_running_loop()))
-
-
 def test_ended_calls_leave_nothing_to_the_garbage_collector(tmp_path: Path) -> None:
     async def work() -> None:
         async with Embedded(tmp_path, shop, Stock) as engine:
@@ -174,7 +140,7 @@ def test_ended_calls_leave_nothing_to_the_garbage_collector(tmp_path: Path) -> N
             try:
                 await engine.call(remember_loop)
                 async with asyncio.timeout(30):
-                    while _loops[0]() is not None:  # noqa: ASYNC110
+                    while loops[0]() is not None:  # noqa: ASYNC110
                         await asyncio.sleep(0.001)
             finally:
                 gc.enable()
@@ -182,28 +148,15 @@ def test_ended_calls_leave_nothing_to_the_garbage_collector(tmp_path: Path) -> N
     asyncio.run(work())
 
 
-_user = ContextVar("_user", default="nobody")
-
-
-@step
-async def see_user() -> str:
-    return _user.get()
-
-
-@shop.handler
-async def see_users() -> list[str]:
-    return [_user.get(), await see_user()]
-
-
 def test_handlers_dont_see_the_context_variables_of_callers() -> None:
     """Else one caller's handler could act for another one, as their requests share callbacks."""
 
     async def call(engine: Embedded, name: str) -> list[str]:
-        _user.set(name)
+        user.set(name)
         return await engine.call(see_users)
 
     async def work() -> None:
-        _user.set("program")
+        user.set("program")
         async with Embedded(None, shop, Stock) as engine:
             seen = await asyncio.gather(*(call(engine, name) for name in ("ada", "bob")))
             assert seen == [["program", "program"]] * 2

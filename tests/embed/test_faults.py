@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 import restate
-from tests.embed.test_engine import Stock
+from tests.support.sample_shop import Stock
 
 from perdure import (
     OutsideStep,

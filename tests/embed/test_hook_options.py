@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
-from tests.embed.test_runs import admin
+from tests.embed.admin_requests import admin
 
 from perdure import Service, TerminalError
 from perdure.engine.tables.invocations import HandlerKind, Target

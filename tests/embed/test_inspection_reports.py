@@ -17,8 +17,8 @@ from typing import Any
 
 import pydantic
 import pytest
-from tests.embed.test_runs import admin
-from tests.sdk.api import test_mix_ups
+from tests.embed.admin_requests import admin
+from tests.sdk.fleet_program import WAYS, FleetProgram
 
 from perdure import (
     AesGcmCodec,
@@ -219,7 +219,7 @@ def test_every_kind_of_step_shows_its_arguments(program: Program, tmp_path: Path
 
 @pytest.mark.parametrize("way", ["process", "default", "batch", "timed"])
 def test_arguments_of_further_steps_and_sends(way: str) -> None:
-    fleet = test_mix_ups.Program(test_mix_ups.WAYS[way]).record("a")
+    fleet = FleetProgram(WAYS[way]).record("a")
     report = asyncio.run(inspect_recording(fleet.app, Recording("Fleet", "run", 7, fleet.frames)))
     assert list_calls(report)[0].endswith(("(region='a')", "(regions=['a'])"))
 

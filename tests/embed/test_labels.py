@@ -9,8 +9,8 @@ from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
-from tests.embed.test_started import Inverting
-from tests.sdk.api.test_handlers import make
+from tests.embed.inverting_codec import Inverting
+from tests.sdk.handler_runs import make
 from tests.sdk.simulated_server import SimulatedServer
 
 from perdure import (

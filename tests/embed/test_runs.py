@@ -1,7 +1,6 @@
 """Reruns and ``continue_as_new`` with the real SDK and engine."""
 
 import asyncio
-import json
 import re
 import sqlite3
 from contextlib import closing
@@ -9,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.embed.admin_requests import admin
 
 import perdure
 from perdure import (
@@ -66,12 +66,6 @@ fetch, transcribe, publish, undo = map(work, ("fetch", "transcribe", "publish", 
 
 def names() -> list[str]:
     return [name for name, _, _ in seen]
-
-
-def admin(durable, method: str, path: str, body: object = None):
-    content = json.dumps(body).encode() if body is not None else b""
-    headers = {"content-type": "application/json"} if content else {}
-    return json.loads(durable._do(durable._engine.admin.request(method, path, content, headers)))
 
 
 # --- continue_as_new ------------------------------------------------------------------------------

@@ -13,6 +13,7 @@ from starlette.requests import Request
 from starlette.responses import StreamingResponse
 from starlette.routing import Route
 from starlette.testclient import TestClient
+from tests.embed.inverting_codec import Inverting
 
 from perdure import (
     App,
@@ -110,15 +111,6 @@ def test_handle_knows_status_signals_result_and_stream() -> None:
             assert await _collect(order.stream("progress")) == [1, 2]
 
     asyncio.run(use())
-
-
-class Inverting:
-    """Changes every byte, as an encryption does."""
-
-    def encode(self, content: bytes) -> bytes:
-        return bytes(255 - byte for byte in content)
-
-    decode = encode
 
 
 def test_values_pass_the_codec_of_the_application() -> None:

@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from tests.embed.test_runs import admin
+from tests.embed.admin_requests import admin
 
 from perdure import Service, Unique, signal
 from perdure.testing import Durable

@@ -9,7 +9,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse
 from starlette.routing import Mount, Route
 from starlette.testclient import TestClient
-from tests.embed.test_engine import Stock, shop
+from tests.support.sample_shop import Stock, shop
 
 from perdure import App, Embedded
 

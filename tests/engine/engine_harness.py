@@ -27,7 +27,12 @@ from perdure.engine.commands.actions import (
     Stale,
     StartAttempt,
 )
-from perdure.engine.commands.apply_version import HOST_QUEUES, INVOKED_INDEX
+from perdure.engine.commands.apply_version import (
+    APPLY_VERSION,
+    HOST_QUEUES,
+    INVOKED_INDEX,
+    VERSIONS,
+)
 from perdure.engine.commands.commands import (
     AdoptRules,
     Cancel,
@@ -39,6 +44,7 @@ from perdure.engine.commands.commands import (
     Pause,
     Purge,
     PurgeJournal,
+    RaiseApplyVersion,
     Resume,
     Signal,
     TrimOutbox,
@@ -517,3 +523,16 @@ def result_text(message: pb.NotificationMessage) -> str:
 
 def outgoing_count(partition: Partition) -> int:
     return len(partition.store.outbox.scan(outbox_key(0, 0), 10_000))
+
+
+def upgraded(partitions: int = 1, version: int = APPLY_VERSION) -> EngineHarness:
+    """Returns a harness whose partitions have all been raised to an apply version."""
+    harness = EngineHarness(partitions)
+    for partition in harness.partitions:
+        harness.propose(RaiseApplyVersion(version, VERSIONS[version]), partition)
+    return harness
+
+
+def harness_at(version: int) -> EngineHarness:
+    """Returns a harness with a single partition at an apply version."""
+    return upgraded(1, version)

@@ -16,6 +16,7 @@ from perdure.engine.tables.invocations import (
     Scheduled,
     object_of,
 )
+from perdure.engine.tables.memtable import Group
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import Pool, is_pool, pools_of
 from perdure.engine.tables.timers import POOLS_TO_SCAN
@@ -103,3 +104,9 @@ class LimitWitness:
             if limit is not None:
                 assert count <= max(limit, self._usage.get(pool, 0)), (pool, count, limit)
         self._usage = usage
+
+
+def copy_group(group: Group) -> Group:
+    copy = Group()
+    copy.cleared, copy.rows = group.cleared, dict(group.rows)
+    return copy

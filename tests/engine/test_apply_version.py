@@ -1,9 +1,8 @@
 """The apply version of a partition: raised by a record, kept with the tables."""
 
 import pytest
-from tests.engine.engine_harness import EngineHarness
+from tests.engine.engine_harness import EngineHarness, upgraded
 from tests.engine.entries import SERVICE, output, workflow
-from tests.engine.test_runs import upgraded
 
 from perdure.core.errors import DataDirectoryTooNew
 from perdure.engine.commands.actions import WorkflowDropped

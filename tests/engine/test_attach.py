@@ -12,7 +12,7 @@ from tests.engine.entries import (
     output,
     workflow,
 )
-from tests.engine.test_lifecycle import invocation_with_status
+from tests.engine.lifecycle_steps import invocation_with_status
 
 from perdure.core.hashing import idempotent_invocation_id, workflow_invocation_id
 from perdure.engine.commands.apply_version import TIMED_KEYS, VERSIONS

@@ -1,7 +1,7 @@
 """The histories of attempts are bounded, and are deleted with their journal."""
 
 from tests.engine import entries as e
-from tests.engine.test_running_steps import harness_at
+from tests.engine.engine_harness import harness_at
 
 from perdure.core.limits import RECORDED_ATTEMPTS_MAX
 from perdure.engine.commands.apply_version import ATTEMPT_HISTORIES

@@ -5,10 +5,9 @@ from itertools import pairwise
 import pytest
 from msgspec.structs import replace
 from tests.engine import entries as e
-from tests.engine.engine_harness import EngineHarness
-from tests.engine.test_coalescing import BATCH, joining, send
-from tests.engine.test_runs import continuation, rerun, upgraded
-from tests.engine.test_unique import REPLACE
+from tests.engine.coalesced_calls import BATCH, REPLACE, joining, send
+from tests.engine.engine_harness import EngineHarness, upgraded
+from tests.engine.lifecycle_steps import continuation, rerun
 
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.engine.commands.apply_version import LIFECYCLE, RUNS, VERSIONS

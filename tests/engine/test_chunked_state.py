@@ -4,45 +4,23 @@ import random
 
 import pytest
 from tests.engine import entries as e
-from tests.engine.engine_harness import EngineHarness
-from tests.engine.test_restart import restart
+from tests.engine.chunked_values import (
+    CHAT,
+    CHUNK_TABLES,
+    VALUE,
+    chunking_harness,
+    payloads,
+    stored_bytes,
+    update,
+)
+from tests.engine.lifecycle_steps import restart
 
-from perdure.core.ids import InvocationId
-from perdure.engine.commands.apply_version import CHUNKED_STATE, VERSIONS
-from perdure.engine.commands.commands import Kill, Purge, PurgeJournal, RaiseApplyVersion
+from perdure.engine.commands.commands import Kill, Purge, PurgeJournal
 from perdure.engine.tables.partition_store import TableId
-
-CHAT = e.exclusive("ada")
-VALUE = random.Random(1).randbytes(20_000)
-CHUNK_TABLES = (TableId.CHUNKS, TableId.CHUNK_COUNTS, TableId.CHUNK_ROOTS)
-
-
-def harness_at(version: int = CHUNKED_STATE) -> EngineHarness:
-    harness = EngineHarness()
-    harness.propose(RaiseApplyVersion(version, VERSIONS[version]), harness.partitions[0])
-    return harness
-
-
-def update(
-    harness: EngineHarness, old: bytes, new: bytes, retention: tuple[int, int] = (e.DAY_MS,) * 2
-) -> InvocationId:
-    """Runs a call that reads a value and writes another one."""
-    id = harness.invoke(CHAT, retention=retention)
-    harness.end(id, e.get_eager_state(b"list", old), e.set_state(b"list", new), e.output())
-    return id
-
-
-def stored_bytes(harness: EngineHarness, *tables: TableId) -> int:
-    rows = harness.partitions[0].tables()
-    return sum(len(key) + len(row) for key, row in rows.items() if key[0] in tables)
-
-
-def payloads(harness: EngineHarness, id: InvocationId) -> list[bytes]:
-    return [entry.payload for _, entry in harness.entries(id)]
 
 
 def test_entries_read_back_unchanged() -> None:
-    harness = harness_at()
+    harness = chunking_harness()
     written = [e.get_eager_state(b"list", b"x" * 70_000), e.set_state(b"list", VALUE)]
     id = harness.invoke(CHAT)
     harness.effects(id, *written, e.get_state(1, b"list"))
@@ -56,7 +34,7 @@ def test_entries_read_back_unchanged() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("edit", ["append", "prepend", "insert", "slide"])
 def test_a_small_edit_stores_little_however_large_the_value_is(edit: str) -> None:
-    dice, harness = random.Random(2), harness_at()
+    dice, harness = random.Random(2), chunking_harness()
     value = dice.randbytes(500_000)
     update(harness, value, value)
     before = stored_bytes(harness, TableId.JOURNAL, *CHUNK_TABLES)
@@ -69,14 +47,14 @@ def test_a_small_edit_stores_little_however_large_the_value_is(edit: str) -> Non
 
 
 def test_small_values_and_other_entries_have_no_chunks() -> None:
-    harness = harness_at()
+    harness = chunking_harness()
     id = harness.invoke(CHAT, body=VALUE)
     harness.end(id, e.set_state(b"list", VALUE[:8000]), e.output(VALUE))
     assert stored_bytes(harness, *CHUNK_TABLES) == 0
 
 
 def test_chunks_outlive_the_journal_that_added_them() -> None:
-    harness = harness_at()
+    harness = chunking_harness()
     first, second = update(harness, VALUE, VALUE + b"a"), update(harness, VALUE + b"a", VALUE)
     expected = payloads(harness, second)
     harness.operate(Purge, first)
@@ -91,7 +69,7 @@ def test_chunks_outlive_the_journal_that_added_them() -> None:
     "how", ["purge", "purge journal", "expire", "expire journal", "no journal"]
 )
 def test_chunks_are_deleted_with_the_last_journal(how: str) -> None:
-    harness = harness_at()
+    harness = chunking_harness()
     journal_ms = {"expire journal": 1000, "no journal": 0}.get(how, e.DAY_MS)
     ids = [
         update(harness, VALUE, new, (e.DAY_MS, journal_ms)) for new in (VALUE * 2, bytes(70_000))
@@ -107,7 +85,7 @@ def test_chunks_are_deleted_with_the_last_journal(how: str) -> None:
 
 
 def test_killing_a_queued_restart_releases_its_chunks() -> None:
-    harness = harness_at()
+    harness = chunking_harness()
     old = update(harness, VALUE, VALUE)
     harness.invoke(CHAT)
     queued, _ = restart(harness, old, 2)

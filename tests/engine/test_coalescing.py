@@ -7,52 +7,30 @@ import msgspec
 import pytest
 from msgspec.structs import astuple, replace
 from tests.engine import entries as e
+from tests.engine.coalesced_calls import (
+    BATCH,
+    LAST,
+    cancel_call,
+    count_cancels,
+    input_of,
+    join,
+    joining,
+    make,
+    send,
+    submit,
+)
 from tests.engine.engine_harness import EngineHarness, invoked, result_text
-from tests.engine.test_sources import Subscribed
+from tests.engine.subscription_harness import Subscribed
 
-from perdure.core.ids import InvocationId, format_invocation_id, parse_invocation_id
+from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.limits import COALESCED_BYTES_MAX
 from perdure.engine.commands.actions import Accepted, CallsCoalesced, Existing
 from perdure.engine.commands.apply_version import COALESCING
 from perdure.engine.commands.command_versions import needed_version
 from perdure.engine.commands.commands import Cancel, Invoke, Kill, Restart
-from perdure.engine.commands.effects import Append
-from perdure.engine.invocations.notifications import CANCEL_SIGNAL, input_entry
 from perdure.engine.outcomes import KILLED
 from perdure.engine.tables.coalescing import CoalescedInput, CoalescingOptions, OpenGroup
-from perdure.engine.tables.invocations import Scheduled, Source, SourceKind, Success
-from perdure.proto import service_pb2 as pb
-
-LAST = CoalescingOptions(b"last", quiet_ms=5_000, wait_ms=12_000, count=0)
-BATCH = CoalescingOptions(b"batch", quiet_ms=0, wait_ms=2_000, count=3)
-
-
-def make(
-    harness: EngineHarness, body: bytes, gather: CoalescingOptions, partition: int = 0
-) -> Invoke:
-    """Returns a client's call that joins a group."""
-    entry, source = input_entry([("n", body.decode()[:9])], body), Source(SourceKind.INGRESS)
-    id, retention = harness.new_id(partition), (e.DAY_MS, e.DAY_MS)
-    return Invoke(id, e.SERVICE, source, None, 0, None, *retention, entry, None, gather)
-
-
-def submit(harness: EngineHarness, command: Invoke) -> Accepted | Existing:
-    outcome = harness.propose(command, harness.partition_for(command.id))
-    assert isinstance(outcome, Accepted | Existing)
-    return outcome
-
-
-def send(harness: EngineHarness, body: bytes, gather: CoalescingOptions) -> InvocationId:
-    """Submits a client's call, and returns the invocation that has its input."""
-    outcome = submit(harness, make(harness, body, gather))
-    assert isinstance(outcome, Accepted)
-    assert outcome.invocation is not None
-    return outcome.invocation
-
-
-def input_of(harness: EngineHarness, shared: InvocationId) -> bytes:
-    _, entry = harness.entries(shared)[0]
-    return pb.InputCommandMessage.FromString(entry.payload).value.content
+from perdure.engine.tables.invocations import Scheduled, Success
 
 
 def test_last_input_runs_after_quiet_time() -> None:
@@ -157,35 +135,6 @@ def test_handlers_get_id_and_result_of_the_shared_invocation(gather: CoalescingO
     for caller in callers:
         assert harness.last(caller) == "value done"
     harness.check()
-
-
-def joining(command: Append, gather: CoalescingOptions) -> Append:
-    assert command.call is not None
-    return replace(command, call=replace(command.call, coalescing=gather))
-
-
-def join(
-    harness: EngineHarness,
-    body: bytes,
-    gather: CoalescingOptions,
-    *,
-    partition: int = 0,
-    one_way: bool = False,
-) -> tuple[InvocationId, InvocationId]:
-    """Lets a new handler make a call that joins others. Returns its id and the shared one."""
-    caller, child = harness.invoke(id=harness.new_id(partition)), harness.new_id()
-    call = e.send(1, child, e.SERVICE, body) if one_way else e.call(2, child, e.SERVICE, body)
-    harness.effects(caller, joining(call, gather))
-    return caller, parse_invocation_id(harness.notification(caller, 2).invocation_id)
-
-
-def cancel_call(harness: EngineHarness, caller: InvocationId, shared: InvocationId) -> None:
-    """Cancels a call of a handler, as SDKs do for each one that it waits for."""
-    harness.effects(caller, e.send_signal(shared, CANCEL_SIGNAL))
-
-
-def count_cancels(harness: EngineHarness, shared: InvocationId) -> int:
-    return harness.journal(shared).count("Signal(#1)")
 
 
 @pytest.mark.parametrize("partition", [0, 1])

@@ -4,8 +4,9 @@ import random
 
 import pytest
 from msgspec.structs import replace
-from tests.engine.engine_harness import EngineHarness, Partition, invoked, outgoing_count
+from tests.engine.engine_harness import EngineHarness, invoked, outgoing_count
 from tests.engine.entries import DAY_MS, OTHER, SERVICE, call, output, send
+from tests.engine.lossy_partitions import LossyWorld
 from tests.engine.shared_pool_checks import check_shared_pools
 
 from perdure.core.ids import InvocationId
@@ -19,7 +20,6 @@ from perdure.engine.commands.commands import (
     Restart,
     SkipMessages,
     TrimOutbox,
-    decode_command,
 )
 from perdure.engine.commands.effects import BackOff
 from perdure.engine.data_loss_recovery import LOST, may_skip, partitions_to_query
@@ -27,55 +27,10 @@ from perdure.engine.pools import ticket_renewal
 from perdure.engine.state_machine import Origin
 from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import Failure, FlowControl, HandlerKind, Target
-from perdure.engine.tables.keys import split_outbox_key
 from perdure.engine.tables.timers import inbound_counter, outbox_counter
 from perdure.proto import service_pb2 as pb
 
 RUN = Target("Flow", "run", "k", HandlerKind.WORKFLOW_RUN)
-
-
-class LossyWorld(EngineHarness):
-    """Two partitions. Messages are delivered as leaders do it (node/partition)."""
-
-    def __init__(self) -> None:
-        super().__init__(partition_count=2)
-
-    def deliver_messages(self) -> int:
-        carried = 0
-        while rows := [
-            (source, *split_outbox_key(key), message)
-            for source in self.partitions
-            for key, message in source.store.outbox.scan(b"", 1)
-        ]:
-            for source, number, sequence, message in rows:
-                target = self.partitions[number]
-                received = target.store.sequences.get(inbound_counter(source.number)) or 0
-                if sequence > received + 1:
-                    assert may_skip(target.store, source.number, sequence - 1)
-                    self.propose(SkipMessages(source.number, sequence - 1), target)
-                origin = Origin(source.number, sequence)
-                self.propose(decode_command(message.payload), target, origin)
-                self.propose(TrimOutbox(number, sequence), source)
-                carried += 1
-        return carried
-
-    def lose(self, number: int, length: int, epoch: int = 1) -> None:
-        """Keeps only the first ``length`` records of a partition, which continues from there."""
-        log = self.partitions[number].log[:length]
-        self.partitions[number] = Partition(number, 2)
-        for record in log:
-            self.partitions[number].apply(record)
-        self.propose(DataLoss(epoch), self.partitions[number])
-
-    def ask(self) -> None:
-        """Requests missing results, as leaders do after a loss."""
-        self.deliver_messages()
-        for partition in self.partitions:
-            ids = tuple(InvocationId(key) for key, _ in partition.store.invocations.scan(b"", 100))
-            self.propose(RequestResults(ids), partition)
-            self.propose(RequestResults((), partition.store.applied_lsn), partition)
-            assert partitions_to_query(partition.store, 2) == {}
-        self.deliver_messages()
 
 
 def length(harness: EngineHarness, number: int) -> int:

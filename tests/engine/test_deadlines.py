@@ -2,9 +2,8 @@
 
 from msgspec.structs import replace
 from tests.engine import entries as e
-from tests.engine.engine_harness import EngineHarness
-from tests.engine.test_coalescing import BATCH, LAST, make, submit
-from tests.engine.test_labels import upgraded
+from tests.engine.coalesced_calls import BATCH, LAST, make, submit
+from tests.engine.engine_harness import EngineHarness, upgraded
 
 from perdure.core.ids import InvocationId
 from perdure.engine.commands.commands import Cancel

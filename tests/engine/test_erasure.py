@@ -2,10 +2,10 @@
 
 import pytest
 from msgspec.structs import replace
+from tests.engine.coalesced_calls import BATCH, join, joining
 from tests.engine.engine_harness import EngineHarness, replayed
 from tests.engine.entries import DAY_MS, SERVICE, call, output, resolve_promise, send, set_state
-from tests.engine.test_coalescing import BATCH, join, joining
-from tests.engine.test_hooks import calls, hook, with_hooks
+from tests.engine.hook_calls import calls, hook, with_hooks
 
 from perdure.core.ids import InvocationId
 from perdure.engine.commands.actions import InvocationEnded

@@ -5,44 +5,22 @@ from typing import Any
 
 import pytest
 from tests.engine.engine_harness import EngineHarness, replayed
-from tests.engine.entries import DAY_MS, SERVICE, call, output, output_failure
+from tests.engine.entries import SERVICE, call, output, output_failure
+from tests.engine.hook_calls import calls, hook, with_hooks
 
 from perdure.core.ids import InvocationId
-from perdure.engine.commands.apply_version import APPLY_VERSION, VERSIONS
-from perdure.engine.commands.commands import AdoptRules, Cancel, Kill, RaiseApplyVersion
+from perdure.engine.commands.commands import AdoptRules, Cancel, Kill
 from perdure.engine.commands.effects import Attempted, Fail, PauseAttempt
 from perdure.engine.hook_events import EVENTS
 from perdure.engine.hooks import covers
 from perdure.engine.tables.invocations import Failure, HandlerKind, SourceKind, Target
 from perdure.engine.tables.journal import AttemptFailure
 from perdure.engine.tables.keys import index_suffix
-from perdure.engine.tables.ruleset import Hook, hook_key
+from perdure.engine.tables.ruleset import hook_key
 from perdure.proto import service_pb2 as pb
 
-TAKER = Target("DeadLetters", "take", None, HandlerKind.SERVICE)
 BROKEN = Failure(500, "broken")
 LAST = AttemptFailure(500, "still broken")
-
-
-def hook(*events: str, **fields: Any) -> Hook:
-    settings = {"to": "", "target": TAKER, "retention": (DAY_MS, DAY_MS), "source": "/test"}
-    return Hook(events=events, **{**settings, **fields})
-
-
-def with_hooks(count: int = 1, **hooks: Hook) -> EngineHarness:
-    harness = EngineHarness(count)
-    put = tuple((hook_key(name), each) for name, each in hooks.items())
-    for partition in harness.partitions:
-        harness.propose(RaiseApplyVersion(APPLY_VERSION, VERSIONS[APPLY_VERSION]), partition)
-        harness.propose(AdoptRules(1, put, ()), partition)
-    return harness
-
-
-def calls(harness: EngineHarness, target: Target = TAKER) -> list[InvocationId]:
-    """Returns the invocations of a handler, in the order of their creation."""
-    rows = [row for each in harness.partitions for row in each.store.invocations.scan(b"", 1000)]
-    found = [(row.spec.accepted_lsn, id) for id, row in rows if row.spec.target == target]
-    return [InvocationId(id) for _, id in sorted(found)]
 
 
 def event(harness: EngineHarness, id: InvocationId) -> dict[str, Any]:

@@ -1,7 +1,7 @@
 """The ``invoked`` index has a queue for each host."""
 
+from tests.engine.engine_harness import harness_at
 from tests.engine.entries import SERVICE
-from tests.engine.test_running_steps import harness_at
 
 from perdure.engine.commands.apply_version import HOST_QUEUES
 from perdure.engine.commands.commands import Cancel

@@ -2,19 +2,18 @@
 
 from msgspec.structs import replace
 from tests.engine import entries as e
-from tests.engine.engine_harness import EngineHarness
-from tests.engine.test_coalescing import BATCH, LAST, make, submit
+from tests.engine.coalesced_calls import BATCH, LAST, make, submit
+from tests.engine.engine_harness import EngineHarness, upgraded
 
 from perdure.core.ids import INVOCATION_ID_BYTES, InvocationId
 from perdure.core.labels import Labels
 from perdure.engine.commands.actions import Recorded, Stale
-from perdure.engine.commands.apply_version import APPLY_VERSION, LABELS, VERSIONS
+from perdure.engine.commands.apply_version import LABELS
 from perdure.engine.commands.command_versions import needed_version
 from perdure.engine.commands.commands import (
     Cancel,
     Ingest,
     Purge,
-    RaiseApplyVersion,
     Restart,
     decode_command,
 )
@@ -24,13 +23,6 @@ from perdure.engine.tables.keys import after_prefix
 from perdure.engine.tables.labels import label_prefix
 
 ACME = ("customer", "acme")
-
-
-def upgraded(partition_count: int = 1) -> EngineHarness:
-    harness = EngineHarness(partition_count)
-    for partition in harness.partitions:
-        harness.propose(RaiseApplyVersion(APPLY_VERSION, VERSIONS[APPLY_VERSION]), partition)
-    return harness
 
 
 def find(harness: EngineHarness, name: str, value: str) -> list[bytes]:

@@ -13,6 +13,7 @@ from tests.engine.entries import (
     send_signal,
     sleep,
 )
+from tests.engine.lifecycle_steps import invocation_with_status
 
 from perdure.core.ids import InvocationId
 from perdure.core.limits import (
@@ -38,32 +39,6 @@ from perdure.engine.tables.partition_store import TableId
 
 STATES = ("free", "scheduled", "inboxed", "invoked", "suspended", "paused", "completed")
 Operation = type[Cancel | Kill | Purge | PurgeJournal | Pause | Resume]
-
-
-def invocation_with_status(harness: EngineHarness, state: str) -> InvocationId:
-    """Returns an invocation with the given status."""
-    match state:
-        case "free":
-            return harness.new_id()
-        case "scheduled":
-            return harness.invoke(execute_at_ms=harness.now_ms + 1000)
-        case "inboxed":
-            harness.invoke(exclusive("k"))
-            return harness.invoke(exclusive("k"))
-        case _:
-            pass
-    invocation = harness.invoke()
-    match state:
-        case "suspended":
-            harness.effects(invocation, sleep(1, harness.now_ms + 1000))
-            harness.suspend(invocation, 1, "#1")
-        case "paused":
-            harness.pause(invocation)
-        case "completed":
-            harness.end(invocation, output(b"done"))
-        case _:
-            pass
-    return invocation
 
 
 V = OperatorResult

@@ -11,11 +11,11 @@ import pytest
 from msgspec.structs import replace
 from tests.engine import entries as e
 from tests.engine.engine_harness import PIN, EngineHarness, check_indexes
+from tests.engine.hook_calls import hook
+from tests.engine.lifecycle_steps import continuation
+from tests.engine.lossy_partitions import LossyWorld
 from tests.engine.shared_pool_checks import check_shared_pools
-from tests.engine.test_data_loss_recovery import LossyWorld
-from tests.engine.test_hooks import hook
-from tests.engine.test_runs import continuation
-from tests.engine.test_split import split
+from tests.engine.split_workload import split
 
 from perdure.core.hashing import key_partition_key, workflow_invocation_id
 from perdure.core.ids import (

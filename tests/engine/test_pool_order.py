@@ -7,8 +7,8 @@ import pytest
 from msgspec.structs import replace
 from tests.engine.engine_harness import EngineHarness
 from tests.engine.entries import SERVICE, exclusive, sleep
+from tests.engine.pool_calls import finish, running, submit
 from tests.engine.pool_checks import check_pools
-from tests.engine.test_pools import finish, running, submit
 
 from perdure.core.ids import InvocationId
 from perdure.engine.commands.actions import Accepted, CallRejected, Existing, Rejected

@@ -11,7 +11,7 @@ from unittest.mock import patch
 import pytest
 from tests.engine.engine_harness import PIN, EngineHarness, Partition
 from tests.engine.entries import SERVICE, exclusive
-from tests.engine.pool_checks import LimitWitness, check_pools, check_rates
+from tests.engine.pool_checks import LimitWitness, check_pools, check_rates, copy_group
 
 from perdure.core.ids import InvocationId
 from perdure.core.invariant import InvariantViolation
@@ -23,7 +23,6 @@ from perdure.engine.pools import queue
 from perdure.engine.pools.queue import PoolTree
 from perdure.engine.tables.futures import Combinator, Future
 from perdure.engine.tables.invocations import Failure, FlowControl, Invoked, Target
-from perdure.engine.tables.memtable import Group
 from perdure.engine.tables.pools import Pool, is_queue, turn_key
 from perdure.engine.tables.ruleset import Rule
 
@@ -48,17 +47,11 @@ def _fork(harness: EngineHarness) -> EngineHarness:
     memory.unindexed = dict(old.store.active.unindexed)
     memory.rows = [dict(rows) for rows in old.store.active.rows]
     memory.groups = [
-        {key: _copy(group) for key, group in g.items()} for g in old.store.active.groups
+        {key: copy_group(group) for key, group in g.items()} for g in old.store.active.groups
     ]
     new.store.applied_lsn, new.store.applied_epoch = old.store.applied_lsn, 1
     new.store.time_ms = old.store.time_ms
     new.store.ruleset.load()
-    return copy
-
-
-def _copy(group: Group) -> Group:
-    copy = Group()
-    copy.cleared, copy.rows = group.cleared, dict(group.rows)
     return copy
 
 

@@ -1,39 +1,17 @@
 """Retries count towards the rate limits of scopes and shared pools."""
 
 import pytest
-from tests.engine.engine_harness import EngineHarness
 from tests.engine.entries import exclusive
-from tests.engine.test_shared_pools import SERVICE, check_empty
+from tests.engine.rate_limited_calls import call, start, wait
+from tests.engine.shared_pool_calls import SERVICE, check_empty
 
-from perdure.engine.commands.apply_version import RATE_LIMITED_RETRIES
-from perdure.engine.commands.commands import Cancel, Kill, RaiseApplyVersion
+from perdure.engine.commands.commands import Cancel, Kill
 from perdure.engine.commands.effects import BackOff
 from perdure.engine.tables.invocations import FlowControl
-from perdure.engine.tables.ruleset import Rule
 
 pytestmark = pytest.mark.parametrize(
     "flow", [FlowControl("s"), FlowControl("", pools=("@p/x",))], ids=["scope", "shared"]
 )
-
-
-def start(flow, target=SERVICE):
-    harness = EngineHarness(3)
-    for partition in harness.partitions:
-        harness.propose(RaiseApplyVersion(RATE_LIMITED_RETRIES, "0.7.0"), partition)
-    harness.set_rules(**{"s": Rule(rate=(1, 10_000)), "@p": Rule(rate=(1, 10_000))})
-    return harness, call(harness, flow, target)
-
-
-def call(harness, flow, target=SERVICE):
-    id = harness.new_id(0)
-    harness.invoke(target, id=id, flow=flow)
-    harness.deliver_messages()
-    return id
-
-
-def wait(harness, ms):
-    harness.advance(ms)
-    harness.deliver_messages()
 
 
 def fail(harness, id):

@@ -4,8 +4,8 @@ import msgspec
 import pytest
 from tests.engine import entries as e
 from tests.engine.engine_harness import PIN
-from tests.engine.test_runs import continuation
-from tests.engine.test_streams import Streams, extend, publish
+from tests.engine.lifecycle_steps import continuation
+from tests.engine.stream_requests import Streams, extend, publish
 
 from perdure.core.ids import format_invocation_id
 from perdure.engine.commands.actions import Accepted

@@ -3,10 +3,9 @@
 import pytest
 from msgspec.structs import replace
 from tests.engine import entries as e
-from tests.engine.engine_harness import PIN, EngineHarness
-from tests.engine.test_coalescing import BATCH, joining, send
-from tests.engine.test_runs import continuation, rerun, upgraded
-from tests.engine.test_unique import JOIN, REPLACE
+from tests.engine.coalesced_calls import BATCH, JOIN, REPLACE, joining, send
+from tests.engine.engine_harness import PIN, EngineHarness, upgraded
+from tests.engine.lifecycle_steps import continuation, rerun
 
 from perdure.core.hashing import workflow_invocation_id
 from perdure.core.ids import InvocationId

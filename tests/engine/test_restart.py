@@ -3,7 +3,7 @@
 import pytest
 from tests.engine import entries as e
 from tests.engine.engine_harness import PIN, EngineHarness
-from tests.engine.test_lifecycle import invocation_with_status
+from tests.engine.lifecycle_steps import invocation_with_status, restart
 
 from perdure.core.ids import InvocationId
 from perdure.engine.commands.actions import Accepted, OperatorResult, Outcome
@@ -13,19 +13,10 @@ from perdure.engine.commands.commands import (
     Effects,
     Kill,
     RaiseApplyVersion,
-    Restart,
     Resume,
 )
 from perdure.engine.commands.effects import Effect, End
 from perdure.engine.tables.invocations import Pin, SourceKind, Success, Target
-
-
-def restart(
-    harness: EngineHarness, id: InvocationId, from_index: int = 0, pin: Pin | None = None
-) -> tuple[InvocationId, Outcome]:
-    fresh = harness.new_id()
-    command = Restart(id, fresh, from_index, pin, e.DAY_MS, e.DAY_MS)
-    return fresh, harness.propose(command, harness.partition_for(id))
 
 
 def completed_with_late_results(harness: EngineHarness) -> InvocationId:

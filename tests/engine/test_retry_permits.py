@@ -4,9 +4,9 @@ import random
 
 import pytest
 from msgspec.structs import replace
+from tests.engine.rate_limited_calls import call, start, wait
+from tests.engine.shared_pool_calls import check_empty
 from tests.engine.shared_pool_checks import check_shared_pools
-from tests.engine.test_rate_limited_retries import call, start, wait
-from tests.engine.test_shared_pools import check_empty
 
 from perdure.engine.commands.actions import PermitGranted
 from perdure.engine.commands.commands import Kill

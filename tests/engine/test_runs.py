@@ -2,43 +2,17 @@
 
 import pytest
 from tests.engine import entries as e
-from tests.engine.engine_harness import PIN, EngineHarness
+from tests.engine.engine_harness import upgraded
+from tests.engine.lifecycle_steps import continuation, rerun
 
-from perdure.core.ids import InvocationId
-from perdure.engine.commands.actions import Accepted, OperatorResult, Outcome
-from perdure.engine.commands.apply_version import APPLY_VERSION, RUNS, VERSIONS
-from perdure.engine.commands.command_versions import needed_version
-from perdure.engine.commands.commands import Cancel, Kill, Pause, RaiseApplyVersion, Rerun
+from perdure.engine.commands.actions import Accepted, OperatorResult
+from perdure.engine.commands.apply_version import RUNS
+from perdure.engine.commands.commands import Cancel, Kill, Pause, Rerun
 from perdure.engine.commands.effects import Append
 from perdure.engine.objects import state_entries
 from perdure.engine.outcomes import CANCELED
-from perdure.engine.tables.invocations import FlowControl, HandlerKind, Success, object_of
-from perdure.proto import runs
+from perdure.engine.tables.invocations import FlowControl, Success, object_of
 from perdure.sdk.protocol import commands
-
-
-def upgraded(partitions: int = 1, version: int = APPLY_VERSION) -> EngineHarness:
-    harness = EngineHarness(partitions)
-    for partition in harness.partitions:
-        harness.propose(RaiseApplyVersion(version, VERSIONS[version]), partition)
-    return harness
-
-
-def continuation(value: bytes = b"next", **received) -> Append:
-    ending = runs.encode(runs.Ending(runs.Continuation("", **received)))
-    return Append(*commands.with_ending(commands.output(value), ending))
-
-
-def rerun(
-    harness: EngineHarness, id: InvocationId, cut: int, **options
-) -> tuple[InvocationId, Outcome]:
-    spec = harness.row(id).spec
-    fresh = id if spec.target.kind == HandlerKind.WORKFLOW_RUN else harness.new_id()
-    command = Rerun(id, spec.accepted_lsn, fresh, cut, PIN, e.DAY_MS, e.DAY_MS, **options)
-    assert needed_version(command) == RUNS
-    outcome = harness.propose(command, harness.partition_for(id))
-    harness.deliver_messages()
-    return fresh, outcome
 
 
 def test_late_results_and_timers_of_an_earlier_run_are_ignored() -> None:

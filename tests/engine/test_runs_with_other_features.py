@@ -3,10 +3,19 @@
 import pytest
 from msgspec.structs import replace
 from tests.engine import entries as e
-from tests.engine.test_coalescing import BATCH, LAST, cancel_call, input_of, joining, make, submit
-from tests.engine.test_data_loss_recovery import LossyWorld
-from tests.engine.test_runs import continuation, rerun, upgraded
-from tests.engine.test_unique import JOIN
+from tests.engine.coalesced_calls import (
+    BATCH,
+    JOIN,
+    LAST,
+    cancel_call,
+    input_of,
+    joining,
+    make,
+    submit,
+)
+from tests.engine.engine_harness import upgraded
+from tests.engine.lifecycle_steps import continuation, rerun
+from tests.engine.lossy_partitions import LossyWorld
 
 from perdure.engine.commands.apply_version import RUNS, VERSIONS
 from perdure.engine.commands.commands import RaiseApplyVersion

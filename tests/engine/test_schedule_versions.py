@@ -4,7 +4,7 @@ These tests are separate because those of ``test_schedules`` are also run with t
 """
 
 from tests.engine.entries import output
-from tests.engine.test_schedules import Scheduled, replacing
+from tests.engine.schedule_harness import Scheduled, replacing
 
 from perdure.engine.commands.apply_version import LIFECYCLE, TRIGGER_OPTIONS
 from perdure.engine.commands.commands import Kill

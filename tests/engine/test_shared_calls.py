@@ -3,9 +3,8 @@
 import pytest
 from msgspec.structs import replace
 from tests.engine import entries as e
+from tests.engine.coalesced_calls import BATCH, JOIN, LAST, REPLACE, joining, make, submit
 from tests.engine.engine_harness import PIN, EngineHarness
-from tests.engine.test_coalescing import BATCH, LAST, joining, make, submit
-from tests.engine.test_unique import JOIN, REPLACE
 
 from perdure.core.ids import partition_of
 from perdure.engine.commands.actions import Accepted, CallDecided, Existing, Rejected

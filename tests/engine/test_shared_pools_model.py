@@ -12,8 +12,8 @@ import msgspec
 import pytest
 from tests.engine.engine_harness import PIN, EngineHarness
 from tests.engine.entries import SERVICE
+from tests.engine.pool_checks import copy_group
 from tests.engine.shared_pool_checks import check_shared_pools, usage_of
-from tests.engine.test_pools_model import _copy
 
 from perdure.core.ids import InvocationId
 from perdure.core.invariant import InvariantViolation
@@ -88,7 +88,7 @@ class Walk(EngineHarness):
             memory.unindexed = dict(old.store.active.unindexed)
             memory.rows = [dict(rows) for rows in old.store.active.rows]
             memory.groups = [
-                {key: _copy(group) for key, group in groups.items()}
+                {key: copy_group(group) for key, group in groups.items()}
                 for groups in old.store.active.groups
             ]
             new.store.applied_lsn, new.store.applied_epoch = old.store.applied_lsn, 1

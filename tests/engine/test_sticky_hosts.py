@@ -1,9 +1,8 @@
 """A sticky invocation's row records its host, which only an operator can change."""
 
 import pytest
-from tests.engine.engine_harness import EngineHarness
+from tests.engine.engine_harness import EngineHarness, harness_at
 from tests.engine.entries import SERVICE, sleep
-from tests.engine.test_running_steps import harness_at
 
 from perdure.engine.commands.actions import StartAttempt
 from perdure.engine.commands.apply_version import HOST_QUEUES, STICKY_HOSTS, VERSIONS

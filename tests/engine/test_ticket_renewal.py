@@ -2,7 +2,7 @@
 
 import pytest
 from tests.engine.engine_harness import EngineHarness
-from tests.engine.test_shared_pools import check_empty, finish, running, submit
+from tests.engine.shared_pool_calls import check_empty, finish, running, submit
 
 from perdure.engine.pools import ticket_renewal
 from perdure.engine.tables.ruleset import Rule

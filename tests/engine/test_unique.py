@@ -6,8 +6,9 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 from tests.engine import entries as e
-from tests.engine.engine_harness import EngineHarness
-from tests.engine.test_coalescing import (
+from tests.engine.coalesced_calls import (
+    JOIN,
+    REPLACE,
     cancel_call,
     count_cancels,
     join,
@@ -16,6 +17,7 @@ from tests.engine.test_coalescing import (
     send,
     submit,
 )
+from tests.engine.engine_harness import EngineHarness
 
 from perdure.core.ids import InvocationId, parse_invocation_id
 from perdure.engine.commands.actions import AbortAttempt, Existing, OperatorResult
@@ -32,10 +34,6 @@ from perdure.engine.invocations.shared_calls import find_joined
 from perdure.engine.outcomes import CANCELED
 from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import Success
-from perdure.engine.tables.unique import OnConflict
-
-JOIN = CoalescingOptions(b"key", 0, 0, 0, repeatable_ms=e.DAY_MS, on_conflict=OnConflict.JOIN)
-REPLACE = replace(JOIN, on_conflict=OnConflict.REPLACE)
 
 
 def upgraded(partition_count: int = 1, version: int = UNIQUE_KEYS) -> EngineHarness:

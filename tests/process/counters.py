@@ -12,7 +12,7 @@ from typing import Any
 from tests.process.calls import NoResponse, request
 from tests.process.cluster import ClusterNode, ClusterServers
 from tests.process.processes import ROOT, ManagedProcess, clean_environment, wait_listening, watch
-from tests.process.test_zone_loss import COUNTER_PROGRAM, TwoZones
+from tests.process.two_zones import COUNTER_PROGRAM, TwoZones
 from tests.support.ports import free_port
 
 SECONDS = 180.0

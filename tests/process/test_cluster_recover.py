@@ -22,7 +22,7 @@ from tests.process.counters import (
     under_load,
 )
 from tests.process.processes import watch
-from tests.process.test_zone_loss import TwoZones
+from tests.process.two_zones import TwoZones
 from tests.storage.s3_bucket import CREDENTIALS, make_bucket, moto_server
 from tests.support.ports import free_ports
 

@@ -12,10 +12,10 @@ import shutil
 from pathlib import Path
 
 import pytest
+from tests.process.backups import check_kept, perdure
 from tests.process.calls import post_json, request
 from tests.process.cluster import PARTITIONS, ClusterRun, ClusterServers
 from tests.process.driver import RunOptions, Submission
-from tests.process.test_restore import check_kept, perdure
 from tests.storage.s3_bucket import CREDENTIALS, make_bucket, moto_server
 
 pytestmark = pytest.mark.long

@@ -14,8 +14,8 @@ import pytest
 from tests.process.calls import NoResponse, request
 from tests.process.cluster import ClusterNode
 from tests.process.commands import perdure
+from tests.process.connected_clients import Clients, check_results
 from tests.process.processes import EXIT_CONFIGURATION, watch
-from tests.process.test_connected_cluster import Clients, check_results
 from tests.support.ports import free_ports
 
 from perdure.core.limits import PORTS_PER_ENGINE_PROCESS

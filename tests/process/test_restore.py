@@ -8,26 +8,24 @@ would halt a partition.
 
 import asyncio
 import json
-import os
 import shutil
-import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from tests.process.backups import (
+    DEADLINE_SECONDS,
+    check_kept,
+    create_snapshots,
+    perdure,
+)
 from tests.process.calls import post_json, request
 from tests.process.driver import CrashRun, RunOptions, Submission
-from tests.process.ledger import LedgerReader
-from tests.process.model import Observed, check_outcome
-from tests.process.processes import ROOT, ServerProcess
-from tests.process.programs import FLOW, awakeable_value
+from tests.process.processes import ServerProcess
 from tests.storage.s3_bucket import CREDENTIALS, make_bucket, moto_server
 
 pytestmark = pytest.mark.slow
 
-_UNFINISHED = "scheduled,pending,ready,running,backing-off,suspended,paused"
-_DEADLINE_SECONDS = 60.0
 _CLIENTS = 6
 
 
@@ -43,88 +41,20 @@ def run(tmp_path: Path) -> Iterator[CrashRun]:
     run.close()
 
 
-def perdure(*arguments: str, environment: dict[str, str] | None = None) -> str:
-    """Runs the command and returns its output."""
-    done = subprocess.run(
-        [sys.executable, "-m", "perdure", *arguments],
-        cwd=ROOT,
-        env={**os.environ, **(environment or {})},
-        capture_output=True,
-        text=True,
-        timeout=_DEADLINE_SECONDS,
-        check=False,
-    )
-    assert done.returncode == 0, (arguments, done.stdout, done.stderr)
-    return done.stdout
-
-
-async def create_snapshots(server: ServerProcess) -> str:
-    """Creates a set of snapshots and returns its name."""
-    response = await post_json(server.admin_port, "/perdure/snapshots", {})
-    assert response.status == 200, (response, server.log_tail())
-    document = response.json()
-    assert [row["partition"] for row in document["partitions"]] == list(range(8))
-    return str(document["name"])
-
-
-async def wait_ended(run: CrashRun) -> None:
-    """Waits until all invocations of the node have completed."""
-    async with asyncio.timeout(_DEADLINE_SECONDS):
-        while True:
-            response = await request(
-                run.server.admin_port, "GET", f"/perdure/invocations?status={_UNFINISHED}"
-            )
-            assert response.status == 200, response
-            if not response.json()["invocations"] and "cursor" not in response.json():
-                return
-            await resolve_all(run)
-            await run.wait_briefly()
-
-
-async def check_kept(
-    run: CrashRun, acknowledged: list[Submission], known: dict[str, object]
-) -> None:
-    """Checks that all acknowledged invocations complete, with the outcomes that were already
-    known."""
-    for submission in run.submissions:  # the snapshots may have some that came after these
-        if submission.program.service == FLOW:
-            await run.resolve_promises(submission.program)
-    await wait_ended(run)
-    observed = Observed()
-    for submission in acknowledged:
-        submission.outcome = None
-        await run.attach(submission)
-        check_outcome(submission.program, submission.outcome, observed)
-        if submission.invocation in known:
-            assert submission.outcome == known[submission.invocation], submission.program.name
-    assert not observed.violations
-    assert not run.violations
-
-
-async def resolve_all(run: CrashRun) -> None:
-    """Resolves all awakeables again, because the restored node may lack some of the values."""
-    reader = LedgerReader(run.service.ledger_path)
-    lines = [line for line in reader.read_new() if line.kind == "wake"]
-    reader.close()
-    for line in lines:
-        path = f"/restate/awakeables/{line.value}/resolve"
-        await post_json(run.server.ingress_port, path, awakeable_value(*line.operation_id), {})
-
-
 def test_node_restored_from_directory(run: CrashRun, tmp_path: Path) -> None:
     async def before() -> tuple[str, list[Submission], dict[str, object]]:
         await run.start()
         over = asyncio.Event()
         tasks = [asyncio.ensure_future(run.client(number)) for number in range(_CLIENTS)]
         tasks.append(asyncio.ensure_future(run.resolve_awakeables(over)))
-        async with asyncio.timeout(_DEADLINE_SECONDS):
+        async with asyncio.timeout(DEADLINE_SECONDS):
             while sum(bool(item.invocation) for item in run.submissions) < 40:
                 await run.wait_briefly()
         acknowledged = [item for item in run.submissions if item.invocation]
         known = {item.invocation: item.outcome for item in acknowledged if item.outcome is not None}
         name = await create_snapshots(run.server)
         count = len(run.submissions)
-        async with asyncio.timeout(_DEADLINE_SECONDS):
+        async with asyncio.timeout(DEADLINE_SECONDS):
             while len(run.submissions) < count + 20:
                 await run.wait_briefly()
         run.server.kill()
@@ -219,7 +149,7 @@ def _restore_from_s3(run: CrashRun, flags: list[str]) -> None:
         generator = asyncio.ensure_future(run.client(1))
         over = asyncio.Event()
         waking = asyncio.ensure_future(run.resolve_awakeables(over))
-        async with asyncio.timeout(_DEADLINE_SECONDS):
+        async with asyncio.timeout(DEADLINE_SECONDS):
             # Snapshots are created automatically because of the number of records.
             while len((await status())["sets"]) < 2:
                 await run.wait_briefly()

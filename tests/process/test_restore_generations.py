@@ -12,11 +12,11 @@ from base64 import b64encode
 from pathlib import Path
 
 import pytest
+from tests.process.backups import perdure
 from tests.process.calls import post_json, request
 from tests.process.crash import run_round
 from tests.process.driver import CrashRun, RunOptions
 from tests.process.processes import ServerProcess, watch
-from tests.process.test_restore import perdure
 
 from perdure.cli import exit_codes
 

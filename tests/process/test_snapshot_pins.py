@@ -15,14 +15,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.process.backups import create_snapshots
 from tests.process.calls import request
 from tests.process.cluster import ClusterRun, ClusterServers
 from tests.process.crash import load, run_round
 from tests.process.driver import CrashRun, RunOptions
+from tests.process.previous_release import previous
 from tests.process.processes import ROOT, ServerProcess, watch
 from tests.process.programs import CELL
-from tests.process.test_restore import create_snapshots
-from tests.process.test_upgrade_hold import previous
 
 __all__ = ["previous"]
 

@@ -12,14 +12,14 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from tests.process.backups import perdure
 from tests.process.calls import request
 from tests.process.cluster import ClusterRun, ClusterServers
 from tests.process.crash import load, run_round
 from tests.process.driver import CrashRun, RunOptions
 from tests.process.processes import ServerProcess, watch
 from tests.process.programs import CELL
-from tests.process.test_restore import perdure
-from tests.process.test_stream_subscriptions import Client, work, write
+from tests.process.stream_clients import Client, work, write
 
 pytestmark = pytest.mark.long
 

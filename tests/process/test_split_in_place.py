@@ -20,8 +20,8 @@ from tests.process.calls import request
 from tests.process.cluster import ClusterRun, ClusterServers
 from tests.process.crash import load, run_round
 from tests.process.driver import CrashRun, RunOptions
+from tests.process.etcd_cluster import EtcdCluster
 from tests.process.processes import ROOT, ServerProcess, clean_environment, watch
-from tests.process.test_cluster_etcd import EtcdCluster
 from tests.storage.s3_bucket import CREDENTIALS, make_bucket, moto_server
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]

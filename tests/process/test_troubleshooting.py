@@ -20,8 +20,8 @@ from tests.process.counters import (
     under_load,
 )
 from tests.process.processes import watch
-from tests.storage.test_table_check import damage_branch_pages
 from tests.support.ports import free_ports
+from tests.support.table_damage import damage_branch_pages
 
 pytestmark = pytest.mark.long
 

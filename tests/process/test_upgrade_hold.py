@@ -8,44 +8,26 @@ Every acknowledged call must have taken effect exactly once, in order.
 
 import asyncio
 import json
-import os
-import subprocess
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
+from tests.process.backups import perdure
 from tests.process.calls import request
 from tests.process.cluster import ClusterRun, ClusterServers
 from tests.process.crash import load, run_round
 from tests.process.driver import CrashRun, RunOptions
-from tests.process.processes import EXIT_START, ROOT, ServerProcess, watch
+from tests.process.previous_release import CURRENT
+from tests.process.previous_release import previous as previous
+from tests.process.processes import EXIT_START, ServerProcess, watch
 from tests.process.programs import CELL
-from tests.process.test_restore import perdure
 
 from perdure.storage.blocks import BLOCK_MAGIC
 
 pytestmark = pytest.mark.long
 
-_PREVIOUS_COMMIT = "a4e39efb"  # release 0.6.0
-_CURRENT = (sys.executable, "-m", "perdure")
 _HOLD = "PERDURE_HOLD_UPGRADE"
 _DEADLINE_SECONDS = 90.0
-
-
-@pytest.fixture(scope="module")
-def previous(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
-    """The command of the previous release."""
-    if command := os.environ.get("PREVIOUS_PERDURE"):
-        return (command,)
-    folder = tmp_path_factory.mktemp("previous")
-    archive = subprocess.run(
-        ["git", "-C", ROOT, "archive", _PREVIOUS_COMMIT], capture_output=True, check=False
-    )
-    if archive.returncode:
-        pytest.skip("the previous release isn't in this checkout's history")
-    subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
-    return ("env", f"PYTHONPATH={folder}/src", *_CURRENT)
 
 
 def _install(node: ServerProcess, release: Sequence[str], *, holds: bool = False) -> None:
@@ -75,11 +57,11 @@ class Trial:
 
     async def run(self) -> None:
         for node in self._nodes:
-            await self._restart(node, _CURRENT, holds=True)
+            await self._restart(node, CURRENT, holds=True)
             if node is not self._nodes[-1]:
                 with pytest.raises(AssertionError, match=": upgrade n"):
                     await self._command("cluster", "finalize", "--yes")
-        await self._restart(self._nodes[0], _CURRENT)  # the hold outlasts the setting
+        await self._restart(self._nodes[0], CURRENT)  # the hold outlasts the setting
         await self._command("cluster", "finalize", "--dry-run")
         await self._check_held()
         await self._command("snapshots", "create")
@@ -87,12 +69,12 @@ class Trial:
             await self._restart(node, self._old)
         await self._command("snapshots", "create")
         if len(self._nodes) > 1:  # until the last node is upgraded, a rollback needs no hold
-            await self._restart(self._nodes[-1], _CURRENT)
+            await self._restart(self._nodes[-1], CURRENT)
             await self._restart(self._nodes[-1], self._old)
         for zone, node in zip("abc", self._nodes, strict=False):
             if len(self._nodes) > 1:
                 node.environment["PERDURE_CLUSTER__ZONE"] = zone
-            await self._restart(node, _CURRENT, holds=True)
+            await self._restart(node, CURRENT, holds=True)
         await self._check_held()
         for _ in range(2):
             assert json.loads(await self._command("cluster", "finalize", "--yes"))["is_complete"]
@@ -119,7 +101,7 @@ class Trial:
         node.start()
         assert await asyncio.to_thread(node.wait_exit) == EXIT_START
         assert "DIR0003" in node.log_tail()
-        _install(node, _CURRENT, holds=True)  # too late to hold anything
+        _install(node, CURRENT, holds=True)  # too late to hold anything
         node.start()
         await node.wait_healthy(_DEADLINE_SECONDS)
         upgrade = await request(node.admin_port, "GET", "/perdure/cluster/upgrade")

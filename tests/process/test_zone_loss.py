@@ -9,65 +9,17 @@ import shutil
 import signal
 import sys
 from pathlib import Path
-from typing import Any
 
 import pytest
 from tests.process.calls import request
-from tests.process.cluster import PARTITIONS, ClusterNode, ClusterServers
+from tests.process.cluster import ClusterNode
 from tests.process.commands import perdure, perdure_here
 from tests.process.processes import ManagedProcess, wait_listening, watch
-from tests.support.ports import free_ports
+from tests.process.two_zones import COUNTER_PROGRAM, SECONDS, TwoZones
 
 pytestmark = pytest.mark.long
 
-_SECONDS = 120.0
-_PORTS_EACH = 5
 _KEYS = 16
-COUNTER_PROGRAM = """
-from perdure import Object, handler, state
-
-class Counter(Object):
-    count = state(0)
-
-    @handler
-    async def add(self) -> int:
-        self.count += 1
-        return self.count
-"""
-
-
-class TwoZones(ClusterServers):
-    """The nodes n1 and n2 in zone a, and n3 and n4 in zone b."""
-
-    def __init__(self, folder: Path) -> None:
-        base = free_ports(4 * _PORTS_EACH + 1)
-        bases = [base + index * _PORTS_EACH for index in range(4)]
-        members = ", ".join(f"n{n}=127.0.0.1:{bases[n - 1]}" for n in (1, 2, 3))
-        self.nodes = [
-            ClusterNode(folder, n, bases[n - 1], members, {"PERDURE_CLUSTER__ZONE": zone})
-            for n, zone in enumerate("aabb", 1)
-        ]
-        self.partition_count = PARTITIONS
-        self.zones = {"a": self.nodes[:2], "b": self.nodes[2:]}
-        self.service_port = base + 4 * _PORTS_EACH
-
-    async def wait_in_two_zones(self) -> None:
-        """Waits until each partition has a leader, its log on all nodes, and three replicas."""
-
-        async def read() -> list[Any]:
-            response = await request(self.nodes[0].admin_port, "GET", "/perdure/partitions")
-            rows = response.json()["partitions"]
-            return [(sorted(row["nodeset"]), len(row["replicas"])) for row in rows]
-
-        for node in self.nodes:
-            await node.wait_healthy(_SECONDS)
-        await watch(
-            read,
-            lambda found: found == [(["n1", "n2", "n3", "n4"], 3)] * PARTITIONS,
-            _SECONDS,
-            lambda found: f"the partitions are on {found}{self.nodes[0].log_tail()}",
-        )
-        await self.wait_led(self.nodes, _SECONDS)
 
 
 async def _add_to_all(node: ClusterNode, round_number: int) -> None:
@@ -78,7 +30,7 @@ async def _add_to_all(node: ClusterNode, round_number: int) -> None:
         response = await watch(
             lambda: request(node.ingress_port, "POST", f"/Counter/{key}/add", headers=headers),
             lambda response: response.status == 200,
-            _SECONDS,
+            SECONDS,
             lambda response: f"{response}{node.log_tail()}",
         )
         assert response.json() == round_number
@@ -110,30 +62,30 @@ async def _play(cluster: TwoZones, service: ManagedProcess, lost_zone: str, zone
         for node in lost:
             node.log_path.write_text("")
             node.start()
-        await lost[0].wait_logged("membership.joined", _SECONDS)
+        await lost[0].wait_logged("membership.joined", SECONDS)
         left[0].start()
-        await left[0].wait_healthy(_SECONDS)
+        await left[0].wait_healthy(SECONDS)
         left[1].start()
     else:
         await watch(
             lambda: asyncio.to_thread(perdure, left[0], *command),
             lambda result: result[0] == 0,
-            _SECONDS,
+            SECONDS,
             str,
         )
-    await cluster.wait_led(left, _SECONDS)
+    await cluster.wait_led(left, SECONDS)
     await _add_to_all(left[1], 3)
 
     for node in lost:  # they are still running, and find out from the other zone
         if lost_zone == "b":
             node.signal(signal.SIGCONT)
-        await node.wait_logged("[MEMB0002]", _SECONDS)
+        await node.wait_logged("[MEMB0002]", SECONDS)
         node.close()
     for node in lost:
         node.log_path.write_text("")
         node.start()
     for node in lost:
-        await node.wait_logged("was removed from the cluster", _SECONDS)
+        await node.wait_logged("was removed from the cluster", SECONDS)
         node.close()
         shutil.rmtree(node.data)
     await _add_to_all(left[0], 4)

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+import pytest
 from tests.support.ports import free_port
 
 PROGRAM = """
@@ -147,3 +148,11 @@ def connected(
             yield process
         finally:
             process.kill()
+
+
+@contextmanager
+def worker_on_host(program: Path, node: Server, host: str, *options: str) -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PERDURE_HOSTNAME", host)
+        with connected(program, node.ingress_url, *options):
+            yield

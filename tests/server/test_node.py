@@ -11,12 +11,12 @@ from urllib.parse import urlsplit
 import pytest
 from msgspec.structs import replace
 from tests.process.calls import post_json
+from tests.support.node_config import loopback_config
 
 from perdure.admin.metrics.listener_statistics import Listener
 from perdure.core.errors import InvalidConfiguration, PerdureError
 from perdure.core.task_supervisor import Supervisor
 from perdure.node.builtin.services import BuiltinHandler
-from perdure.node.config.model import Config
 from perdure.node.config.values import Address
 from perdure.node.ingress.application import IngressApplication
 from perdure.server.node import Node
@@ -24,16 +24,6 @@ from perdure.server.process import _run_until_stopped
 from perdure.server.process_signals import stop_signals
 from perdure.server.ready_info import ReadyInfo
 from perdure.storage.wal import Wal
-
-
-def configured(folder: Path) -> Config:
-    anywhere = Address("127.0.0.1", 0)
-    config = Config(base_dir=folder, bind_address=anywhere)
-    return replace(
-        config,
-        ingress=replace(config.ingress, bind_address=anywhere),
-        admin=replace(config.admin, bind_address=anywhere),
-    )
 
 
 def test_failed_log_write_ends_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -44,7 +34,9 @@ def test_failed_log_write_ends_start(tmp_path: Path, monkeypatch: pytest.MonkeyP
 
     monkeypatch.setattr(Wal, "sync", fail)
     assert (
-        asyncio.run(asyncio.wait_for(_run_until_stopped(configured(tmp_path), None, False), 20))
+        asyncio.run(
+            asyncio.wait_for(_run_until_stopped(loopback_config(tmp_path), None, False), 20)
+        )
         == 1
     )
 
@@ -66,7 +58,7 @@ def test_second_signal_skips_drain(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         signal.raise_signal(signal.SIGINT)
 
     monkeypatch.setattr(IngressApplication, "drain", drain)
-    config = configured(tmp_path)
+    config = loopback_config(tmp_path)
     assert asyncio.run(asyncio.wait_for(_run_until_stopped(config, on_ready, False), 20)) == 0
     assert limits == [config.shutdown_timeout_ms, 0]
 
@@ -79,7 +71,7 @@ def test_signals_stop_cleanly_or_log_a_report(
         for each in (signal.SIGUSR1, signal.SIGUSR2, number):
             signal.raise_signal(each)
 
-    config = configured(tmp_path)
+    config = loopback_config(tmp_path)
     # Shells start programs in the background with some of these signals ignored.
     before = signal.signal(number, signal.SIG_DFL)
     try:
@@ -108,7 +100,7 @@ def test_other_node_name_is_reported(tmp_path: Path, caplog: pytest.LogCaptureFi
 
     def start(name: str) -> list[str]:
         caplog.clear()
-        config = replace(configured(tmp_path), node_name=name)
+        config = replace(loopback_config(tmp_path), node_name=name)
         assert asyncio.run(asyncio.wait_for(_run_until_stopped(config, stop, False), 20)) == 0
         found = [vars(each)["fields"] for each in caplog.records if each.message == "data.empty"]
         return [fields["advice"] for fields in found]
@@ -124,7 +116,7 @@ def test_other_node_name_is_reported_before_joining_a_cluster(
     old = tmp_path / "node-1"
     old.mkdir()
     (old / "MARKER").touch()
-    config = replace(configured(tmp_path), node_name="renamed")
+    config = replace(loopback_config(tmp_path), node_name="renamed")
     members = (("node-1", "127.0.0.1:1"),)
     everywhere = replace(config.cluster, members=members, bind_address=Address("", 5123))
     clustered = replace(config, cluster=everywhere)  # is refused: it has no address for the others
@@ -142,7 +134,7 @@ def test_other_node_name_is_reported_before_joining_a_cluster(
 
 def test_only_owner_can_read_data(tmp_path: Path) -> None:
     """An earlier release has made the node's folder with the usual permissions."""
-    config = configured(tmp_path / "new" / "base")
+    config = loopback_config(tmp_path / "new" / "base")
     folder = config.base_dir / config.node_name
     mask = os.umask(0)
     try:
@@ -167,7 +159,7 @@ def test_only_owner_can_read_data(tmp_path: Path) -> None:
 )
 def test_inconsistent_data_keeps_ingress_closed(older: str, error: str, tmp_path: Path) -> None:
     async def run() -> None:
-        node = Node(configured(tmp_path), Supervisor())
+        node = Node(loopback_config(tmp_path), Supervisor())
         await node.start()
         await node.stop(is_clean=True)
 
@@ -178,7 +170,7 @@ def test_inconsistent_data_keeps_ingress_closed(older: str, error: str, tmp_path
         await run()
         shutil.rmtree(present) if present.is_dir() else present.unlink()
         kept.rename(present)
-        node = Node(configured(tmp_path), Supervisor())
+        node = Node(loopback_config(tmp_path), Supervisor())
         with pytest.raises(PerdureError) as refused:
             await node.start()
         assert type(refused.value).__name__ == error
@@ -190,7 +182,7 @@ def test_inconsistent_data_keeps_ingress_closed(older: str, error: str, tmp_path
 
 def test_unusable_setting_keeps_ingress_closed(tmp_path: Path) -> None:
     async def scenario() -> None:
-        config = configured(tmp_path)
+        config = loopback_config(tmp_path)
         missing = tmp_path / "missing.pem"
         invoker = replace(config.invoker, request_identity_private_key_pem_file=missing)
         node = Node(replace(config, invoker=invoker), Supervisor())
@@ -216,7 +208,7 @@ def test_ingress_serves_calls_while_admin_api_loads(
 
     async def scenario() -> None:
         supervisor = Supervisor()
-        node = Node(configured(tmp_path), supervisor)
+        node = Node(loopback_config(tmp_path), supervisor)
         node.builtin.add("Sample", {"answer": BuiltinHandler(function=answer)})
         start = asyncio.ensure_future(node.start())
         try:
@@ -240,5 +232,5 @@ def test_signal_stops_node_while_admin_api_loads(
     monkeypatch.setattr(
         "perdure.server.node.preload", lambda _: os.kill(os.getpid(), signal.SIGTERM)
     )
-    running = _run_until_stopped(configured(tmp_path), None, False)
+    running = _run_until_stopped(loopback_config(tmp_path), None, False)
     assert asyncio.run(asyncio.wait_for(running, 60)) == 0

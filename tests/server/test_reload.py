@@ -12,7 +12,6 @@ from urllib.request import urlopen
 import pytest
 from tests.admin.api.running_node import wait_for
 from tests.sdk.connected_processes import ledger, server
-from tests.sdk.serving.test_serving import _BASE_INSTALLATION
 from tests.server.supervised import (
     COMMANDS,
     PROGRAM,
@@ -21,6 +20,7 @@ from tests.server.supervised import (
     wait_until_gone,
     write,
 )
+from tests.support.base_installation import BASE_INSTALLATION
 
 pytestmark = pytest.mark.slow
 both = pytest.mark.parametrize("command", COMMANDS)
@@ -103,7 +103,7 @@ def test_failed_reload_keeps_the_old_workers(tmp_path: Path, command: str) -> No
 
 
 def test_base_installation_reloads_a_supervisor_by_directory_or_id(tmp_path: Path) -> None:
-    base = ("-c", _BASE_INSTALLATION)
+    base = ("-c", BASE_INSTALLATION)
     (elsewhere := tmp_path / "elsewhere").mkdir()
     with supervised(tmp_path, "run", "--workers", "2") as running:
         done = perdure(tmp_path, "reload", "--json", start=base)

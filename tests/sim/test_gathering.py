@@ -12,8 +12,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 from tests.simulator.cluster import simulated_cluster
-from tests.simulator.cluster.cluster_clients import ClusterClients, _resolve
+from tests.simulator.cluster.cluster_clients import _resolve
 from tests.simulator.cluster.cluster_faults import PLAIN
+from tests.simulator.cluster.gathering_clients import GatheringClients, Runs, check
 from tests.simulator.cluster.simulated_cluster import THREE, SimulatedCluster
 from tests.simulator.environment.loop import SimLoop, run
 from tests.simulator.node import simulated_node
@@ -23,18 +24,15 @@ from tests.simulator.node.simulated_node import (
     NodeLife,
     Request,
     SimulatedNode,
-    Violation,
     _program_of,
 )
 from tests.simulator.seeds import batches, chosen, repeatable
 from tests.simulator.services.registered_service import make_catalogue
 
-from perdure.core.ids import InvocationId, make_invocation_id
+from perdure.core.ids import make_invocation_id
 from perdure.engine.commands.actions import Outcome
 from perdure.engine.tables.coalescing import CoalescingRow
-from perdure.engine.tables.invocations import Success
 from perdure.node.registry.coalescing import CoalescedCall, CoalescingRule
-from perdure.node.runtime.leader_requests import invocation_of
 
 RULE = CoalescingRule(CoalescingRow(wait_ms=150, count=3, takes_lists=True, by="{input:/0/0}"))
 
@@ -48,21 +46,6 @@ def gathering_service(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(module, "make_catalogue", lambda: catalogue)
 
 
-class Runs:
-    """The runs that have the inputs of requests."""
-
-    def __init__(self) -> None:
-        self.by_request: dict[InvocationId, InvocationId] = {}
-
-    def note(self, request: Request, outcome: Outcome) -> InvocationId:
-        """Returns the run of a request, which never changes."""
-        found = invocation_of(request.command, outcome)
-        if self.by_request.setdefault(request.command.id, found) != found:
-            raise Violation(f"{request.command.id.hex()} is in two runs")
-        request.is_acknowledged = True
-        return found
-
-
 def gather(request: Request) -> None:
     """Lets a request join others, if it is for the service that gathers calls."""
     command = request.command
@@ -73,13 +56,6 @@ def gather(request: Request) -> None:
         id = make_invocation_id(key, int.from_bytes(command.id[8:]))
         settings = replace(settings, repeatable_ms=DAY_MS)
         request.command = replace(command, id=id, coalescing=settings)
-
-
-def check(runs: Runs, work: SimulatedNode, request: Request) -> None:
-    """Checks that a client has got the result of the run that has its input."""
-    assert isinstance(request.result, Success)
-    if request.result.value != work.ledger.outputs[runs.by_request[request.command.id]]:
-        raise Violation(f"{request.command.id.hex()} has another result than its run")
 
 
 class GatheringNode(SimulatedNode):
@@ -121,17 +97,6 @@ def test_each_input_is_in_one_run(seeds: range) -> None:
             world = GatheringNode(seed)
             world.run(lives=6)
             assert len({*world.runs.by_request.values()}) < len(world.requests)
-
-
-class GatheringClients(ClusterClients):
-    runs: Runs
-
-    def _on_accepted(
-        self, node_client: Any, request: Request, _: bool, reply: Any, outcome: Outcome
-    ) -> None:
-        found = self.runs.note(request, outcome)
-        self._monitor.on_acknowledged(found)
-        node_client.wait(found, partial(_resolve, reply))
 
 
 class GatheringCluster(SimulatedCluster):

@@ -10,10 +10,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
-from tests.node.snapshots.test_generation_pruning import save_set
-from tests.node.snapshots.test_generations import FIRST, SECOND, THIRD
 from tests.simulator.environment.object_store import BucketFaults, SimBucket, SimObjectStore
 from tests.simulator.seeds import chosen, repeatable
+from tests.support.snapshot_generations import FIRST, SECOND, THIRD, save_set
 
 from perdure.core.errors import ObjectStoreUnavailable, SnapshotForeign
 from perdure.node.snapshots.generation_pruning import prune_erased

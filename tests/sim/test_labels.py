@@ -6,8 +6,8 @@ from contextlib import suppress
 
 import pytest
 from msgspec.structs import replace
-from tests.sim.test_rolling_upgrade import _is_formed, _versions
 from tests.simulator.cluster.cluster_machine import ClusterLife
+from tests.simulator.cluster.cluster_status import apply_versions, is_fully_replicated
 from tests.simulator.cluster.simulated_cluster import SimulatedCluster
 from tests.simulator.environment.loop import SimLoop, run
 from tests.simulator.environment.ports import SimClock
@@ -115,8 +115,10 @@ def test_new_leader_enforces_the_deadline(seed: int) -> None:
     async def main(loop: SimLoop) -> None:
         cluster = CodeCluster(loop, seed)
         await cluster.start()
-        await cluster.until(lambda: _is_formed(cluster), "all nodes hold every partition")
-        await cluster.until(lambda: _versions(cluster) == {APPLY_VERSION}, "the version is raised")
+        await cluster.until(lambda: is_fully_replicated(cluster), "all nodes hold every partition")
+        await cluster.until(
+            lambda: apply_versions(cluster) == {APPLY_VERSION}, "the version is raised"
+        )
         deadline_ms = cluster.clock.now_ms() + 15_000
         id = await cluster.submit("log_in", labels=(("user", "7"),), deadline_ms=deadline_ms)
         await cluster.until(lambda: bool(done), "the step has failed")
@@ -134,8 +136,10 @@ def test_nothing_is_sent_after_an_outage(seed: int) -> None:
     async def main(loop: SimLoop) -> None:
         cluster = CodeCluster(loop, seed)
         await cluster.start()
-        await cluster.until(lambda: _is_formed(cluster), "all nodes hold every partition")
-        await cluster.until(lambda: _versions(cluster) == {APPLY_VERSION}, "the version is raised")
+        await cluster.until(lambda: is_fully_replicated(cluster), "all nodes hold every partition")
+        await cluster.until(
+            lambda: apply_versions(cluster) == {APPLY_VERSION}, "the version is raised"
+        )
         now_ms = cluster.clock.now_ms()
         retrying = await cluster.submit("log_in", deadline_ms=now_ms + 60_000)
         delayed = await cluster.submit(
@@ -161,7 +165,7 @@ def test_labels_wait_for_the_last_upgrade() -> None:
         old = cluster.machines[2]
         old.apply_version = LABELS - 1
         await cluster.start()
-        await cluster.until(lambda: _is_formed(cluster), "all nodes hold every partition")
+        await cluster.until(lambda: is_fully_replicated(cluster), "all nodes hold every partition")
         refused = None
         with suppress(PerdureError):
             refused = await cluster.submit("tag", labels=(("user", "7"),))

@@ -7,6 +7,7 @@ from functools import partial
 import pytest
 from msgspec.structs import replace
 from tests.simulator.cluster.cluster_machine import Machine, NodeClient
+from tests.simulator.cluster.cluster_status import apply_versions, is_fully_replicated
 from tests.simulator.cluster.cluster_upgrade import UpgradedCluster, old_releases_keep_workflows
 from tests.simulator.cluster.simulated_cluster import TWO_ZONES, Shape, SimulatedCluster, _led_count
 from tests.simulator.cluster.simulated_zones import ZonedCluster
@@ -98,17 +99,17 @@ def test_old_replica_has_same_tables_until_all_are_upgraded() -> None:
         old = cluster.machines[2]
         old.apply_version = 1
         await cluster.start()
-        await cluster.until(lambda: _is_formed(cluster), "all nodes hold every partition")
+        await cluster.until(lambda: is_fully_replicated(cluster), "all nodes hold every partition")
         leader = next(machine for machine in cluster.machines[:2] if _led_count(machine))
         group = await _run_workflow(cluster, leader, _key_led_by(leader))
         assert _is_dropped(cluster, group)
         await cluster._check_tables()
-        assert _versions(cluster) == {1}
+        assert apply_versions(cluster) == {1}
 
         await old.end("stop")
         old.apply_version = APPLY_VERSION
         await old.start()
-        await cluster.until(lambda: _versions(cluster) == {APPLY_VERSION}, "all are upgraded")
+        await cluster.until(lambda: apply_versions(cluster) == {APPLY_VERSION}, "all are upgraded")
         await cluster._check_tables()
 
         await old.end("stop")
@@ -135,7 +136,7 @@ def test_tables_of_old_leader_are_compared_after_upgrade() -> None:
         old = cluster.machines[2]
         old.apply_version = 1
         await cluster.start()
-        await cluster.until(lambda: _is_formed(cluster), "all nodes hold every partition")
+        await cluster.until(lambda: is_fully_replicated(cluster), "all nodes hold every partition")
         await cluster.until(lambda: _led_count(old) > 0, "the old release leads, too")
         group = await _run_workflow(cluster, old, _key_led_by(old))
         assert not _is_dropped(cluster, group)
@@ -158,11 +159,6 @@ def _is_dropped(cluster: SimulatedCluster, group: bytes) -> bool:
         for life in cluster.lives()
         for local in life.host.partitions
     )
-
-
-def _is_formed(cluster: SimulatedCluster) -> bool:
-    holders = [len(cluster._holders(partition)) for partition in range(PARTITIONS)]
-    return cluster._has_leaders() and holders == [3] * PARTITIONS
 
 
 def _key_led_by(machine: Machine) -> str:
@@ -201,11 +197,3 @@ async def _run_workflow(cluster: SimulatedCluster, leader: Machine, key: str) ->
     ]
     await cluster.until(lambda: len({store.applied_lsn for store in stores}) == 1, "all is applied")
     return object_group("Flow", key)
-
-
-def _versions(cluster: SimulatedCluster) -> set[int]:
-    return {
-        local.processor.store.apply_version
-        for life in cluster.lives()
-        for local in life.host.partitions
-    }

@@ -1,13 +1,13 @@
 """Limits hold in clusters with random faults, as an outside witness and all replicas see them."""
 
 import random
-from collections.abc import Mapping
 
 import pytest
 from msgspec.structs import replace
 from tests.engine.pool_checks import check_pools
 from tests.simulator.cluster.cluster_faults import PLAIN
 from tests.simulator.cluster.cluster_machine import ClusterLife
+from tests.simulator.cluster.fixed_rules import LIMITS, REQUESTS, FixedRules
 from tests.simulator.cluster.simulated_cluster import THREE, SimulatedCluster
 from tests.simulator.environment.loop import SimLoop, run
 from tests.simulator.seeds import batches, chosen, repeatable
@@ -20,21 +20,7 @@ from perdure.engine.commands.commands import Command
 from perdure.engine.pools.rules import limit_of
 from perdure.engine.tables.invocations import FlowControl
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.engine.tables.ruleset import Rule, RuleRow
-from perdure.node.ruleset.register import Ruleset
 from perdure.node.runtime.cluster_runtime import ClusterPorts
-
-LIMITS = {"acme": 3, "acme/a": 1, "acme/b": 2}
-REQUESTS = 14
-
-
-class FixedRules:
-    """The rules of the cluster, on each node."""
-
-    ruleset = Ruleset(version=1, rules={pattern: Rule(limit) for pattern, limit in LIMITS.items()})
-
-    def report_newer(self, version: int, rows: Mapping[str, RuleRow]) -> None:
-        raise AssertionError("the rules never change")
 
 
 class ScopedCluster(SimulatedCluster):

@@ -9,10 +9,10 @@ import random
 
 import pytest
 from msgspec.structs import replace
-from tests.sim.test_scopes import REQUESTS, FixedRules
 from tests.simulator.cluster.cluster_clients import ClusterClients
 from tests.simulator.cluster.cluster_faults import PLAIN
 from tests.simulator.cluster.cluster_machine import ClusterLife
+from tests.simulator.cluster.fixed_rules import REQUESTS, FixedRules
 from tests.simulator.cluster.simulated_cluster import THREE, SimulatedCluster
 from tests.simulator.environment.loop import SimLoop, run
 from tests.simulator.node.simulated_node import Request, Violation

@@ -6,12 +6,12 @@ from itertools import pairwise
 
 import pytest
 from msgspec.structs import replace
-from tests.sim.test_gathering import GatheringClients, Runs, check
-from tests.sim.test_rolling_upgrade import _is_formed, _versions
 from tests.simulator.cluster import simulated_cluster
 from tests.simulator.cluster.cluster_clients import _resolve
 from tests.simulator.cluster.cluster_faults import PLAIN
 from tests.simulator.cluster.cluster_machine import NodeClient
+from tests.simulator.cluster.cluster_status import apply_versions, is_fully_replicated
+from tests.simulator.cluster.gathering_clients import GatheringClients, Runs, check
 from tests.simulator.cluster.simulated_cluster import THREE, SimulatedCluster
 from tests.simulator.environment.loop import SimLoop, run
 from tests.simulator.node.simulated_node import DAY_MS, Request
@@ -86,14 +86,14 @@ def test_replacement_waits_for_the_upgrade_and_survives_a_failover() -> None:
         old = cluster.machines[2]
         old.apply_version = UNIQUE_KEYS - 1
         await cluster.start()
-        await cluster.until(lambda: _is_formed(cluster), "all nodes hold every partition")
+        await cluster.until(lambda: is_fully_replicated(cluster), "all nodes hold every partition")
         first = make_call(1, OnConflict.REPLACE, 1 << 50)
         assert isinstance(await propose(first), PerdureError)
 
         await old.end("stop")
         old.apply_version = APPLY_VERSION
         await old.start()
-        await cluster.until(lambda: _versions(cluster) == {APPLY_VERSION}, "all are upgraded")
+        await cluster.until(lambda: apply_versions(cluster) == {APPLY_VERSION}, "all are upgraded")
         second = replace(first, id=make_invocation_id(7, 2))
         assert isinstance(await propose(first), Accepted)
         assert isinstance(await propose(second), Accepted)
@@ -102,7 +102,9 @@ def test_replacement_waits_for_the_upgrade_and_survives_a_failover() -> None:
             await machine.end("kill")
             await asyncio.sleep(5)
             await machine.start()
-            await cluster.until(lambda: _is_formed(cluster), "every partition has a leader")
+            await cluster.until(
+                lambda: is_fully_replicated(cluster), "every partition has a leader"
+            )
             repeated = await propose(first)
             assert (repeated.result, repeated.is_repeat) == (CANCELED, True)
             assert repeated.invocation == first.id

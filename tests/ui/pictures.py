@@ -14,8 +14,8 @@ from playwright.sync_api import Browser, sync_playwright
 from tests.ui.billing import MIGRATED_ACCOUNT
 from tests.ui.conftest import PICTURES as SCREENSHOTS
 from tests.ui.conftest import QUIET
+from tests.ui.running_program import INSPECT, RunningProgram
 from tests.ui.running_shop import RunningShop
-from tests.ui.test_inspection import INSPECT, RunningProgram
 
 FOLDER = Path(__file__).resolve().parents[2] / "docs/pictures"
 # Name, address, width and height, theme. In braces: the name of an invocation.

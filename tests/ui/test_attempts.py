@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from tests.ui.conftest import DEADLINE_MS, PICTURES
-from tests.ui.test_decoder import Decoder
+from tests.ui.payload_decoder import Decoder
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page

@@ -1,7 +1,6 @@
 """An invocation's page: its timeline, and inspection by replay."""
 
 import json
-import os
 import re
 from collections.abc import Iterator
 from http.server import ThreadingHTTPServer
@@ -11,16 +10,15 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from tests.ui.conftest import Visitor
-from tests.ui.orders import Shop
+from tests.ui.payload_decoder import Decoder
+from tests.ui.running_program import INSPECT, RunningProgram
 from tests.ui.running_shop import RunningShop
-from tests.ui.test_decoder import Decoder
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Locator, Page
 
 pytestmark = pytest.mark.slow
 
-INSPECT = "Inspect code and arguments"
 HOSTILE = "<img src=x onerror=alert(1)>\u202e" + "long" * 2000
 ENCRYPTED_PROGRAM = """
 from perdure import App, Service, step
@@ -42,21 +40,6 @@ async def keep() -> None:
 
 app = App(vault, codec=Backwards())
 """
-
-
-class RunningProgram(RunningShop):
-    """``perdure dev`` with a program and a decoder."""
-
-    def __init__(self, program: Path, folder: Path, decoder_url: str) -> None:
-        self._processes = []
-        node = self._start(
-            *("dev", str(program), "--json", "--no-reload", "--base-dir", str(folder / "data")),
-            *("--ingress", "127.0.0.1:0", "--admin", "127.0.0.1:0"),
-            *(("--set", f"ui.decoder-url={decoder_url}") if decoder_url else ()),
-            environment={**os.environ, "BOOKINGS_FOLDER": str(folder)},
-        )
-        self.url = str(node["admin_url"]).rstrip("/")
-        self.shop = Shop(str(node["ingress_url"]))
 
 
 @pytest.fixture(scope="module")

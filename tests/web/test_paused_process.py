@@ -14,20 +14,12 @@ from tests.web.loopback import (
     serving,
     until,
 )
+from tests.web.pausable_clock import PausableClock
 
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
 from perdure.web.codec_selection import make_client_codec
 from perdure.web.connection_pool import ClientLimits, HttpClient
-
-
-class PausableClock(SystemClock):
-    """The clock of a process that was paused for ``paused_s``."""
-
-    paused_s = 0.0
-
-    def monotonic(self) -> float:
-        return super().monotonic() + self.paused_s
 
 
 @pytest.mark.parametrize("version", VERSIONS)

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 from tests.web.loopback import MIB, run, until
+from tests.web.pausable_clock import PausableClock
 from tests.web.tcp_pair import Peer, tcp_pair
-from tests.web.test_paused_process import PausableClock
 
 from perdure.core.limits import RELAY_PAUSE_MS_MAX
 from perdure.web.relay import Relay

@@ -6,6 +6,7 @@ from functools import partial
 from unittest.mock import patch
 
 import pytest
+from tests.support.worker_origin import ORIGIN
 from tests.web.loopback import Echo, http_client, run, send_request, until
 from tests.web.tcp_pair import tcp_pair
 
@@ -15,11 +16,8 @@ from perdure.web.client_connection import ClientConnection
 from perdure.web.client_limits import ClientLimits
 from perdure.web.codec_selection import make_server_codec
 from perdure.web.connection_pool import HttpClient
-from perdure.web.request_stream import Origin
 from perdure.web.reverse_pool import Arrival, WorkerPresence
 from perdure.web.server import HttpServer
-
-ORIGIN = Origin("http", "v1.shop.connected.invalid", 80, "HTTP/2.0")
 
 
 class Process:

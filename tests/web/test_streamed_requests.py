@@ -7,41 +7,19 @@ from functools import partial
 
 import pytest
 from tests.web.codec_pair import CODECS
+from tests.web.conversation import TRAILERS, Conversation
 from tests.web.loopback import Echo, Listener, http_client, origin_at, run, until
 
 from perdure.core.clock import SystemClock
 from perdure.core.limits import RECEIVE_PENDING_BYTES_HIGH
 from perdure.web.codec_selection import make_server_codec
-from perdure.web.exchange import Exchange
 from perdure.web.request_stream import RequestStream
 from perdure.web.server import HttpServer
 
 _LATER_BYTES = 16 * 1024 * 1024
-_TRAILERS = [(b"status", b"0"), (b"reason", b"all is said")]
 over_codecs = pytest.mark.parametrize(
     ("client", "server"), [(client, server) for client in CODECS for server in CODECS]
 )
-
-
-class Conversation:
-    """Answers each piece of a request at once, and ends when the request does."""
-
-    def __init__(self, is_consuming: bool = True) -> None:
-        self.is_consuming = is_consuming
-        self.exchange: Exchange | None = None
-        self.received = 0
-
-    def on_head(self, exchange: Exchange) -> None:
-        self.exchange = exchange
-        exchange.begin(200, [])
-        exchange.stream_body(self.on_data, lambda: exchange.end(_TRAILERS))
-
-    def on_data(self, data: bytes) -> None:
-        assert self.exchange is not None
-        self.received += len(data)
-        if self.is_consuming:
-            self.exchange.consumed(len(data))
-            self.exchange.write(data)
 
 
 @asynccontextmanager
@@ -74,7 +52,7 @@ def test_both_sides_send_in_turns(client: str, server: str) -> None:
             assert listener.body == b"123" and not listener.is_ended
             stream.end()
             await listener.done.wait()
-            assert listener.is_ended and list(stream.trailers) == _TRAILERS
+            assert listener.is_ended and list(stream.trailers) == TRAILERS
 
     run(work)
 

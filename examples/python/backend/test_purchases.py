@@ -1,10 +1,9 @@
 """Tests for purchases.py, which need no server or bank and skip over long waits."""
 
 import asyncio
-from pathlib import Path
 
 import pytest
-from database import Order, create_tables, sessions
+from database import Order, sessions
 from purchases import (
     NewOrder,
     Payment,
@@ -13,20 +12,12 @@ from purchases import (
     nightly,
     send_mail,
 )
-from sqlalchemy import NullPool, delete, select
-from sqlalchemy.ext.asyncio import create_async_engine
+from sqlalchemy import delete, select
 
 from perdure.testing import Durable, Run
 
 TEA = NewOrder("acme", "tea", 990)
 CAR = NewOrder("acme", "car", 2_000_000)
-
-
-@pytest.fixture(autouse=True)
-def database(tmp_path: Path) -> None:
-    url = f"sqlite+aiosqlite:///{tmp_path}/shop.db"
-    sessions.configure(bind=create_async_engine(url, poolclass=NullPool))
-    asyncio.run(create_tables())
 
 
 def statuses() -> list[str]:

@@ -6,8 +6,6 @@ import httpx
 import pytest
 import web
 from purchases import Purchase, documents
-from test_purchases import CAR
-from test_purchases import database as database
 
 from perdure import Embedded
 
@@ -20,7 +18,7 @@ def test_a_refused_order(monkeypatch: pytest.MonkeyPatch) -> None:
             httpx.AsyncClient(transport=site, base_url="http://shop") as browser,
         ):
             monkeypatch.setattr(web, "client", engine)
-            document = {"tenant": CAR.tenant, "item": CAR.item, "cents": CAR.cents}
+            document = {"tenant": "acme", "item": "car", "cents": 2_000_000}
             placed = await browser.put("/orders/1", json=document)
             repeated = await browser.put("/orders/1", json=document)
             assert (repeated.status_code, repeated.json()) == (202, placed.json())

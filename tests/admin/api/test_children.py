@@ -5,7 +5,7 @@ from collections.abc import AsyncGenerator
 
 import msgspec
 import pytest
-from tests.admin.api.test_other_nodes import COUNT, node, row
+from tests.admin.api.remote_partitions import PARTITION_COUNT, node, row
 
 from perdure.admin.api.http import background_scans
 from perdure.admin.api.http.background_scans import BackgroundScans, ScanResult
@@ -57,7 +57,7 @@ def test_children_of_a_dead_leader_are_unknown_and_it_is_asked_once() -> None:
             raise PartitionUnavailable("partition 2 has no leader")
         return {"invocations": [row(request.partition, 1)]}
 
-    reader, ids = ChildReader(node(answer)), [row(each, 1)["id"] for each in range(COUNT)]
+    reader, ids = ChildReader(node(answer)), [row(each, 1)["id"] for each in range(PARTITION_COUNT)]
     for _ in range(2):
         links = asyncio.run(reader.read_links(ids))
         assert [bool(links[id].unknown) for id in ids] == [False, False, True, False]

@@ -1,12 +1,12 @@
 """Lists and chains whose parts other nodes lead: without a leader, or with an older release."""
 
 import asyncio
-from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
 import msgspec
 import pytest
+from tests.admin.api.remote_partitions import PARTITION_COUNT, Document, node, request, row
 
 from perdure.admin.api.http.forwarding import ForwardedResponse, ForwardRequest, LeaderForwarder
 from perdure.admin.api.http.json_types import format_time
@@ -20,51 +20,10 @@ from perdure.admin.api.invocations.status_reason import Reason
 from perdure.admin.api.invocations.wait_graph import Link
 from perdure.admin.api.triggers.schedules import list_schedules
 from perdure.cluster.protocol.log_types import NodeId
-from perdure.core.clock import SystemClock
 from perdure.core.errors import NotFound, NotImplementedHere, PartitionUnavailable
-from perdure.core.ids import PartitionId, format_invocation_id, make_invocation_id
+from perdure.core.ids import PartitionId
 from perdure.node.access.caller import ANONYMOUS, Caller
 from perdure.node.access.permissions import make_grant
-
-Document = dict[str, Any]
-COUNT = 4
-
-
-def row(partition: int, number: int, **fields: object) -> Document:
-    """Returns an invocation as another node lists it."""
-    id = make_invocation_id((partition << 62) + number, number)
-    return {
-        "id": format_invocation_id(id),
-        "target": "Shop/order",
-        "service": "Shop",
-        "handler": "order",
-        "status": "completed",
-        "invoked_by": "ingress",
-        "created_at": format_time(number),
-        "modified_at": format_time(number),
-        **fields,
-    }
-
-
-def request(method: str = "GET", body: object = None, **query: str) -> Request:
-    return Request(
-        method=method, version=0, parameters={}, query=query, content_type="application/json",
-        body=msgspec.json.encode(body),
-    )  # fmt: skip
-
-
-def node(answer: Callable[[ForwardRequest], Document]) -> Any:
-    """Returns a context in which other nodes lead all partitions."""
-
-    async def ask(request: ForwardRequest, *, wait_for_leader: bool = False) -> Document:
-        return answer(request)
-
-    async def get_part(partition: int, path: str, query: Any, **_: object) -> Any:
-        return answer(ForwardRequest(partition, "GET", path, None, None, b""))
-
-    forwarder = SimpleNamespace(is_local=lambda _: False, get_part=get_part, query_leader=ask)
-    gateway = SimpleNamespace(partition_count=COUNT)
-    return SimpleNamespace(gateway=gateway, forwarder=forwarder, clock=SystemClock())
 
 
 def page(context: Any, asked: Request) -> Document:
@@ -89,7 +48,7 @@ def test_partition_without_leader_is_named() -> None:
 
 
 def test_lookup_names_what_it_could_not_read() -> None:
-    ids = [row(partition, 10 + partition)["id"] for partition in range(COUNT)]
+    ids = [row(partition, 10 + partition)["id"] for partition in range(PARTITION_COUNT)]
     asked = request("POST", {"ids": ids})
     found = msgspec.to_builtins(asyncio.run(look_up_invocations(node(without_leader), asked)))
     assert [each["id"] for each in found["invocations"]] == [ids[0], ids[1], ids[3]]
@@ -108,7 +67,7 @@ def test_other_leaders_hide_schedules_that_a_caller_may_not_see() -> None:
     context.forwarder.get_part = get_part
     for caller, asked in ((viewer, viewer), (ANONYMOUS, None)):
         asyncio.run(list_schedules(context, msgspec.structs.replace(request(), caller=caller)))
-        assert viewers == [asked] * COUNT  # None: for a caller that may see all
+        assert viewers == [asked] * PARTITION_COUNT  # None: for a caller that may see all
         viewers.clear()
 
 
@@ -223,7 +182,7 @@ def test_route_that_an_older_release_lacks_is_named(error: str, is_older: bool) 
         leader_of=lambda _: NodeId(2),
         transport=SimpleNamespace(serve=lambda *_: None, request=respond),
     )
-    gateway: Any = SimpleNamespace(leads=lambda _: False, partition_count=COUNT)
+    gateway: Any = SimpleNamespace(leads=lambda _: False, partition_count=PARTITION_COUNT)
     forwarder = LeaderForwarder(gateway, members)
     asked = ForwardRequest(PartitionId(1), "GET", "/perdure/invocations/inv_1/why", None, None, b"")
     if is_older:

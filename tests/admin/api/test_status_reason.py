@@ -3,6 +3,18 @@
 import pytest
 from msgspec import UNSET
 from msgspec.structs import replace
+from tests.admin.sample_invocations import (
+    BACKING_OFF,
+    INVOKED,
+    ME,
+    OTHER,
+    PROGRESS,
+    REFUSED,
+    SPEC,
+    TARGET,
+    completed,
+    session,
+)
 
 from perdure.admin.api.http.json_types import format_time, to_document
 from perdure.admin.api.invocations import invocation_json
@@ -26,25 +38,19 @@ from perdure.core.ids import (
     InvocationId,
     format_awakeable_id,
     format_invocation_id,
-    make_invocation_id,
 )
 from perdure.engine.invocations.notifications import CANCEL_SIGNAL
 from perdure.engine.tables.futures import Combinator, Future
 from perdure.engine.tables.invocations import (
-    Completed,
     Failure,
     HandlerKind,
     Inboxed,
     Invocation,
     Invoked,
     Paused,
-    Progress,
     Queued,
     RunningSteps,
     Scheduled,
-    Source,
-    SourceKind,
-    Spec,
     Success,
     Suspended,
     Target,
@@ -56,38 +62,13 @@ from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType as T
 from perdure.proto.step_reports import StepProgress, StepReport, encode_report
 
-ME, OTHER = make_invocation_id(1, 1), make_invocation_id(2, 2)
 OTHER_TEXT = format_invocation_id(OTHER)
-TARGET = Target("Cart", "pay", "4711", HandlerKind.EXCLUSIVE)
-SPEC = Spec(1, TARGET, Source(SourceKind.INGRESS), None, 1_000, 9_000, None, 500, 0)
-PROGRESS = Progress(3, 2, None, 2_000, 1_500, 0, False)
 NOW_MS = 3_000
-REFUSED = AttemptFailure(500, "connection\n  refused", command_index=2, command_name="charge")
 
 
-def session(**changes: object) -> SessionStatistics:
-    """Returns a session whose seventh attempt runs."""
-    fields: dict[str, object] = {
-        **dict.fromkeys(SessionStatistics.__struct_fields__, None),
-        "is_running": True,
-        "is_backing_off": False,
-        "attempts": 7,
-        "last_start_at_ms": 2_500,
-        "next_retry_at_ms": 8_000,
-        "is_held_back": False,
-    }
-    return SessionStatistics(**{**fields, **changes})  # type: ignore[arg-type]
-
-
-INVOKED = Invoked(SPEC, PROGRESS, 5)
-BACKING_OFF = session(is_running=False, is_backing_off=True, failure=REFUSED)
 AWAKEABLE = AwaitedStep(kind="awakeable", id="sign_1x")
 TIMER = AwaitedStep(kind="timer", until=format_time(7_000))
 T2, T7, T8 = format_time(2_000), format_time(7_000), format_time(8_000)
-
-
-def completed(is_success: bool) -> Completed:
-    return Completed(SPEC, PROGRESS, 2_600, is_success)
 
 
 def suspended(*awaited: AwaitedStep, is_all: bool = False) -> ReasonInputs:

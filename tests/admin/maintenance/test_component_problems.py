@@ -12,8 +12,8 @@ from msgspec.structs import force_setattr, replace
 from tests.admin.api.running_node import RunningNode, request, wait_for
 from tests.cli.terminal import Terminal
 from tests.node.sources.memory_source import MemoryBroker, Topic
+from tests.support.worker_origin import ORIGIN
 from tests.web.tcp_pair import tcp_pair
-from tests.web.test_reverse_pool import ORIGIN
 
 from perdure.admin.maintenance.component_problems import PARTS, SLOW_QUEUE_MS, part_problems
 from perdure.admin.maintenance.problem_types import Severity

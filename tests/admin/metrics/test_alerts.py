@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 import yaml
-from tests.admin.metrics.test_dashboard import series
+from tests.admin.metrics.series import series_names
 
 from perdure.admin.metrics.metric_types import Kind
 
@@ -41,7 +41,7 @@ def alerts() -> list[dict[str, Any]]:
 
 
 def test_alerts_use_existing_metrics_and_labels() -> None:
-    known = series()
+    known = series_names()
     for alert in alerts():
         expression, name = alert["expr"], alert["alert"]
         names = _NAME.findall(expression)
@@ -58,7 +58,7 @@ def test_alerts_use_existing_metrics_and_labels() -> None:
 
 
 def test_alerts_use_rates_only_for_counters() -> None:
-    known = series()
+    known = series_names()
     for alert in alerts():
         for function, metric in _OVER_TIME.findall(alert["expr"]):
             is_counter = known[metric].kind is Kind.COUNTER

@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.admin.metrics.series import series_names
 
-from perdure.admin.metrics.collector import METRICS
-from perdure.admin.metrics.metric_types import Kind, Metric
+from perdure.admin.metrics.metric_types import Kind
 
 FOLDER = Path(__file__).resolve().parents[3] / "deploy" / "grafana"
 each_dashboard = pytest.mark.parametrize("name", [path.name for path in FOLDER.glob("*.json")])
@@ -24,26 +24,13 @@ def load(name: str) -> Any:
     return json.loads((FOLDER / name).read_text())
 
 
-def series() -> dict[str, Metric]:
-    """Returns all series names of a scrape, with their metrics."""
-    found: dict[str, Metric] = {}
-    for metric in METRICS:
-        if metric.kind is not Kind.COUNT:
-            found[metric.name] = metric
-        if metric.kind is Kind.SUMMARY:
-            found[f"{metric.name}_sum"] = metric
-        if metric.kind in (Kind.SUMMARY, Kind.COUNT):
-            found[f"{metric.name}_count"] = metric
-    return found
-
-
 def targets(name: str) -> list[tuple[str, dict[str, Any]]]:
     return [(p["title"], t) for p in load(name)["panels"] for t in p.get("targets", ())]
 
 
 @each_dashboard
 def test_dashboards_use_existing_metrics_and_labels(name: str) -> None:
-    known = series()
+    known = series_names()
     assert targets(name)
     for title, target in targets(name):
         expression = target["expr"]
@@ -61,7 +48,7 @@ def test_dashboards_use_existing_metrics_and_labels(name: str) -> None:
 
 @each_dashboard
 def test_dashboards_show_counters_as_rates(name: str) -> None:
-    known = series()
+    known = series_names()
     for title, target in targets(name):
         expression = target["expr"]
         rated = set(re.findall(r"rate\((\w+)\{", expression))
@@ -76,7 +63,7 @@ def test_dashboard_variables_use_existing_metrics(name: str) -> None:
     queries = [v["definition"] for v in load(name)["templating"]["list"] if v["type"] == "query"]
     assert len(queries) == 2
     for query in queries:
-        assert set(_NAME.findall(query)) <= set(series())
+        assert set(_NAME.findall(query)) <= set(series_names())
 
 
 def test_dashboards_have_unique_names() -> None:

@@ -3,37 +3,19 @@
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from tests.admin.sql.generated_histories import LIMIT, STEP, invocations, status_of
 from tests.admin.sql.query_harness import Row, run_sql
 from tests.engine.engine_harness import EngineHarness
-from tests.engine.test_replay import TARGETS, Attempt, Choice, Operate, Step, Submit, Wait, play
+from tests.engine.random_histories import (
+    TARGETS,
+    Step,
+    play,
+)
 
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.engine.tables.invocations import Completed, Failure, Inboxed, Invocation, Scheduled
 from perdure.engine.tables.keys import object_group, split_object_group
 from perdure.engine.tables.objects import WaitingInvocation
-
-CHOICE: st.SearchStrategy[Choice] = st.tuples(
-    st.integers(0, 20), st.integers(0, 9), st.integers(1, 9)
-)
-STEP: st.SearchStrategy[Step] = st.one_of(
-    st.builds(Submit, CHOICE),
-    st.builds(Attempt, st.lists(CHOICE, min_size=1, max_size=4).map(tuple)),
-    st.builds(Operate, CHOICE),
-    st.builds(Wait, st.integers(0, 2000)),
-)
-LIMIT = 10_000
-
-
-def invocations(world: EngineHarness) -> dict[InvocationId, Invocation]:
-    return {
-        InvocationId(key): row
-        for partition in world.partitions
-        for key, row in partition.store.invocations.scan(b"", LIMIT)
-    }
-
-
-def status_of(row: Invocation) -> str:
-    return type(row).__name__.lower()
 
 
 def expected(world: EngineHarness, id: InvocationId, row: Invocation) -> Row:

@@ -2,7 +2,7 @@
 
 import msgspec
 import pytest
-from tests.admin.api.test_status_reason import (
+from tests.admin.sample_invocations import (
     BACKING_OFF,
     INVOKED,
     ME,

@@ -5,9 +5,9 @@ import itertools
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from tests.admin.sql.key_range_checks import NAMES, covers, is_ordered
 
 from perdure.admin.sql.key_ranges import (
-    Range,
     Restriction,
     ScanRequirements,
     Values,
@@ -23,21 +23,11 @@ from perdure.engine.tables.partition_store import TableId
 
 TABLE = TableId.INVOCATIONS
 IDS = [InvocationId(bytes([n * 17]) * 8 + bytes([n]) * 16) for n in range(12)]
-NAMES = ["A", "AB", "A\x00", "B", "s" * 120, "t" * 120 + "1", "t" * 120 + "2", "u" * 230, "v" * 255]
 
 
 def equal(*scans: Values) -> ScanRequirements:
     """Returns a need with one scan for each set of equality filters."""
     return ScanRequirements(tuple(Restriction(scan) for scan in scans))
-
-
-def covers(ranges: list[Range], partition: int, key: bytes) -> bool:
-    return any(r.partition == partition and r.lower <= key < r.upper for r in ranges)
-
-
-def is_ordered(ranges: list[Range]) -> bool:
-    pairs = itertools.pairwise(ranges)
-    return all((a.partition, a.upper) < (b.partition, b.lower) for a, b in pairs)
 
 
 _SUBSET = st.frozensets(st.sampled_from(IDS), min_size=0, max_size=4)

@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.admin.api.test_status_reason import session
+from tests.admin.sample_invocations import session
+from tests.admin.sql.generated_histories import STEP, invocations, status_of
 from tests.admin.sql.query_harness import QueryOutcome, run_sql
-from tests.admin.sql.test_against_model import STEP, invocations, status_of
 from tests.engine import entries as e
 from tests.engine.engine_harness import FIRST_MS, EngineHarness
-from tests.engine.test_replay import TARGETS, Step, play
+from tests.engine.random_histories import TARGETS, Step, play
 
 from perdure.admin.sql.access_path import access_ranges, table_of
 from perdure.admin.sql.key_ranges import ALWAYS, Order, Range, Restriction, ScanRequirements, Span

@@ -6,8 +6,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from tests.admin.sql.key_range_checks import NAMES, covers, is_ordered
 from tests.admin.sql.query_harness import QueryOutcome, run_sql
-from tests.admin.sql.test_key_ranges import NAMES, covers, is_ordered
 from tests.engine import entries as e
 from tests.engine.engine_harness import FIRST_MS, EngineHarness
 

@@ -4,6 +4,7 @@ from collections import Counter
 
 import msgspec
 import pytest
+from tests.cluster.protocol.controller_harness import ME, ControllerHarness, node_ids, writer
 
 from perdure.cluster.protocol import segment_chain
 from perdure.cluster.protocol.controller import (
@@ -14,12 +15,10 @@ from perdure.cluster.protocol.controller import (
     REPLICA_CHANGES_MAX,
     SEGMENT_RENEWALS_MAX,
     ControllerCore,
-    Decision,
     MoveLeader,
     Nominate,
     SetNode,
     SetReplicas,
-    View,
     acting_leader,
     choose_successor,
     controller,
@@ -27,111 +26,23 @@ from perdure.cluster.protocol.controller import (
 )
 from perdure.cluster.protocol.failure_detector import (
     AnnouncedState,
-    FailureDetector,
-    Gossip,
-    HeartbeatCounter,
     ReplicaReport,
-    Report,
     Role,
 )
-from perdure.cluster.protocol.log_types import NodeId, Writer
+from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import (
-    ClusterMeta,
-    NodeMeta,
     NodeRole,
     StorageState,
     WorkerState,
 )
 from perdure.cluster.protocol.segment_chain import (
     LeaderPolicy,
-    PartitionMeta,
     Replicas,
     freeze,
     pin,
 )
 from perdure.core.errors import MembershipRefused
 from perdure.core.limits import CLAIM_TIMEOUT_MS, REPLICA_LAG_RECORDS_MAX, REPLICA_REPAIR_MS
-
-ME = NodeId(1)
-
-
-def _writer(node: int) -> Writer:
-    return Writer(NodeId(node), 1, 10 * node)
-
-
-def _ids(*nodes: int) -> tuple[NodeId, ...]:
-    return tuple(NodeId(node) for node in nodes)
-
-
-class ControllerHarness:
-    """Node 1's view of a cluster with ``size`` nodes. ``lead`` sets the leader of a partition."""
-
-    def __init__(self, size: int = 3, partitions: int = 0) -> None:
-        self.now = 1_000_000
-        ids = _ids(*range(1, size + 1))
-        self.nodes = {n: NodeMeta(f"n{n}", 1, 10 * n, f"{n:032x}") for n in ids}
-        self.cluster = ClusterMeta(1, "c", "f", partitions, 2, 3)
-        self.detector = FailureDetector(_writer(1), ids)
-        self.core = ControllerCore(ME)
-        self.partitions: dict[int, PartitionMeta] = {
-            p: segment_chain.empty() for p in range(partitions)
-        }
-        self.reports: dict[int, dict[int, ReplicaReport]] = {int(n): {} for n in ids}
-        self.full_disks: set[int] = set()
-        self.apply_version = 1
-        self.counts = dict.fromkeys(range(2, size + 1), 0)
-        for node in self.counts:
-            self.receive_gossip(node)
-
-    def receive_gossip(self, node: int, intention: AnnouncedState = AnnouncedState.WELL) -> None:
-        replicas = tuple(self.reports[node].values())
-        report = Report(
-            is_disk_unfit=node in self.full_disks,
-            replicas=replicas,
-            apply_version=self.apply_version,
-        )
-        if node == ME:
-            self.detector.set_report(report)
-            return
-        self.counts[node] += 1
-        beats = (
-            HeartbeatCounter(_writer(node), self.counts[node], intention),
-            HeartbeatCounter(_writer(1), 10**9, AnnouncedState.WELL),
-        )
-        self.detector.on_gossip(Gossip(beats, report))
-
-    def place(self, partition: int, *replicas: int, following: tuple[int, ...] = ()) -> None:
-        sets = Replicas(_ids(*replicas), _ids(*following) or None)
-        self.partitions[partition] = msgspec.structs.replace(
-            self.partitions.get(partition, segment_chain.empty()), replicas=sets
-        )
-        for node in replicas:
-            self.set_report(node, ReplicaReport(partition, Role.FOLLOWER, 0, 100, 100))
-
-    def set_report(self, node: int, report: ReplicaReport) -> None:
-        self.reports[node][report.partition] = report
-        self.receive_gossip(node)
-
-    def lead(
-        self, partition: int, node: int, nodeset: tuple[int, ...] = (1, 2, 3), applied: int = 100
-    ) -> None:
-        claimed = segment_chain.claim(self.partitions[partition], _writer(node), "test")
-        assert claimed.claim is not None
-        members = tuple(self.nodes[n].member(n) for n in _ids(*nodeset))
-        meta = segment_chain.extend(claimed, claimed.claim, 0, members, self.cluster.replication)
-        assert meta is not None
-        self.partitions[partition] = meta
-        self.set_report(node, ReplicaReport(partition, Role.LEADER, meta.epoch, applied, applied))
-
-    def decide(self, after_ms: int = 0) -> list[Decision]:
-        self.now += after_ms
-        return self.core.decide(self.now, self.view())
-
-    def view(self) -> View:
-        return View(self.cluster, self.nodes, self.partitions, self.detector)
-
-    def edit_node(self, node: int, **fields: object) -> None:
-        self.nodes[NodeId(node)] = msgspec.structs.replace(self.nodes[NodeId(node)], **fields)
 
 
 def _balanced(partitions: int = 3) -> ControllerHarness:
@@ -185,7 +96,7 @@ def test_former_single_node_stays_a_replica() -> None:
     harness = ControllerHarness(3, partitions=1)
     harness.lead(0, 2, nodeset=(2,))
     (decision,) = harness.decide()
-    assert decision == SetReplicas(0, Replicas(), Replicas(_ids(2)))
+    assert decision == SetReplicas(0, Replicas(), Replicas(node_ids(2)))
     harness.place(0, 2)
     (grow, *_) = harness.decide()
     assert isinstance(grow, SetReplicas)
@@ -223,8 +134,8 @@ def test_next_replica_set_becomes_current_after_catching_up() -> None:
     harness.set_report(3, ReplicaReport(0, Role.FOLLOWER, 0, 5_000 - REPLICA_LAG_RECORDS_MAX, 0))
     assert harness.decide() == []
     harness.set_report(3, ReplicaReport(0, Role.FOLLOWER, 0, 5_001 - REPLICA_LAG_RECORDS_MAX, 0))
-    seen = Replicas(_ids(1, 2), _ids(1, 2, 3))
-    assert harness.decide() == [SetReplicas(0, seen, Replicas(_ids(1, 2, 3)))]
+    seen = Replicas(node_ids(1, 2), node_ids(1, 2, 3))
+    assert harness.decide() == [SetReplicas(0, seen, Replicas(node_ids(1, 2, 3)))]
 
 
 def test_dead_node_is_replaced_after_repair_delay() -> None:
@@ -236,7 +147,7 @@ def test_dead_node_is_replaced_after_repair_delay() -> None:
     assert harness.decide(REPLICA_REPAIR_MS - 1) == []
     changes = [d for d in harness.decide(1) if isinstance(d, SetReplicas)]
     assert changes == [
-        SetReplicas(0, Replicas(_ids(1, 2, 3)), Replicas(_ids(1, 2, 3), _ids(1, 2, 4)))
+        SetReplicas(0, Replicas(node_ids(1, 2, 3)), Replicas(node_ids(1, 2, 3), node_ids(1, 2, 4)))
     ]
 
 
@@ -416,7 +327,7 @@ def test_draining_node_loses_leaders_and_replicas() -> None:
     changes = [d for d in decisions if isinstance(d, SetReplicas)]
     assert {move.partition for move in moves} == {0, 1}
     assert {move.to for move in moves} == {1, 3}
-    assert {change.replicas.following for change in changes} == {_ids(1, 3, 4)}
+    assert {change.replicas.following for change in changes} == {node_ids(1, 3, 4)}
 
 
 def test_leaders_leave_node_with_full_disk() -> None:
@@ -433,7 +344,7 @@ def test_leaders_leave_node_with_full_disk() -> None:
 
 
 def test_leaders_move_away_from_wrong_clock() -> None:
-    for replicas, moved in ((_ids(1, 2, 3), [(1, 2)]), (_ids(2), [])):
+    for replicas, moved in ((node_ids(1, 2, 3), [(1, 2)]), (node_ids(2), [])):
         harness = _balanced()
         for node, clock_ms in enumerate((0, 172_800_000, 0), 1):
             harness.detector.clocks.on_reading(NodeId(node), clock_ms, 0)
@@ -478,17 +389,17 @@ def test_stopping_node_chooses_successor() -> None:
 def test_balanced_cluster_needs_no_decisions(partitions: int) -> None:
     harness = ControllerHarness(3, 0)
     for partition in range(partitions):
-        sets = Replicas(_ids(1, 2, 3))
+        sets = Replicas(node_ids(1, 2, 3))
         harness.partitions[partition] = msgspec.structs.replace(
             segment_chain.empty(), replicas=sets
         )
         for node in (1, 2, 3):
             harness.reports[node][partition] = ReplicaReport(partition, Role.FOLLOWER, 0, 1, 1)
         claimed = segment_chain.claim(
-            harness.partitions[partition], _writer(1 + partition % 3), "test"
+            harness.partitions[partition], writer(1 + partition % 3), "test"
         )
         assert claimed.claim is not None
-        members = tuple(harness.nodes[n].member(n) for n in _ids(1, 2, 3))
+        members = tuple(harness.nodes[n].member(n) for n in node_ids(1, 2, 3))
         meta = segment_chain.extend(claimed, claimed.claim, 0, members, 2)
         assert meta is not None
         harness.partitions[partition] = meta

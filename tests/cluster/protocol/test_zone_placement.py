@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
-from tests.cluster.protocol.test_controller import ControllerHarness
+from tests.cluster.protocol.controller_harness import ControllerHarness
 
 from perdure.cluster.protocol import placement
 from perdure.cluster.protocol.controller import (

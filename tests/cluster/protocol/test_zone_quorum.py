@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 from msgspec.structs import replace
-from tests.cluster.protocol.test_controller import ControllerHarness
+from tests.cluster.protocol.controller_harness import ControllerHarness
 
 from perdure.cluster.protocol import zone_quorum
 from perdure.cluster.protocol.controller import MoveLeader, SetCluster

@@ -3,10 +3,10 @@
 from hashlib import shake_128
 
 import pytest
-from tests.engine.test_chunked_state import (
+from tests.engine.chunked_values import (
     CHUNK_TABLES,
     VALUE,
-    harness_at,
+    chunking_harness,
     payloads,
     stored_bytes,
     update,
@@ -36,7 +36,7 @@ def test_the_stored_format_is_frozen() -> None:
 
 
 def test_chunking_begins_with_its_apply_version() -> None:
-    harness = harness_at(CHUNKED_STATE - 1)
+    harness = chunking_harness(CHUNKED_STATE - 1)
     before = update(harness, VALUE, VALUE)
     assert stored_bytes(harness, *CHUNK_TABLES) == 0
     raised = RaiseApplyVersion(CHUNKED_STATE, VERSIONS[CHUNKED_STATE])

@@ -3,38 +3,24 @@
 from typing import cast
 
 import pytest
+from tests.node.access.sample_keys import KEYS, OLD, SHOP, UNKNOWN, FixedClock, digest
 
 from perdure.core.errors import CredentialsMissing, CredentialsRefused, PerdureError
 from perdure.node.access.authenticator import Authenticator, compile_access
 from perdure.node.access.caller import ANONYMOUS, Caller
-from perdure.node.access.keys import digest_of, make_key
+from perdure.node.access.keys import digest_of
 from perdure.node.access.permissions import make_grant
 from perdure.node.access.register import (
     LEGACY_ACCESS,
     Access,
     ApiKey,
     AuthMode,
-    KeyDigest,
     Port,
     set_auth_mode,
 )
 from perdure.node.access.sessions import Sessions, read, renew
 from perdure.web.codec_interface import Headers, RequestHead
 from perdure.web.exchange import Exchange, Responder
-
-SHOP, OLD, STRANGE = make_key(1), make_key(2), make_key(3)
-
-
-class FixedClock:
-    def now_ms(self) -> int:
-        return 1_000
-
-    def monotonic(self) -> float:
-        return 1.0
-
-
-def _digest(key: str, expires_at_ms: int | None) -> KeyDigest:
-    return KeyDigest(sha256=digest_of(key), start="", made_at_ms=0, expires_at_ms=expires_at_ms)
 
 
 class _Connection:
@@ -48,15 +34,6 @@ def identify(gate: Authenticator, headers: Headers) -> Caller:
     """Returns the caller of a request with these headers."""
     head = RequestHead(1, b"POST", b"/Shop/buy", headers, expects_continue=False)
     return gate.admit(Exchange(cast(Responder, _Connection()), head))
-
-
-KEYS = {
-    "shop": ApiKey(
-        digests=(_digest(SHOP, 1_001), _digest(OLD, 1_000)),
-        grant=make_grant("caller"),
-        made_by="anonymous",
-    )
-}
 
 
 def _gate(
@@ -143,7 +120,7 @@ def test_keys_are_found_where_clients_put_them(door: AuthMode, header: tuple[byt
     ("key", "reason"),
     [
         (OLD, "has expired"),
-        (STRANGE, "is not recognized"),
+        (UNKNOWN, "is not recognized"),
         (SHOP[:-3], "has 50 characters, and a complete key has 53"),
         (SHOP + "é", "mistyped"),
         ("pdk_", "incomplete"),
@@ -179,7 +156,7 @@ def test_an_empty_key_is_none() -> None:
 
 
 def test_refusals_repeat_no_part_of_a_key() -> None:
-    for key in (OLD, STRANGE, SHOP[:-1]):
+    for key in (OLD, UNKNOWN, SHOP[:-1]):
         with pytest.raises(PerdureError) as refused:
             identify(_gate(), [(b"x-perdure-key", key.encode())])
         assert key[4:12] not in str(refused.value)
@@ -187,7 +164,7 @@ def test_refusals_repeat_no_part_of_a_key() -> None:
 
 def test_session_of_a_rolled_key_goes_on_with_the_new_secret() -> None:
     """Then the link of a sign-in can end soon, and the session later."""
-    digests = (_digest(SHOP, 9_000), _digest(OLD, 2_000))
+    digests = (digest(SHOP, 9_000), digest(OLD, 2_000))
     key = ApiKey(digests=digests, grant=make_grant("viewer"), made_by="anonymous")
     table, sessions = compile_access(Access(keys={"browser": key})), renew(Sessions(), 1, 0)
     door, clock = AuthMode.CLOSED, FixedClock()

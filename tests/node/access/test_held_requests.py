@@ -6,8 +6,8 @@ from contextlib import asynccontextmanager
 from functools import partial
 
 import pytest
+from tests.node.access.followed_issuer import Clock, followed, has_tried
 from tests.node.access.oidc_issuer import OidcIssuer, SigningKey
-from tests.node.access.test_issuers import Clock, followed, has_tried
 from tests.web.loopback import Echo, connect, run, until
 
 from perdure.core.errors import CredentialsRefused, PerdureError

@@ -3,7 +3,7 @@
 from typing import Any, cast
 
 import pytest
-from tests.node.access.test_authenticator import KEYS, SHOP, FixedClock
+from tests.node.access.sample_keys import KEYS, SHOP, FixedClock
 
 from perdure.admin.api.http.request_recorder import client_address
 from perdure.core.entropy import SystemEntropy

@@ -7,6 +7,7 @@ from pathlib import Path
 import msgspec
 import pytest
 from msgspec.structs import replace
+from tests.node.bootstrap.bootstrap_harness import MEMBERS, make_bootstrap, make_config
 
 from perdure.cli.checks.findings import Level
 from perdure.cli.checks.remote import check_members
@@ -21,9 +22,7 @@ from perdure.cluster.transport.fabric import Fabric
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import DataDirectoryForeign, InvalidConfiguration
-from perdure.core.task_supervisor import Supervisor
 from perdure.node.bootstrap.advertised_address import advertised_cluster_address, check_ports
-from perdure.node.bootstrap.cluster_bootstrap import ClusterBootstrap
 from perdure.node.bootstrap.metadata_member_config import (
     listen_address,
     member_settings,
@@ -32,7 +31,6 @@ from perdure.node.bootstrap.metadata_member_config import (
 )
 from perdure.node.bootstrap.promotion import PromotionPlan, SingleNodeData, write_plan
 from perdure.node.bootstrap.wait_reasons import describe_missing
-from perdure.node.config.model import Config
 from perdure.node.config.values import parse_address
 from perdure.storage.data_directory import (
     DIRECTORY_FORMAT_VERSION,
@@ -41,22 +39,6 @@ from perdure.storage.data_directory import (
     write_marker,
 )
 from perdure.storage.disk import OsDisk
-
-MEMBERS = (("n1", "127.0.0.1:1"), ("n2", "127.0.0.1:2"), ("n3", "127.0.0.1:3"))
-
-
-def make_config(base: Path, name: str, bind: str = "127.0.0.1:0") -> Config:
-    config = Config()
-    cluster = replace(config.cluster, members=MEMBERS, bind_address=parse_address(bind))
-    return replace(config, base_dir=base, node_name=name, cluster=cluster)
-
-
-def make_bootstrap(config: Config) -> ClusterBootstrap:
-    folder = config.base_dir / config.node_name
-    folder.mkdir(exist_ok=True)
-    return ClusterBootstrap(
-        config, OsDisk(folder), folder, SystemClock(), SystemEntropy(), Supervisor()
-    )
 
 
 def test_foreign_data_directory_ends_start_without_waiting(

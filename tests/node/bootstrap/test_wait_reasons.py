@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 from tests.cluster.metadata.three_members import ManualClock
 from tests.cluster.transport.certificates import Authority
-from tests.node.bootstrap.test_cluster_bootstrap import make_bootstrap, make_config
+from tests.node.bootstrap.bootstrap_harness import make_bootstrap, make_config
 
 from perdure.core.clock import SystemClock
 from perdure.core.errors import MetadataUnavailable

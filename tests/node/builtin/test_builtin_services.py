@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.admin.api.running_node import HttpResponse, request, wait_for
-from tests.server.test_node import configured
+from tests.support.node_config import loopback_config
 
 from perdure.core.task_supervisor import Supervisor
 from perdure.node.builtin.call import Call, PauseInvocation, TerminalError
@@ -40,7 +40,7 @@ def with_node(
 ) -> None:
     async def scenario() -> None:
         supervisor = Supervisor()
-        node = Node(configured(folder), supervisor)
+        node = Node(loopback_config(folder), supervisor)
         node.builtin.add(SERVICE, handlers)
         try:
             await work(await node.start())

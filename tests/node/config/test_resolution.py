@@ -1,6 +1,5 @@
 """Resolving the configuration: precedence and sources of values, errors, keys of Restate."""
 
-import tomllib
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -8,27 +7,19 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import astuple, replace
+from tests.node.config.loading import Flags, load
 
 from perdure.core.errors import InvalidConfiguration
 from perdure.core.limits import MIB
 from perdure.core.secret import Secret
 from perdure.node.config.enums import HttpCore, LogColours, LogLevel
 from perdure.node.config.model import Config, Setting, advertised, settings
-from perdure.node.config.resolution import SETTINGS, File, ResolvedConfig, SourceKind, resolve
+from perdure.node.config.resolution import SETTINGS, SourceKind
 from perdure.node.config.restate_keys import TRANSLATIONS, is_ignored
 from perdure.node.config.service_defaults import to_defaults
 from perdure.node.config.values import Address
 from perdure.node.registry.catalogue import Defaults
 from perdure.node.registry.model import OnMaxAttempts
-
-Flags = Mapping[tuple[str, ...], tuple[str, str]]
-
-
-def load(
-    toml: str | None = None, env: Mapping[str, str] | None = None, flags: Flags | None = None
-) -> ResolvedConfig:
-    file = File("perdure.toml", toml, tomllib.loads(toml)) if toml is not None else None
-    return resolve(file, env or {}, flags or {})
 
 
 def error_message(

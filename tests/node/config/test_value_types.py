@@ -1,7 +1,7 @@
 """Tests how settings are read that may be missing, or that are lists."""
 
 import pytest
-from tests.node.config.test_resolution import load
+from tests.node.config.loading import load
 
 from perdure.core.errors import InvalidConfiguration
 

@@ -1,18 +1,22 @@
 """A client of the ingress over real sockets, for both HTTP versions."""
 
 import asyncio
+import itertools
 import json
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
 from perdure.core.entropy import SystemEntropy
+from perdure.core.ids import format_invocation_id, make_invocation_id
 from perdure.web.codec_interface import Headers
 from perdure.web.codec_selection import make_client_codec
 from perdure.web.connection_pool import HttpClient
 from perdure.web.request_stream import Origin, RequestStream, StreamFailure
 
 DEADLINE_SECONDS = 10.0
+_FRESH = itertools.count()
+UNKNOWN_ID = format_invocation_id(make_invocation_id(1 << 63, 5))
 
 
 @dataclass(slots=True)
@@ -111,3 +115,21 @@ class Client:
 
 def _make_codec(version: str, is_secure: bool) -> Any:
     return make_client_codec("hyper", version, is_secure)
+
+
+def fresh_key(stem: str) -> str:
+    """Returns a key that no other test uses."""
+    return f"{stem}{next(_FRESH)}"
+
+
+def check_error(reply: Reply, status: int, source: str = "ingress") -> dict[str, Any]:
+    """Checks the format of an error; returns its document."""
+    assert reply.status == status, reply
+    assert reply.headers["content-type"] == "application/json"
+    assert reply.headers["x-restate-error-source"] == source
+    assert reply.headers["access-control-allow-credentials"] == "true"
+    document: dict[str, Any] = reply.document
+    assert document["code"] == status
+    assert document["message"]
+    assert document["source"] == source
+    return document

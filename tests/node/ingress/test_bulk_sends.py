@@ -6,9 +6,8 @@ from typing import Any
 from unittest.mock import DEFAULT, Mock, patch
 
 import pytest
-from tests.node.ingress.client import Client, Reply
+from tests.node.ingress.client import Client, Reply, check_error, fresh_key
 from tests.node.ingress.ingress_harness import ScenarioRunner
-from tests.node.ingress.test_calls import check_error, fresh
 
 from perdure.core.errors import Overloaded
 from perdure.core.limits import BULK_SEND_BYTES_MAX, BULK_SEND_INPUTS_MAX
@@ -37,7 +36,7 @@ def outcomes(reply: Reply) -> list[str | int]:
     ],
 )
 def test_inputs_get_the_ids_of_single_sends(runner: ScenarioRunner, client: Client, path: str):
-    keys = [fresh("key") for _ in range(3)]
+    keys = [fresh_key("key") for _ in range(3)]
     first = runner.run(client.post(path.format("send"), 1, idempotency_key=keys[1]))
     reply = runner.run(client.post(path.format("send-many"), [item(1, key) for key in keys]))
     assert outcomes(reply) == ["Accepted", "PreviouslyAccepted", "Accepted"]
@@ -56,7 +55,7 @@ def test_invalid_inputs_dont_affect_the_others(runner: ScenarioRunner, client: C
     def send(path: str, *inputs: object) -> list[str | int]:
         return outcomes(runner.run(client.post(f"{path}/send-many", inputs)))
 
-    valid, wrong_type = item("a", fresh("key")), item("a", contentType="text/plain")
+    valid, wrong_type = item("a", fresh_key("key")), item("a", contentType="text/plain")
     inputs = valid, item("a", "k" * 100_000), wrong_type, {}, item("a")
     assert send("/Greeter/greet", *inputs) == ["Accepted", 400, 400, 400, "Accepted"]
     assert send("/Greeter/hidden", item("a"), item("b")) == [400, 400]

@@ -1,13 +1,11 @@
 """Calls and sends over real sockets and real partitions, with both HTTP versions."""
 
 import asyncio
-import itertools
 import json
-from typing import Any
 from unittest.mock import patch
 
 import pytest
-from tests.node.ingress.client import Client, Reply
+from tests.node.ingress.client import Client, check_error, fresh_key
 from tests.node.ingress.ingress_harness import ScenarioRunner
 
 from perdure.core.ids import parse_invocation_id
@@ -17,26 +15,7 @@ from perdure.engine.tables.ruleset import Rule, rule_key
 from perdure.node.registry.pool_members import HandlerPools, Pool
 from perdure.node.registry.templates import Template
 
-_FRESH = itertools.count()
 JSON = ("content-type", "application/json")
-
-
-def fresh(stem: str) -> str:
-    """Returns a key that no other test uses."""
-    return f"{stem}{next(_FRESH)}"
-
-
-def check_error(reply: Reply, status: int, source: str = "ingress") -> dict[str, Any]:
-    """Checks the format of an error; returns its document."""
-    assert reply.status == status, reply
-    assert reply.headers["content-type"] == "application/json"
-    assert reply.headers["x-restate-error-source"] == source
-    assert reply.headers["access-control-allow-credentials"] == "true"
-    document: dict[str, Any] = reply.document
-    assert document["code"] == status
-    assert document["message"]
-    assert document["source"] == source
-    return document
 
 
 def test_call_of_a_service(runner: ScenarioRunner, client: Client) -> None:
@@ -87,7 +66,7 @@ def test_keys(runner: ScenarioRunner, client: Client, segment: str, key: str) ->
 def test_handler_sees_path_and_headers(runner: ScenarioRunner, client: Client) -> None:
     async def scenario() -> None:
         fields = [("x-b", "1"), ("X-A".lower(), "2"), ("authorization", "t"), ("cookie", "c=1")]
-        fields += [("idempotency-key", fresh("headers")), ("x-b", "3"), ("cookie", "d=é")]
+        fields += [("idempotency-key", fresh_key("headers")), ("x-b", "3"), ("cookie", "d=é")]
         reply = await client.request("GET", "/Greeter/headers?a=%20b", headers=fields)
         seen = [tuple(pair) for pair in json.loads(reply.body)]
         assert seen[0] == ("x-restate-ingress-path", "/Greeter/headers?a=%20b")
@@ -200,7 +179,7 @@ def test_send(runner: ScenarioRunner, client: Client) -> None:
 
 def test_delayed_send_is_scheduled(runner: ScenarioRunner, client: Client) -> None:
     async def scenario() -> None:
-        key = fresh("delayed")
+        key = fresh_key("delayed")
         first = await client.post("/Greeter/greet/send?delay=P1D", "Ada", idempotency_key=key)
         assert first.document["status"] == "Accepted"
         id_ = parse_invocation_id(first.document["invocationId"])
@@ -215,7 +194,7 @@ def test_delayed_send_is_scheduled(runner: ScenarioRunner, client: Client) -> No
 
 def test_delay_of_zero(runner: ScenarioRunner, client: Client) -> None:
     async def scenario() -> None:
-        key = fresh("now")
+        key = fresh_key("now")
         sent = await client.post("/Greeter/greet/send?delay=0s", "Ada", idempotency_key=key)
         assert "executionTime" in sent.document
         reply = await client.get(f"/restate/attach/{sent.document['invocationId']}")
@@ -229,7 +208,7 @@ def test_idempotency_key_repeats_the_response(
     runner: ScenarioRunner, client: Client, key: str
 ) -> None:
     async def scenario() -> None:
-        target = f"/Counter/{fresh('idempotent')}/add"
+        target = f"/Counter/{fresh_key('idempotent')}/add"
         first = await client.post(target, "Ada", idempotency_key=key)
         assert (first.status, first.body) == (200, b'"Hello Ada"')
         assert "idempotency-expires" not in first.headers
@@ -249,7 +228,7 @@ def test_idempotency_key_repeats_the_response(
 
 def test_failure_is_repeated_too(runner: ScenarioRunner, client: Client) -> None:
     async def scenario() -> None:
-        fields = [("content-type", "x/y"), ("idempotency-key", fresh("failing"))]
+        fields = [("content-type", "x/y"), ("idempotency-key", fresh_key("failing"))]
         first = await client.request("POST", "/Greeter/fail", b"418", fields)
         again = await client.request("POST", "/Greeter/fail", b"500", fields)
         assert check_error(first, 418, "invocation") == check_error(again, 418, "invocation")
@@ -261,7 +240,7 @@ def test_failure_is_repeated_too(runner: ScenarioRunner, client: Client) -> None
 
 def test_workflow_runs_once(runner: ScenarioRunner, client: Client) -> None:
     async def scenario() -> None:
-        key = fresh("flow")
+        key = fresh_key("flow")
         sent = await client.post(f"/Flow/{key}/run/send", 1)
         assert sent.document["status"] == "Accepted"
         again = await client.post(f"/Flow/{key}/run/send", 1)
@@ -285,7 +264,7 @@ async def adopt(runner: ScenarioRunner, rules: tuple[tuple[str, Rule], ...]) -> 
 
 
 def test_call_is_refused_if_too_many_wait(runner: ScenarioRunner, client: Client) -> None:
-    scope = fresh("full")
+    scope = fresh_key("full")
     rules = ((rule_key(scope), Rule(rate=(1, 20_000), queue=0)),)
 
     async def scenario() -> None:
@@ -306,7 +285,7 @@ def test_call_is_refused_if_too_many_wait(runner: ScenarioRunner, client: Client
 
 
 def test_calls_enter_shared_pools(runner: ScenarioRunner, client: Client) -> None:
-    pool = f"@{fresh('shared')}"
+    pool = f"@{fresh_key('shared')}"
     rules = ((rule_key(f"{pool}/*"), Rule(rate=(1, 20_000), queue=0)),)
     members = [Pool(50, pool, (Template(pool), Template("{header:x-tenant}")), None)]
 
@@ -332,7 +311,7 @@ def test_only_generated_keys_of_plain_services_get_advice(
     runner: ScenarioRunner, client: Client
 ) -> None:
     async def advice(target: str, key: str) -> str | None:
-        reply = await client.post(target, "Ada", idempotency_key=fresh(key))
+        reply = await client.post(target, "Ada", idempotency_key=fresh_key(key))
         return reply.headers.get("x-perdure-buckets")
 
     async def scenario() -> None:
@@ -341,6 +320,6 @@ def test_only_generated_keys_of_plain_services_get_advice(
             assert await advice("/Greeter/greet", "perdure-auto-") == "f0"
             assert await advice("/Greeter/greet/send", "perdure-auto-") == "f0"
             assert await advice("/Greeter/greet", "order-") is None
-            assert await advice(f"/Counter/{fresh('key')}/add", "perdure-auto-") is None
+            assert await advice(f"/Counter/{fresh_key('key')}/add", "perdure-auto-") is None
 
     runner.run(scenario())

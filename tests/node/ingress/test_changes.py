@@ -1,16 +1,14 @@
 """``/perdure/invocations/…``: cancels, and signals with a name."""
 
 import pytest
-from tests.node.ingress.client import Client
+from tests.node.ingress.client import UNKNOWN_ID, Client, check_error
 from tests.node.ingress.ingress_harness import ScenarioRunner
-from tests.node.ingress.test_calls import check_error
-from tests.node.ingress.test_results import UNKNOWN
 
 from perdure.core.errors import OutcomeUnknown
 from perdure.engine.tables.invocations import HandlerKind, Target
 from perdure.node.partition.gateway import FoundInvocation
 
-_PATH = f"/perdure/invocations/{UNKNOWN}"
+_PATH = f"/perdure/invocations/{UNKNOWN_ID}"
 
 
 @pytest.mark.parametrize(

@@ -6,10 +6,9 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from tests.node.ingress.client import Client
+from tests.node.ingress.client import Client, check_error
 from tests.node.ingress.endpoint import AWAKEABLE_INDEX
 from tests.node.ingress.ingress_harness import VERSIONS, ScenarioRunner
-from tests.node.ingress.test_calls import check_error
 
 from perdure.core.ids import (
     InvocationId,

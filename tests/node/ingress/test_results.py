@@ -4,10 +4,9 @@ import itertools
 
 import msgspec
 import pytest
-from tests.node.ingress.client import Client, Reply
+from tests.node.ingress.client import UNKNOWN_ID, Client, Reply, check_error
 from tests.node.ingress.endpoint import AWAKEABLE_INDEX
 from tests.node.ingress.ingress_harness import ScenarioRunner
-from tests.node.ingress.test_calls import check_error
 
 from perdure.core.errors import BadRequest
 from perdure.core.ids import (
@@ -22,7 +21,6 @@ from perdure.node.registry.model import Registry
 
 _FRESH = itertools.count()
 UNKNOWN_AWAKEABLE = format_awakeable_id(make_invocation_id(1, 2), 17)
-UNKNOWN = format_invocation_id(make_invocation_id(1 << 63, 5))
 
 
 def fresh(stem: str) -> str:
@@ -135,10 +133,10 @@ def test_no_result_is_kept_without_retention(runner: ScenarioRunner, client: Cli
 
 def test_unknown_invocation(runner: ScenarioRunner, client: Client) -> None:
     async def scenario() -> None:
-        attached = await client.get(f"/restate/attach/{UNKNOWN}")
+        attached = await client.get(f"/restate/attach/{UNKNOWN_ID}")
         check_error(attached, 404, "invocation")
-        assert attached.headers["x-restate-id"] == UNKNOWN
-        check_error(await client.get(f"/restate/output/{UNKNOWN}"), 404)
+        assert attached.headers["x-restate-id"] == UNKNOWN_ID
+        check_error(await client.get(f"/restate/output/{UNKNOWN_ID}"), 404)
         check_error(await client.get("/restate/invocation/Unknown/greet/k/output"), 404)
         check_error(await client.get("/restate/workflow/Unknown/k/output"), 404)
         looked = {"target": "workflow", "workflowName": "Unknown", "workflowKey": "k"}
@@ -151,12 +149,12 @@ def test_unknown_invocation(runner: ScenarioRunner, client: Client) -> None:
     ("method", "target", "status"),
     [
         ("GET", "/restate/attach/inv_1x", 400),
-        ("POST", f"/restate/attach/{UNKNOWN}", 405),
+        ("POST", f"/restate/attach/{UNKNOWN_ID}", 405),
         ("GET", "/restate/attach", 405),
         ("POST", "/restate/attach", 400),
         ("GET", "/restate/lookup", 405),
-        ("POST", f"/restate/invocation/{UNKNOWN}/attach", 405),
-        ("GET", f"/restate/invocation/{UNKNOWN}/cancel", 404),
+        ("POST", f"/restate/invocation/{UNKNOWN_ID}/attach", 405),
+        ("GET", f"/restate/invocation/{UNKNOWN_ID}/cancel", 404),
         ("POST", "/restate/health", 405),
         ("POST", "/restate/awakeables/sign_1x/resolve", 400),
         (
@@ -347,8 +345,8 @@ def test_status(runner: ScenarioRunner, client: Client) -> None:
             "stage": "completed",
             "error": error,
         }
-        check_error(await client.get(f"/restate/status/{UNKNOWN}"), 404)
-        check_error(await client.post("/restate/status", by_id(UNKNOWN)), 404)
+        check_error(await client.get(f"/restate/status/{UNKNOWN_ID}"), 404)
+        check_error(await client.post("/restate/status", by_id(UNKNOWN_ID)), 404)
 
     runner.run(scenario())
 

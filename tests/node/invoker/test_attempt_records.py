@@ -1,8 +1,7 @@
 """Which invocations a new leader takes for interrupted, and how their timelines show it."""
 
 from tests.engine import entries as e
-from tests.engine.engine_harness import FIRST_MS, EngineHarness
-from tests.engine.test_running_steps import harness_at
+from tests.engine.engine_harness import FIRST_MS, EngineHarness, harness_at
 
 from perdure.admin.api.invocations.attempt_json import history_json
 from perdure.admin.api.invocations.attempt_reading import count_attempts

@@ -18,10 +18,10 @@ from tests.admin.api.running_node import HttpResponse, RunningNode, wait_for
 from tests.conformance.command_line import CommandLine
 from tests.conformance.processes import is_listening
 from tests.conformance.services import install_packages, nodejs_binary
-from tests.embed.test_engine import Stock, shop
 from tests.node.invoker.lambda_function import Answer, LambdaApi, Reply, crash, failure, handler
 from tests.node.invoker.lambda_node import running
 from tests.support.ports import free_port
+from tests.support.sample_shop import Stock, shop
 
 from perdure import App, aws_lambda
 from perdure.core.keep_alive import keep_alive_options

@@ -6,6 +6,7 @@ from contextlib import closing
 import pytest
 from msgspec.structs import replace
 from tests.golden.playbook import Playbook
+from tests.node.invoker.transcripts import started
 
 
 @pytest.fixture
@@ -16,12 +17,6 @@ def book() -> Iterator[Playbook]:
             playbook.run(f"deploy {version} S/h O/add:exclusive program=shop", [])
             playbook.run(f"processes {version} 1", [])
         yield playbook
-
-
-def started(lines: list[str]) -> list[str]:
-    """Returns the attempts that were started, with their versions."""
-    words = [line.split() for line in lines if " <- POST " in line]
-    return [f"{each[1]} {each[6]}" for each in words]
 
 
 def test_calls_that_find_no_room_go_to_the_version_before(book: Playbook) -> None:

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 from msgspec.structs import replace
 from tests.golden.playbook import Playbook
-from tests.node.invoker.test_busy_versions import started
+from tests.node.invoker.transcripts import started
 
 from perdure.admin.maintenance.handler_problems import find_incompatibilities
 from perdure.node.registry.versions import VERSION

@@ -3,6 +3,7 @@
 import random
 
 import pytest
+from tests.node.registry.builders import make_catalogue
 from tests.simulator.environment.ports import SimEntropy
 
 from perdure.core.clock import SystemClock
@@ -15,53 +16,13 @@ from perdure.engine.tables.workflow_uses import ReusableKind
 from perdure.node.registry import reusable
 from perdure.node.registry.callee import Callee, CatalogueResolver
 from perdure.node.registry.calls import HandlerCall, parse_handler_path, resolve
-from perdure.node.registry.catalogue import Catalogue, Defaults
-from perdure.node.registry.model import (
-    Deployment,
-    Handler,
-    InputRules,
-    Options,
-    OutputRules,
-    Registry,
-    Service,
-    ServiceType,
-)
-
-
-def _service(name: str, type_: ServiceType, kind: HandlerKind) -> Service:
-    handler = Handler(name="run", kind=kind, input=InputRules(), output=OutputRules())
-    return Service(
-        name=name,
-        type=type_,
-        handlers={"run": handler},
-        options=Options(workflow_completion_retention_ms=7),
-        public=False,
-    )
-
-
-def _catalogue(version: int = 7) -> Catalogue:
-    services = (
-        _service("Plain", ServiceType.SERVICE, HandlerKind.SERVICE),
-        _service("Flow", ServiceType.WORKFLOW, HandlerKind.WORKFLOW_RUN),
-    )
-    deployment = Deployment(
-        id="dp_1",
-        uri="http://h:1",
-        http_version="HTTP/2.0",
-        is_bidirectional=True,
-        created_at_ms=0,
-        protocol_version_min=version,
-        protocol_version_max=version,
-        services={service.name: service for service in services},
-    )
-    latest = {service.name: "dp_1" for service in services}
-    return Catalogue(Registry({"dp_1": deployment}, latest), Defaults())
+from perdure.node.registry.catalogue import Catalogue
 
 
 def _resolve(call: HandlerCall, catalogue: Catalogue | None = None) -> Invoke:
     source = Source(SourceKind.INGRESS)
     entropy = SimEntropy(random.Random(1))
-    return resolve(catalogue or _catalogue(), call, source, SystemClock(), entropy)
+    return resolve(catalogue or make_catalogue(), call, source, SystemClock(), entropy)
 
 
 def test_call_becomes_command() -> None:
@@ -102,11 +63,11 @@ def test_impossible_call_is_refused(
 
 def test_deprecated_deployment_is_refused() -> None:
     with pytest.raises(BadRequest, match="newer SDK"):
-        _resolve(HandlerCall(service="Plain", handler="run"), _catalogue(version=1))
+        _resolve(HandlerCall(service="Plain", handler="run"), make_catalogue(version=1))
 
 
 def test_path_names_handler() -> None:
-    catalogue = _catalogue()
+    catalogue = make_catalogue()
     assert parse_handler_path("Plain/run", catalogue) == ("Plain", None, "run")
     assert parse_handler_path("/Flow/a%2Fb/run", catalogue) == ("Flow", "a/b", "run")
     for path in ("Plain/k/run", "Flow/run", "Plain"):
@@ -117,7 +78,7 @@ def test_path_names_handler() -> None:
 
 
 def _reusable_catalogue() -> Catalogue:
-    catalogue = _catalogue()
+    catalogue = make_catalogue()
     catalogue.registry.deployments["dp_1"].services["Flow"].metadata[reusable.METADATA] = "true"
     return catalogue
 
@@ -138,7 +99,7 @@ def test_reusable_workflow_waits_for_the_upgrade() -> None:
 
 @pytest.mark.parametrize(("name", "value"), [("Plain", "true"), ("Flow", "yes")])
 def test_invalid_reusable_metadata_is_rejected(name: str, value: str) -> None:
-    service = _catalogue().registry.deployments["dp_1"].services[name]
+    service = make_catalogue().registry.deployments["dp_1"].services[name]
     service.metadata[reusable.METADATA] = value
     with pytest.raises(BadRequest, match=reusable.METADATA):
         reusable.check_declared([service])

@@ -3,49 +3,21 @@
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from tests.node.registry.builders import make_service
 
 from perdure.engine.tables.invocations import HandlerKind
 from perdure.node.registry.catalogue import Catalogue, Defaults, effective, locate
 from perdure.node.registry.model import (
     Deployment,
-    Handler,
-    InputRules,
     InvocationRetryPolicy,
     OnMaxAttempts,
     Options,
-    OutputRules,
     Registry,
     RetryOptions,
-    Service,
-    ServiceType,
 )
 from perdure.web.request_stream import Origin
 
 _MAYBE_MS = st.none() | st.integers(0, 1_000_000)
-
-
-def make(
-    service: Options,
-    handler: Options,
-    kind: HandlerKind = HandlerKind.SERVICE,
-    public: tuple[bool, bool | None] = (True, None),
-) -> tuple[Service, Handler]:
-    one = Handler(
-        name="run",
-        kind=kind,
-        input=InputRules(),
-        output=OutputRules(),
-        options=handler,
-        public=public[1],
-    )
-    whole = Service(
-        name="A",
-        type=ServiceType.SERVICE,
-        handlers={"run": one},
-        options=service,
-        public=public[0],
-    )
-    return whole, one
 
 
 @given(_MAYBE_MS, _MAYBE_MS)
@@ -55,7 +27,7 @@ def test_handler_overrides_service_overrides_defaults(
     defaults = Defaults()
     found = effective(
         defaults,
-        *make(Options(abort_timeout_ms=service), Options(abort_timeout_ms=handler)),
+        *make_service(Options(abort_timeout_ms=service), Options(abort_timeout_ms=handler)),
     )
     expected = next(v for v in (handler, service, defaults.abort_timeout_ms) if v is not None)
     assert found.abort_timeout_ms == expected
@@ -69,7 +41,7 @@ def test_retentions_are_limited_by_their_maxima(
     defaults = Defaults(journal_retention_ms_max=limit, idempotency_retention_ms_max=limit)
     found = effective(
         defaults,
-        *make(
+        *make_service(
             Options(journal_retention_ms=service, idempotency_retention_ms=service),
             Options(journal_retention_ms=handler, idempotency_retention_ms=handler),
         ),
@@ -93,7 +65,7 @@ def test_retention_by_kind_and_idempotency_key(
     options = Options(
         workflow_completion_retention_ms=20, idempotency_retention_ms=30, journal_retention_ms=40
     )
-    found = effective(Defaults(), *make(options, Options(), kind))
+    found = effective(Defaults(), *make_service(options, Options(), kind))
     assert found.retention(kind, has_key) == expected
 
 
@@ -105,7 +77,7 @@ def test_services_can_set_each_field_of_the_retry_policy() -> None:
 def test_retry_settings_are_merged_one_by_one() -> None:
     found = effective(
         Defaults(),
-        *make(
+        *make_service(
             Options(retry=RetryOptions(exponentiation_factor=3.0, attempts_max=4)),
             Options(retry=RetryOptions(attempts_max=9, on_max_attempts=OnMaxAttempts.KILL)),
         ),
@@ -129,7 +101,7 @@ def test_retry_settings_are_merged_one_by_one() -> None:
     ],
 )
 def test_public_handlers(service: bool, handler: bool | None, expected: bool) -> None:
-    found = effective(Defaults(), *make(Options(), Options(), public=(service, handler)))
+    found = effective(Defaults(), *make_service(Options(), Options(), public=(service, handler)))
     assert found.public is expected
 
 
@@ -154,7 +126,7 @@ def test_keys_of_eager_state(
     service: Options, handler: Options, keys: tuple[bytes, ...] | None
 ) -> None:
     """The handler's settings decide, if it has any; named keys override the server's limit."""
-    found = effective(Defaults(eager_state_bytes_max=0), *make(service, handler))
+    found = effective(Defaults(eager_state_bytes_max=0), *make_service(service, handler))
     assert found.eager_state_keys == keys
     assert (found.eager_state_bytes_max == 0) == (keys is None)
 
@@ -177,7 +149,7 @@ def test_urls_are_joined_with_one_slash(
 
 
 def test_latest_and_pinned_routes() -> None:
-    service, _ = make(Options(), Options())
+    service, _ = make_service(Options(), Options())
     deployments = {
         name: Deployment(
             id=name,

@@ -3,7 +3,7 @@
 import random
 
 import pytest
-from tests.node.registry.test_calls import _catalogue
+from tests.node.registry.builders import make_catalogue
 from tests.simulator.environment.ports import SimEntropy
 
 from perdure.core.clock import SystemClock
@@ -27,7 +27,7 @@ ENTROPY = SimEntropy(random.Random(1))
 
 
 def call(gathering: CoalescingRow, body: bytes = b"{}", **fields: object) -> Invoke:
-    catalogue = _catalogue()
+    catalogue = make_catalogue()
     catalogue.coalescing_rules = {"Plain/run": CoalescingRule(gathering)}
     wanted = HandlerCall(service="Plain", handler="run", input=body, **fields)
     return resolve(catalogue, wanted, Source(SourceKind.INGRESS), SystemClock(), ENTROPY)
@@ -98,7 +98,7 @@ def test_calls_with_an_id_of_their_own_run_alone() -> None:
 
 
 def resolved(callee: Callee, gathering: CoalescingRow, *, has_scopes: bool = True) -> CallInfo:
-    catalogue = _catalogue()
+    catalogue = make_catalogue()
     catalogue.coalescing_rules = {"Plain/run": CoalescingRule(gathering)}
     resolver = CatalogueResolver(
         lambda: catalogue, SystemClock(), ENTROPY, lambda: APPLY_VERSION if has_scopes else 1

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from msgspec.structs import replace
+from tests.node.registry.builders import candidate, offers
 
 from perdure.core.errors import (
     BadRequest,
@@ -14,7 +14,6 @@ from perdure.core.errors import (
     ServiceNotFound,
     ServiceTypeChanged,
 )
-from perdure.engine.tables.invocations import HandlerKind
 from perdure.node.registry.edits import (
     Candidate,
     Change,
@@ -31,47 +30,9 @@ from perdure.node.registry.edits import (
 )
 from perdure.node.registry.manifest import Discovered
 from perdure.node.registry.model import (
-    Handler,
-    InputRules,
-    Options,
-    OutputRules,
     Registry,
-    Service,
     ServiceType,
 )
-
-
-def offers(*names: str, kind: ServiceType = ServiceType.SERVICE, upper: int = 7) -> Discovered:
-    """Returns the discovery result of an endpoint with services of these names."""
-    handler = Handler(
-        name="run",
-        kind=HandlerKind.WORKFLOW_RUN if kind is ServiceType.WORKFLOW else HandlerKind.SERVICE,
-        input=InputRules(),
-        output=OutputRules(),
-        options=Options(workflow_completion_retention_ms=5),
-    )
-    return Discovered(
-        services=tuple(Service(name=name, type=kind, handlers={"run": handler}) for name in names),
-        is_bidirectional=True,
-        protocol_version_min=5,
-        protocol_version_max=upper,
-        sdk_version="sdk/1",
-    )
-
-
-def candidate(number: int, discovered: Discovered, **fields: object) -> Candidate:
-    plain = Candidate(
-        id=f"dp_{number}",
-        uri=f"http://host:{number}/",
-        http_version="HTTP/2.0",
-        discovered=discovered,
-        headers={},
-        metadata={},
-        created_at_ms=number,
-        allows_breaking=False,
-        overwrites=False,
-    )
-    return replace(plain, **fields)
 
 
 def registered(*candidates: Candidate) -> Registry:

@@ -1,7 +1,7 @@
 """Calls keep the declaration of the input by which they were accepted."""
 
 from msgspec.structs import replace
-from tests.node.registry.test_edits import candidate, offers
+from tests.node.registry.builders import candidate, offers
 
 from perdure.node.registry.catalogue import Catalogue, Defaults
 from perdure.node.registry.edits import make_latest, register, remove_deployment

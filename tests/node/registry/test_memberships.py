@@ -1,17 +1,14 @@
 """Memberships of handlers in shared pools: names, templates, ranks."""
 
 import pytest
+from tests.node.registry.builders import member
 
 from perdure.core.errors import NotFound, Unprocessable
 from perdure.core.limits import MEMBERSHIPS_MAX
-from perdure.engine.tables.ruleset import Membership, Rule
+from perdure.engine.tables.ruleset import Rule
 from perdure.node.registry.memberships import parse_pool, put_membership, remove_membership
 from perdure.node.ruleset.register import Ruleset, with_rows
 from perdure.node.ruleset.rules import RuleChange, put_rules
-
-
-def member(handlers: str, pool: str, **fields: object) -> Membership:
-    return Membership(handlers=handlers, pool=pool, **fields)  # type: ignore[arg-type]
 
 
 def test_handlers_join_a_shared_pool_once() -> None:

@@ -1,7 +1,7 @@
 """Which shared pools calls enter: memberships, metadata of handlers, names from templates."""
 
 import pytest
-from tests.node.registry.test_memberships import member
+from tests.node.registry.builders import member
 
 from perdure.core.errors import BadRequest
 from perdure.engine.pools.scopes import ScopeError

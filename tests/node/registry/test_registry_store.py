@@ -6,7 +6,7 @@ from pathlib import Path
 import msgspec
 import pytest
 from msgspec.structs import replace
-from tests.node.registry.test_edits import candidate, offers
+from tests.node.registry.builders import candidate, offers
 
 from perdure.cluster.metadata.file_store import FileMetadata
 from perdure.cluster.metadata.register_store import CasOutcome, Conflict

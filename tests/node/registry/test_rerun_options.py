@@ -1,7 +1,7 @@
 """The pools, priority and labels of a rerun."""
 
 import pytest
-from tests.node.registry.test_unique import registered
+from tests.node.registry.builders import registered
 
 from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.tables.invocations import (

@@ -1,9 +1,7 @@
 """Unique keys, limits and retry options in the metadata of handlers."""
 
-import json
-
 import pytest
-from tests.simulator.services.registered_service import MANIFEST
+from tests.node.registry.builders import registered
 
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
@@ -16,32 +14,10 @@ from perdure.engine.tables.ruleset import Rule, Subscription
 from perdure.node.config.declared_limits import declared_rules, with_defaults
 from perdure.node.registry.catalogue import Catalogue, Defaults
 from perdure.node.registry.coalescing import CoalescedCall, CoalescingRule
-from perdure.node.registry.edits import Candidate, register
-from perdure.node.registry.manifest import parse_manifest
-from perdure.node.registry.model import Registry
 from perdure.node.registry.unique import identify_call
 from perdure.node.ruleset.register import Ruleset
-from perdure.node.runtime.service_registration import check_discovered
 from perdure.node.sources.calls import RecordCalls, find_callee
 from perdure.node.sources.interface import SourceRecord
-
-
-def registered(metadata: dict[str, str]) -> Registry:
-    service = {"name": "S", "ty": "SERVICE", "handlers": [{"name": "h", "metadata": metadata}]}
-    discovered = parse_manifest(json.dumps({**MANIFEST, "services": [service]}).encode(), None)
-    check_discovered(discovered)
-    candidate = Candidate(
-        id="dp_1",
-        uri="http://127.0.0.1:9080/",
-        http_version="HTTP/2.0",
-        discovered=discovered,
-        headers={},
-        metadata={},
-        created_at_ms=0,
-        allows_breaking=False,
-        overwrites=False,
-    )
-    return register(Registry(), candidate).registry
 
 
 def test_records_with_the_same_key_meet_in_one_partition() -> None:

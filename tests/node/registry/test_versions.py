@@ -1,7 +1,7 @@
 """Which version of a program gets new calls, and which one continues what another has begun."""
 
 import pytest
-from tests.node.registry.test_catalogue import make
+from tests.node.registry.builders import make_service
 
 from perdure.node.registry.model import Deployment, Options, Registry
 from perdure.node.registry.versions import (
@@ -14,7 +14,7 @@ from perdure.node.registry.versions import (
 
 
 def _version(number: int) -> Deployment:
-    service, _ = make(Options(), Options())
+    service, _ = make_service(Options(), Options())
     return Deployment(
         id=f"v{number}",
         uri=f"http://v{number}.shop.connected.invalid/",

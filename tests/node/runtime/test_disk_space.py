@@ -3,8 +3,8 @@
 import asyncio
 
 import pytest
-from tests.sim.test_compaction import CompactingLife
 from tests.simulator.environment.loop import SimLoop
+from tests.simulator.node.compaction import CompactingLife
 from tests.simulator.node.simulated_node import HEALED, SimulatedNode
 
 from perdure.core.errors import DiskFull

@@ -4,8 +4,7 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
-from tests.node.snapshots.test_generation_pruning import restored, save_set
-from tests.node.snapshots.test_generations import FIRST, SECOND, THIRD
+from tests.support.snapshot_generations import FIRST, SECOND, THIRD, restored, save_set
 
 from perdure.core.errors import (
     DataDirectoryEmpty,

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 from tests.engine import entries as e
 from tests.engine.engine_harness import FINGERPRINT, EngineHarness
-from tests.engine.test_split import Program, split
+from tests.engine.split_workload import Program, split
 
 from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import DataDirectoryUnwritable, InvalidConfiguration, SnapshotForeign

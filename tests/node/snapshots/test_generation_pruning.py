@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
-from tests.node.snapshots.test_generations import FIRST, SECOND, THIRD
+from tests.support.snapshot_generations import FIRST, SECOND, THIRD, restored, save_set
 
 from perdure.core.errors import SnapshotForeign
 from perdure.node.snapshots.generation_pruning import (
@@ -13,46 +13,12 @@ from perdure.node.snapshots.generation_pruning import (
     prune_expired,
 )
 from perdure.node.snapshots.generations import (
-    OwnGeneration,
     folder_of,
     list_all_sets,
     open_folder,
     read_generations,
-    start_generation,
-)
-from perdure.node.snapshots.snapshot_files import SnapshotOwner, claim_prefix, put_set
-from perdure.node.snapshots.snapshot_format import (
-    Retained,
-    SetMember,
-    SnapshotSet,
-    manifest_key,
 )
 from perdure.storage.object_store import DirectoryStore, ObjectStore
-
-
-def save_set(store: ObjectStore, owner: SnapshotOwner, lsn: int) -> SnapshotSet:
-    """Saves a set with one placeholder snapshot, whose time is its LSN."""
-    claim_prefix(store, owner)
-    store.put(manifest_key(0, lsn, "a"), b"rows")
-    document = SnapshotSet(
-        fingerprint=owner.fingerprint,
-        id=owner.fingerprint[:16],
-        cluster=owner.cluster,
-        created_ms=lsn,
-        software="1",
-        members=(SetMember(0, Retained("a", lsn, 1, lsn, 4, "")),),
-        registry=b"",
-        registers={},
-    )
-    put_set(store, document)
-    return document
-
-
-def restored(
-    destination: ObjectStore, owner: SnapshotOwner, source: SnapshotSet, now_ms: int = 0
-) -> OwnGeneration:
-    start_generation(destination, owner, read_generations(destination)[0], source, now_ms)
-    return OwnGeneration(destination, owner)
 
 
 def times(destination: ObjectStore) -> list[int]:

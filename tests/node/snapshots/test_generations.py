@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
+from tests.support.snapshot_generations import FIRST, SECOND, THIRD
 
 from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import SnapshotForeign
@@ -17,11 +18,6 @@ from perdure.node.snapshots.generations import (
 from perdure.node.snapshots.snapshot_files import SnapshotOwner, claim_prefix, read_owner
 from perdure.storage.encrypted_store import SealedStore
 from perdure.storage.object_store import DirectoryStore, ObjectStore
-
-FIRST, SECOND, THIRD = (
-    SnapshotOwner(fingerprint=digit * 32, cluster="shop", partition_count=2, software="1")
-    for digit in "123"
-)
 
 
 def succeed(destination: ObjectStore, owner: SnapshotOwner) -> OwnGeneration:

@@ -7,10 +7,19 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from tests.support.snapshot_sets import (
+    FINGERPRINT,
+    OTHER,
+    OTHER_TABLES,
+    OWNER,
+    PARTITIONS,
+    REGISTERS,
+    add_member,
+    make_set,
+)
 
 from perdure.cluster.log.partition_register import decode_meta, partition_key
 from perdure.cluster.metadata.file_store import FileMetadata
-from perdure.cluster.metadata.register_store import Versioned
 from perdure.cluster.protocol.membership import CLUSTER_KEY, ClusterMeta
 from perdure.core import failpoint
 from perdure.core.entropy import SystemEntropy
@@ -22,13 +31,12 @@ from perdure.core.errors import (
     SnapshotForeign,
     SnapshotNotFound,
 )
-from perdure.engine.tables.partition_store import PartitionStore, TableId
+from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.access.register import Access, AuthMode
 from perdure.node.bootstrap.node_identity import establish_identity
 from perdure.node.snapshots import snapshot_files
 from perdure.node.snapshots.restore import Target, find_set, restore, verify_set
-from perdure.node.snapshots.saved_registers import LEFT_OUT, registers_to_save
-from perdure.node.snapshots.snapshot_files import SnapshotOwner
+from perdure.node.snapshots.saved_registers import LEFT_OUT
 from perdure.node.snapshots.snapshot_format import CLUSTER_KEY as OWNER_KEY
 from perdure.node.snapshots.snapshot_format import (
     SetMember,
@@ -37,66 +45,13 @@ from perdure.node.snapshots.snapshot_format import (
     encode,
     manifest_key,
 )
-from perdure.node.snapshots.table_backup import LmdbTableBackup
 from perdure.storage.data_directory import lock_folder, open_disk, read_marker
 from perdure.storage.kv_store import LmdbStore
 from perdure.storage.object_store import DirectoryStore
 
-FINGERPRINT = "0f" * 16
-PARTITIONS = 3
-OWNER = SnapshotOwner(
-    fingerprint=FINGERPRINT, cluster="shop", partition_count=PARTITIONS, software="1"
-)
-
-
-REGISTERS = {
-    key.removesuffix("/") + "/n1" * key.endswith("/"): Versioned(3, f"value of {key}".encode())
-    for key in (*LEFT_OUT, "schema", "access", "access-used/", "ui/views", "of a later release")
-}
-_OTHER = b"\xff"
-_OTHER_TABLES = [table for table in TableId if table not in (TableId.META, TableId.SEQUENCES)]
-
 
 class Crash(BaseException):
     """Raised where the process is to die."""
-
-
-def add_member(store: DirectoryStore, folder: Path, partition: int, rows: int) -> SetMember:
-    """Stores a snapshot of a partition with ``rows`` rows, applied by as many records."""
-    env = LmdbStore(folder)
-    tables = PartitionStore(env, bytes.fromhex(FINGERPRINT), partition)
-    for number in range(rows):
-        tables.sequences.put(b"%d" % number, partition)
-        tables.applied_lsn += 1
-    tables.applied_epoch = 5
-    flush = tables.freeze()
-    flush.run()
-    tables.finish(flush)
-    env.commit([], [], [(bytes([table]) + _OTHER, b"%d" % table) for table in _OTHER_TABLES])
-    image = LmdbTableBackup(env, folder.with_name("scratch")).copy()
-    id = f"{partition:032x}"
-    chunks = tuple(
-        snapshot_files.put_chunk(store, chunk_key(partition, rows, id, number), image, place)
-        for number, place in enumerate(snapshot_files.chunk_ranges(image.size))
-    )
-    manifest = snapshot_files.make_manifest(image, chunks, OWNER, id, 1)
-    image.discard()
-    tables.close()
-    return SetMember(partition, snapshot_files.put_manifest(store, manifest))
-
-
-def make_set(members: list[SetMember], created_ms: int = 7) -> SnapshotSet:
-    registry, registers = registers_to_save(REGISTERS)
-    return SnapshotSet(
-        fingerprint=FINGERPRINT,
-        id="ab",
-        cluster="shop",
-        created_ms=created_ms,
-        software="1",
-        members=tuple(members),
-        registry=registry,
-        registers=registers,
-    )
 
 
 @pytest.fixture
@@ -153,8 +108,8 @@ def check_restored(target: Target) -> None:
         assert (key in registers and registers[key].value == before.value) != _is_left_out(key), key
     for partition in range(PARTITIONS):
         env = LmdbStore(target.folder / "partitions" / str(partition))
-        keys = [bytes([table]) + _OTHER for table in _OTHER_TABLES]
-        assert [env.get(key) for key in keys] == [b"%d" % table for table in _OTHER_TABLES]
+        keys = [bytes([table]) + OTHER for table in OTHER_TABLES]
+        assert [env.get(key) for key in keys] == [b"%d" % table for table in OTHER_TABLES]
         env.commit([], keys, [])  # the engine couldn't read them
         env.refresh()
         tables = PartitionStore(env, identity.fingerprint, partition)

@@ -6,7 +6,7 @@ from pathlib import Path
 import msgspec
 import pytest
 from msgspec.structs import replace
-from tests.node.snapshots.test_restore import OWNER, REGISTERS, add_member, make_set
+from tests.support.snapshot_sets import OWNER, REGISTERS, add_member, make_set
 
 from perdure.cluster.log.partition_register import partition_key
 from perdure.cluster.metadata.file_store import FileMetadata

@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 from tests.cluster.transport.fabric_harness import DEADLINE_S, until
-from tests.node.snapshots.test_snapshot_files import FINGERPRINT, fill, take
+from tests.node.snapshots.sample_snapshots import FINGERPRINT, fill, take
 
 from perdure.core.errors import (
     PerdureError,

@@ -8,10 +8,10 @@ from typing import Any
 
 import msgspec
 import pytest
+from tests.admin.api.remote_partitions import PARTITION_COUNT, node
+from tests.admin.api.remote_partitions import request as asked_for
 from tests.admin.api.running_node import request
-from tests.admin.api.test_other_nodes import COUNT, node
-from tests.admin.api.test_other_nodes import request as asked_for
-from tests.node.streams.test_subscriptions import act, send
+from tests.node.streams.subscription_requests import act, send
 from tests.node.webhooks.receiver import SAMPLE, Receiver, Scene, serving, with_node
 from tests.web.loopback import until
 
@@ -203,7 +203,7 @@ def test_pages_have_the_subscriptions_of_other_nodes() -> None:
     def answer(asked: ForwardRequest) -> dict[str, Any]:
         if asked.partition == 2:
             raise PartitionUnavailable("partition 2 has no leader")
-        names = [f"s{asked.partition + COUNT * number}" for number in range(2)]
+        names = [f"s{asked.partition + PARTITION_COUNT * number}" for number in range(2)]
         return {"subscriptions": [{**SHOWN, "name": name} for name in names]}
 
     listed = asyncio.run(list_stream_subscriptions(node(answer), asked_for(limit="2")))

@@ -1,7 +1,6 @@
 """Subscriptions of a running node, beyond the published suite (tests/streams)."""
 
 import asyncio
-import json
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -9,7 +8,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 from tests.admin.api.running_node import HttpResponse, request
-from tests.node.webhooks.receiver import JSON, Receiver, Scene, serving, with_node
+from tests.node.streams.subscription_requests import NO_KEY, act, send
+from tests.node.webhooks.receiver import Receiver, Scene, serving, with_node
 from tests.web.loopback import until
 
 from perdure.core.errors import NotImplementedHere, PartitionUnavailable
@@ -21,27 +21,7 @@ from perdure.node.registry.model import OnMaxAttempts
 from perdure.node.streams.notifier import WebhookGuard
 from perdure.node.streams.requests import ReadGrowth, StreamChanges
 
-ROOT = "/perdure/streams/room"
 SUBSCRIPTION = "__ds/subscriptions/s"
-NO_KEY = dict[str, str]()
-
-
-async def send(
-    scene: Scene, method: str, path: str, body: object = None, key: dict[str, str] = NO_KEY
-) -> HttpResponse:
-    """Sends a request for a path below ``ROOT``."""
-    content = b"" if body is None else json.dumps(body).encode()
-    url = scene.ingress_url
-    return await asyncio.to_thread(request, url, method, f"{ROOT}/{path}", content, JSON | key)
-
-
-async def act(scene: Scene, notice: Any, verb: str, token: str, **body: object) -> HttpResponse:
-    """Sends a request of the worker that has got a notice."""
-    content = {"wake_id": notice["wake_id"], "generation": notice["generation"], **body}
-    headers = {**JSON, "authorization": f"Bearer {token}"}
-    path = f"{ROOT}/__ds/subscriptions/s/{verb}"
-    data = json.dumps(content).encode()
-    return await asyncio.to_thread(request, scene.ingress_url, "POST", path, data, headers)
 
 
 async def subscribe(scene: Scene, key: dict[str, str] = NO_KEY, **fields: object) -> HttpResponse:

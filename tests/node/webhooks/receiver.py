@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.admin.api.running_node import HttpResponse, request, wait_for
-from tests.server.test_node import configured
+from tests.support.node_config import loopback_config
 
 from perdure.core.clock import SystemClock
 from perdure.core.task_supervisor import Supervisor
@@ -120,7 +120,7 @@ def with_node(
 
     async def scenario() -> None:
         supervisor = Supervisor()
-        node = Node(configure(configured(folder)), supervisor)
+        node = Node(configure(loopback_config(folder)), supervisor)
         taken = list[Call]()
 
         async def fail(call: Call) -> bytes:

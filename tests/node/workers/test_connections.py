@@ -4,9 +4,9 @@ from functools import partial
 
 import pytest
 from msgspec.structs import replace
+from tests.support.worker_origin import ORIGIN
 from tests.web.loopback import Echo, http_client, run, until
 from tests.web.tcp_pair import tcp_pair
-from tests.web.test_reverse_pool import ORIGIN
 
 from perdure.core.clock import SystemClock
 from perdure.core.errors import CredentialsRefused

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 from msgspec.structs import replace
-from tests.node.workers.test_ownership import LOCAL, Server
+from tests.node.workers.registry_harness import LOCAL, Server
 
 from perdure import Pool, Retry
 from perdure.node.config.declared_limits import declared_rules

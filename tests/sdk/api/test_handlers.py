@@ -4,10 +4,10 @@ import asyncio
 import inspect
 import logging
 import rlcompleter
-from collections.abc import AsyncIterator, Callable
-from typing import Any
+from collections.abc import AsyncIterator
 
 import pytest
+from tests.sdk.handler_runs import SoldOut, make, run
 from tests.sdk.simulated_server import SimulatedServer
 
 import perdure
@@ -17,34 +17,13 @@ from perdure import (
     OutsideStep,
     Retry,
     Saga,
-    Service,
     TerminalError,
     handler,
     state,
     step,
 )
-from perdure.proto import service_pb2 as pb
-from perdure.sdk.api.handlers import Handler
 from perdure.sdk.runtime.logs import ReplayFilter
 from perdure.sdk.serialization.error_codec import from_failure, to_failure
-
-
-class SoldOut(TerminalError, code=409):
-    left: int
-
-
-def run(
-    target: Handler[..., Any], seed: int = 1, *, cancels: bool = False, **options: Any
-) -> pb.OutputCommandMessage:
-    """Runs a handler to its end. Steps run on the event loop of the test."""
-    server = SimulatedServer(target.run, seed, **options)
-    if cancels:
-        server.cancel()
-    return pb.OutputCommandMessage.FromString(asyncio.run(server.run_on_loop()))
-
-
-def make(function: Callable[..., Any]) -> Handler[..., Any]:
-    return Service(function.__name__, elsewhere=True).handler(function)
 
 
 def test_steps_run_once_however_often_the_connection_breaks() -> None:

@@ -15,7 +15,7 @@ from functools import wraps
 from pathlib import Path
 
 import pytest
-from tests.sdk.api.test_handlers import make, run
+from tests.sdk.handler_runs import make, run
 from tests.sdk.simulated_server import SimulatedServer
 
 from perdure import (

@@ -11,8 +11,7 @@ from urllib.request import urlopen
 
 import pytest
 from tests.admin.api.running_node import wait_for
-from tests.sdk.api.test_sticky import worker
-from tests.sdk.connected_processes import Server, server
+from tests.sdk.connected_processes import Server, server, worker_on_host
 from tests.support.ports import free_port
 
 from perdure import Cancelled, Service, SyncClient, TerminalError
@@ -65,7 +64,7 @@ def test_calls_wait_for_their_own_host_only(tmp_path: Path) -> None:
     with (
         server(tmp_path / "data") as node,
         SyncClient(node.ingress_url, admin_url=node.admin_url) as client,
-        worker(program, node, "One"),
+        worker_on_host(program, node, "One"),
     ):
         late = client.using(host="two", unique="same").send(where)
         cancelled, moved = (client.using(host="typo").send(where) for _ in range(2))
@@ -92,7 +91,7 @@ def test_calls_wait_for_their_own_host_only(tmp_path: Path) -> None:
 
         _check_pool_per_host(node, client)
         assert client.lookup(where, unique="same", host="two").id == late.id
-        with worker(program, node, "two"):
+        with worker_on_host(program, node, "two"):
             assert late.result() == "two"
 
 

@@ -4,7 +4,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from multiprocessing.pool import ThreadPool
 
-from tests.sdk.api.test_handlers import make, run
+from tests.sdk.handler_runs import make, run
 
 from perdure import OutsideStep, current_step, step, sync
 from perdure.sdk.api.current_step import executing

@@ -14,7 +14,7 @@ import httpx
 import msgspec
 import pytest
 from pydantic import BaseModel, SecretStr
-from tests.sdk.api.test_handlers import make, run
+from tests.sdk.handler_runs import make, run
 
 from perdure import Object, Retry, Service, handler, mapping, state, step
 from perdure.core.limits import MESSAGE_BYTES_MAX

@@ -6,7 +6,7 @@ from contextvars import ContextVar
 from typing import Any
 
 import pytest
-from tests.sdk.api.test_handlers import make, run
+from tests.sdk.handler_runs import make, run
 
 from perdure import Retry, RetryLater, current_step, step
 from perdure.core.limits import STEPS_AT_ONCE_MAX

@@ -3,14 +3,12 @@
 import json
 import subprocess
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from urllib.error import HTTPError
 
 import pytest
 from tests.admin.api.running_node import wait_for
-from tests.sdk.connected_processes import Server, connected, server
+from tests.sdk.connected_processes import Server, server, worker_on_host
 from tests.support.ports import free_port
 
 pytestmark = pytest.mark.slow
@@ -44,14 +42,6 @@ def program(tmp_path: Path) -> Path:
     return file
 
 
-@contextmanager
-def worker(program: Path, node: Server, host: str, *options: str) -> Iterator[None]:
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("PERDURE_HOSTNAME", host)
-        with connected(program, node.ingress_url, *options):
-            yield
-
-
 def start_suspended(node: Server) -> str:
     id: str = node.call("Files/convert/send")["invocationId"]
     wait_for(
@@ -74,11 +64,11 @@ def test_invocations_wait_for_their_host_until_they_are_moved(
     tmp_path: Path, program: Path
 ) -> None:
     with server(tmp_path / "data") as node:
-        with worker(program, node, "one", "--version=1"):
+        with worker_on_host(program, node, "one", "--version=1"):
             moved, staying = start_suspended(node), start_suspended(node)
         node.kill()
         node.start()
-        with worker(program, node, "two", "--version=1"):
+        with worker_on_host(program, node, "two", "--version=1"):
             wake_without_host(node, moved)
             problems = node.admin("GET", "perdure/cluster")["problems"]
             assert any("a worker on host one" in each["what"] for each in problems)
@@ -87,12 +77,12 @@ def test_invocations_wait_for_their_host_until_they_are_moved(
 
             wake_without_host(node, staying)
             # The host returns with new code, while the pinned version still runs elsewhere.
-            with worker(program, node, "one", "--version=2"):
+            with worker_on_host(program, node, "one", "--version=2"):
                 assert node.attach(staying) == ["one", "one"]
 
 
 def test_all_invocations_of_a_host_can_be_moved(tmp_path: Path, program: Path) -> None:
-    with server(tmp_path / "data") as node, worker(program, node, "one"):
+    with server(tmp_path / "data") as node, worker_on_host(program, node, "one"):
         ids = {start_suspended(node), start_suspended(node)}
         command = [sys.executable, "-m", "perdure", "invocations", "move", "--yes", "--json"]
         command += ["--from", "one", "--to", "two", "--admin-url", node.admin_url]

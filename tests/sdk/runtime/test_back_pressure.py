@@ -3,17 +3,17 @@
 import asyncio
 
 import pytest
-from tests.sdk.api.test_handlers import make, run
+from tests.sdk.attempt_connections import SlowServer
+from tests.sdk.handler_runs import make, run
 
 from perdure import App, Service, step
 from perdure.core.limits import HANDLER_UNSENT_BYTES_HIGH
-from perdure.proto.frames import FrameReader, MessageType, encode_frame
+from perdure.proto.frames import MessageType, encode_frame
 from perdure.sdk.protocol import wire
 from perdure.sdk.runtime import step_table
 from perdure.sdk.serving.endpoint import INVOCATION_TYPE, Endpoint
 from perdure.web.codec_interface import Headers
 from perdure.web.in_process import InProcessServer
-from perdure.web.request_stream import StreamFailure
 
 _COUNT, _BYTES = 50, 100_000
 
@@ -43,31 +43,6 @@ def test_steps_above_the_limit_wait_for_their_turn(
     assert run(main, cut=cut, close=cut).value.content == b"190"
     assert most == 3
     assert begun == sorted(begun) if cut == 0 else set(begun) == set(range(20))
-
-
-class SlowServer:
-    """Takes what an attempt sends only when ``take`` is called; implements ``StreamListener``."""
-
-    def __init__(self) -> None:
-        self.unread = 0
-        self.kinds = list[int]()
-        self._reader = FrameReader(1 << 30)
-
-    def on_response(self, status: int, headers: Headers) -> None:
-        assert status == 200
-
-    def on_body(self, data: bytes) -> None:
-        self.unread += len(data)
-        self.kinds += [frame.type for frame in self._reader.feed(data)]
-
-    def on_end(self) -> None:
-        """Nothing is left to do."""
-
-    def on_failed(self, failure: StreamFailure) -> None:
-        raise AssertionError(failure)
-
-    def on_writable(self) -> None:
-        """Everything was written at once."""
 
 
 def test_handler_goes_on_when_the_server_has_taken_what_it_sent() -> None:

@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from tests.sdk.api.test_handlers import make, run
+from tests.sdk.handler_runs import make, run
 from tests.sdk.simulated_server import SimulatedServer
 
 from perdure import changed, step

@@ -5,7 +5,7 @@ from collections.abc import Coroutine
 
 import anyio
 import pytest
-from tests.sdk.api.test_handlers import make, run
+from tests.sdk.handler_runs import make, run
 
 from perdure import step
 

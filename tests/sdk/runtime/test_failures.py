@@ -12,7 +12,7 @@ from typing import Any
 import anyio
 import httpx
 import pytest
-from tests.sdk.api.test_handlers import SoldOut, make, run
+from tests.sdk.handler_runs import SoldOut, make, run
 from tests.sdk.simulated_server import SimulatedServer
 
 from perdure import Retry, RetryLater, Saga, Service, TerminalError, step

@@ -16,7 +16,7 @@ from zipfile import ZipFile
 
 import pytest
 from pydantic import BaseModel, Field
-from tests.sdk.api.test_handlers import make, run
+from tests.sdk.handler_runs import make, run
 
 from perdure.sdk.api.step_threads import track_threads
 from perdure.sdk.runtime import guard

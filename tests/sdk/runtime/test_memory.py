@@ -10,8 +10,7 @@ from dataclasses import dataclass
 from functools import partial
 
 import pytest
-from tests.sdk.runtime.test_back_pressure import SlowServer
-from tests.sdk.runtime.test_surviving_steps import wait_until
+from tests.sdk.attempt_connections import SlowServer, wait_until
 
 from perdure import App, Object, Retry, StepFailed, TerminalError, handler, state, step
 from perdure.core.clock import SystemClock

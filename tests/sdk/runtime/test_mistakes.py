@@ -16,7 +16,7 @@ from time import sleep
 from typing import Any
 
 import pytest
-from tests.sdk.api.test_handlers import make, run
+from tests.sdk.handler_runs import make, run
 from tests.sdk.simulated_server import SimulatedServer
 
 from perdure import (

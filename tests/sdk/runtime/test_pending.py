@@ -5,7 +5,7 @@ import json
 from contextlib import suppress
 
 import pytest
-from tests.sdk.api.test_handlers import make, run
+from tests.sdk.handler_runs import make, run
 
 import perdure
 from perdure import TerminalError, sync

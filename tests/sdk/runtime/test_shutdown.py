@@ -5,8 +5,8 @@ import signal
 import subprocess
 
 import pytest
-from tests.sdk.api.test_handlers import make
-from tests.sdk.runtime.test_surviving_steps import Sink, wait_until
+from tests.sdk.attempt_connections import Sink, wait_until
+from tests.sdk.handler_runs import make
 
 from perdure import Retry, step
 from perdure.core.clock import SystemClock

@@ -1,15 +1,14 @@
 """Steps go on when the connection breaks, and the next attempt takes them over."""
 
 import asyncio
-import time
-from collections.abc import Callable
 from typing import Any
 
 import pytest
+from tests.sdk.attempt_connections import Sink, wait_until
 
 from perdure import Service, now, step
 from perdure.core.clock import SystemClock
-from perdure.proto.frames import FrameReader, MessageType, encode_frame
+from perdure.proto.frames import MessageType, encode_frame
 from perdure.sdk.api.handlers import Handler
 from perdure.sdk.protocol import wire
 from perdure.sdk.runtime.invocation import Invocation
@@ -21,30 +20,6 @@ class FixedClock(SystemClock):
 
     def now_ms(self) -> int:
         return self._moment_ms
-
-
-class Sink:
-    """A connection whose data gets lost. ``results``: proposed results of steps, by their id."""
-
-    def __init__(self) -> None:
-        self.results = dict[int, bytes]()
-        self._reader = FrameReader(1 << 20)
-
-    def write(self, data: bytes) -> None:
-        for frame in self._reader.feed(data):
-            if frame.type == MessageType.PROPOSE_RUN_COMPLETION:
-                found = dict(wire.fields(frame.payload))
-                self.results[found[1]] = found[14]
-
-    def close(self) -> None:
-        """Nothing is left to do."""
-
-
-async def wait_until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 30
-    while not condition():
-        assert time.monotonic() < deadline
-        await asyncio.sleep(0.001)
 
 
 async def _attempt(handler: Handler[..., Any], moment_ms: int, surviving: dict[Any, Any]) -> bytes:

@@ -5,8 +5,8 @@ import threading
 from pathlib import Path
 
 import pytest
-from tests.sdk.api.test_handlers import make, run
-from tests.sdk.runtime.test_surviving_steps import wait_until
+from tests.sdk.attempt_connections import wait_until
+from tests.sdk.handler_runs import make, run
 from tests.sdk.simulated_server import SimulatedServer
 
 import perdure

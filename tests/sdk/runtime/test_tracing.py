@@ -7,7 +7,7 @@ from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
-from tests.sdk.api.test_handlers import make
+from tests.sdk.handler_runs import make
 from tests.sdk.simulated_server import SimulatedServer
 
 from perdure import App, Service, step

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from types import ModuleType
 
 import pytest
-from tests.sdk.api.test_handlers import make, run
+from tests.sdk.handler_runs import make, run
 
 from perdure import step
 

@@ -6,7 +6,7 @@ from functools import partial
 from typing import Any
 
 import pytest
-from tests.sdk.api.test_handlers import make, run
+from tests.sdk.handler_runs import make, run
 
 from perdure import Retry, step
 from perdure.sdk.runtime import guard

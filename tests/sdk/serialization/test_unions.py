@@ -14,7 +14,7 @@ from uuid import UUID
 
 import pytest
 from pydantic import BaseModel, create_model
-from tests.sdk.api.test_handlers import make, run
+from tests.sdk.handler_runs import make, run
 from typing_extensions import TypedDict
 
 from perdure import Object, State, handler, state, step

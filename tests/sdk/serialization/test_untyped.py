@@ -11,7 +11,7 @@ from uuid import UUID
 
 import pytest
 from pydantic import BaseModel
-from tests.sdk.api.test_handlers import make, run
+from tests.sdk.handler_runs import make, run
 
 from perdure import signal
 from perdure.sdk.runtime import guard

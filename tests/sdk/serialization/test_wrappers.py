@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 import pytest
-from tests.sdk.api.test_handlers import make, run
+from tests.sdk.handler_runs import make, run
 
 from perdure import Object, Service, handler, step
 from perdure.sdk.serialization.wrappers import find_passed

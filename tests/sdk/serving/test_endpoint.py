@@ -6,8 +6,7 @@ from functools import partial
 
 import pytest
 from pydantic import BaseModel
-from tests.sdk.runtime.test_back_pressure import SlowServer
-from tests.sdk.runtime.test_surviving_steps import wait_until
+from tests.sdk.attempt_connections import SlowServer, wait_until
 
 from perdure import App, Service, awakeable, step
 from perdure.proto.frames import MessageType, encode_frame

@@ -12,27 +12,11 @@ from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 
 import pytest
+from tests.support.base_installation import BASE_INSTALLATION
 from tests.support.ports import free_port
 
 from perdure import Client, Embedded, Service
 
-# Runs the command as if nothing but the base installation were there.
-_BASE_INSTALLATION = """
-import sys
-_PRESENT = {*sys.stdlib_module_names, "perdure", "shop"}
-_PRESENT |= {"msgspec", "h11", "h2", "hpack", "hyperframe", "wsproto"}
-
-class Finder:
-    def __init__(self, finder):
-        self.finder = finder
-    def find_spec(self, name, path=None, target=None):
-        if name.partition(".")[0] in _PRESENT:
-            return self.finder.find_spec(name, path, target)
-
-sys.meta_path[:] = [Finder(each) for each in sys.meta_path]
-from perdure.__main__ import main
-main()
-"""
 _PROGRAM = """
 import asyncio, os
 from pathlib import Path
@@ -194,7 +178,7 @@ def test_base_installation_serves(program: Path) -> None:
         async with _engine(program.parent, url) as engine:
             assert await engine.call(nap, 0.01) == "awake"
 
-    start = ("-c", _BASE_INSTALLATION)
+    start = ("-c", BASE_INSTALLATION)
     with _serving(program, "--port", "0", start=start) as (process, url):
         asyncio.run(work(url))
         process.send_signal(signal.SIGINT)
@@ -203,7 +187,7 @@ def test_base_installation_serves(program: Path) -> None:
 
 @pytest.mark.slow
 def test_base_installation_names_what_other_commands_need() -> None:
-    command = [sys.executable, "-c", _BASE_INSTALLATION]
+    command = [sys.executable, "-c", BASE_INSTALLATION]
     done = subprocess.run([*command, "up"], capture_output=True, text=True, check=False)
     assert done.returncode == 1
     assert done.stderr == "error: perdure up needs the server: pip install 'perdure[server]'\n"

@@ -1,0 +1,9 @@
+"""Sends requests to the admin API of the ``durable`` fixture."""
+
+import json
+
+
+def admin(durable, method: str, path: str, body: object = None):
+    content = json.dumps(body).encode() if body is not None else b""
+    headers = {"content-type": "application/json"} if content else {}
+    return json.loads(durable._do(durable._engine.admin.request(method, path, content, headers)))

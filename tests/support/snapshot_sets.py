@@ -1,0 +1,64 @@
+"""Builds snapshot sets with real tables, without running a node."""
+
+from pathlib import Path
+
+from perdure.cluster.metadata.register_store import Versioned
+from perdure.engine.tables.partition_store import PartitionStore, TableId
+from perdure.node.snapshots import snapshot_files
+from perdure.node.snapshots.saved_registers import LEFT_OUT, registers_to_save
+from perdure.node.snapshots.snapshot_files import SnapshotOwner
+from perdure.node.snapshots.snapshot_format import SetMember, SnapshotSet, chunk_key
+from perdure.node.snapshots.table_backup import LmdbTableBackup
+from perdure.storage.kv_store import LmdbStore
+from perdure.storage.object_store import DirectoryStore
+
+FINGERPRINT = "0f" * 16
+PARTITIONS = 3
+OWNER = SnapshotOwner(
+    fingerprint=FINGERPRINT, cluster="shop", partition_count=PARTITIONS, software="1"
+)
+
+REGISTERS = {
+    key.removesuffix("/") + "/n1" * key.endswith("/"): Versioned(3, f"value of {key}".encode())
+    for key in (*LEFT_OUT, "schema", "access", "access-used/", "ui/views", "of a later release")
+}
+OTHER = b"\xff"
+OTHER_TABLES = [table for table in TableId if table not in (TableId.META, TableId.SEQUENCES)]
+
+
+def add_member(store: DirectoryStore, folder: Path, partition: int, rows: int) -> SetMember:
+    """Stores a snapshot of a partition with ``rows`` rows, applied by as many records."""
+    env = LmdbStore(folder)
+    tables = PartitionStore(env, bytes.fromhex(FINGERPRINT), partition)
+    for number in range(rows):
+        tables.sequences.put(b"%d" % number, partition)
+        tables.applied_lsn += 1
+    tables.applied_epoch = 5
+    flush = tables.freeze()
+    flush.run()
+    tables.finish(flush)
+    env.commit([], [], [(bytes([table]) + OTHER, b"%d" % table) for table in OTHER_TABLES])
+    image = LmdbTableBackup(env, folder.with_name("scratch")).copy()
+    id = f"{partition:032x}"
+    chunks = tuple(
+        snapshot_files.put_chunk(store, chunk_key(partition, rows, id, number), image, place)
+        for number, place in enumerate(snapshot_files.chunk_ranges(image.size))
+    )
+    manifest = snapshot_files.make_manifest(image, chunks, OWNER, id, 1)
+    image.discard()
+    tables.close()
+    return SetMember(partition, snapshot_files.put_manifest(store, manifest))
+
+
+def make_set(members: list[SetMember], created_ms: int = 7) -> SnapshotSet:
+    registry, registers = registers_to_save(REGISTERS)
+    return SnapshotSet(
+        fingerprint=FINGERPRINT,
+        id="ab",
+        cluster="shop",
+        created_ms=created_ms,
+        software="1",
+        members=tuple(members),
+        registry=registry,
+        registers=registers,
+    )
