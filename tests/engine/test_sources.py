@@ -8,10 +8,11 @@ from tests.engine.subscription_harness import ID, KEY, PART, SUBSCRIPTION, Subsc
 from perdure.engine.commands.actions import OperatorResult, SubscriptionsChanged
 from perdure.engine.commands.apply_version import SOURCES
 from perdure.engine.commands.command_versions import needed_version
-from perdure.engine.commands.commands import DataLoss, Ingest, ReleaseParked
-from perdure.engine.tables.ruleset import Subscription
+from perdure.engine.commands.commands import AdoptRules, DataLoss, Ingest, ReleaseParked
+from perdure.engine.tables.ruleset import Subscription, subscription_key
 from perdure.engine.tables.sources import (
     ParkedRecord,
+    source_partition_key,
 )
 
 PARKED = ParkedRecord("9", "it has no key", 1, None, b"x")
@@ -62,6 +63,31 @@ def test_removed_subscription_leaves_nothing() -> None:
     assert harness.home.store.parked.is_empty(KEY)
     harness.subscribe(SUBSCRIPTION)
     assert harness.ingest(b"", b"1", harness.call(1))
+
+
+@pytest.mark.parametrize("other", ["sub_0", "sub_10", "sub_2"])
+@pytest.mark.parametrize(
+    "replacement",
+    [None, msgspec.structs.replace(SUBSCRIPTION, created=5, version=5)],
+    ids=["removed", "recreated"],
+)
+def test_other_subscriptions_keep_their_positions_and_parked_records(
+    other: str, replacement: Subscription | None
+) -> None:
+    harness = Subscribed()
+    store, key = harness.home.store, source_partition_key(other, PART)
+    added = ((subscription_key(other), SUBSCRIPTION),)
+    harness.propose(AdoptRules(store.ruleset.version + 1, added, ()), harness.home)
+    assert harness.ingest(b"", b"1")
+    assert harness.ingest(b"", b"7", subscription=other, parked=(PARKED,))
+
+    harness.subscribe(replacement)
+
+    assert harness.part is None
+    kept = store.sources.get(key)
+    assert kept is not None
+    assert (kept.position, kept.parked_count) == (b"7", 1)
+    assert not store.parked.is_empty(key)
 
 
 def test_subscription_that_was_made_again_begins_anew() -> None:
