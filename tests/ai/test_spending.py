@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 from tests.conformance.http_client import wait_until
-from tests.conformance.processes import ChildProcess
 from tests.conformance.server import Server
+from tests.support.child_process import ChildProcess
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples/python/spending.py"
 pytestmark = pytest.mark.slow

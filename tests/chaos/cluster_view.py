@@ -1,19 +1,17 @@
 """Reads the state of a cluster in namespaces through the admin API of its nodes."""
 
 import asyncio
-import time
 from abc import ABC, abstractmethod
 from contextlib import suppress
 from typing import Any
 
 from tests.namespaces.machine import Container
 from tests.process.calls import NoResponse, request
-from tests.process.processes import ProcessFailed, watch
+from tests.support.polling import until
 
 INGRESS = 8080
 ADMIN = 9070
 _GLANCE_SECONDS = 3.0
-_RETRY_SECONDS = 0.1
 # Timeout for a complete recovery after the end of a fault.
 _HEALED_SECONDS = 300.0
 
@@ -39,14 +37,15 @@ class ClusterView(ABC):
 
     async def find_busiest(self) -> Container:
         """Returns the node that leads most partitions, according to any node."""
-        deadline = time.monotonic() + _HEALED_SECONDS
-        while time.monotonic() < deadline:
+
+        async def find() -> Container | None:
             for node in self._present():
                 if (seen := await self.read_status(node)) is not None:
                     led = {row["name"]: row["leads"] for row in seen["nodes"]}
                     return max(self._present(), key=lambda item: led.get(item.name, 0))
-            await asyncio.sleep(_RETRY_SECONDS)
-        raise ProcessFailed("no node reports the leaders")
+            return None
+
+        return await until(find, what="a node reports the leaders", timeout=_HEALED_SECONDS)
 
     async def wait_healed(self, timeout_seconds: float = _HEALED_SECONDS) -> None:
         """Waits until every node sees all others alive, and a leader for each partition."""
@@ -55,11 +54,11 @@ class ClusterView(ABC):
             self.check_alive()
             return [text for node in self._present() if (text := await self._problem_of(node))]
 
-        await watch(
+        await until(
             problems,
             lambda found: not found,
-            timeout_seconds,
-            lambda found: f"it doesn't heal: {found}" + "".join(tail(node) for node in self.nodes),
+            details=lambda: "".join(tail(node) for node in self.nodes),
+            timeout=timeout_seconds,
         )
 
     async def wait_storing(self, node: Container) -> None:
@@ -75,11 +74,8 @@ class ClusterView(ABC):
             rows = seen["partitions"]
             return [row["partition"] for row in rows if node.name not in row["nodeset"]]
 
-        await watch(
-            missing,
-            lambda found: found == [],
-            _HEALED_SECONDS,
-            lambda found: f"{node.name} doesn't store partitions {found}" + tail(node),
+        await until(
+            missing, lambda found: found == [], details=lambda: tail(node), timeout=_HEALED_SECONDS
         )
 
     async def _problem_of(self, node: Container) -> str:

@@ -18,8 +18,8 @@ from tests.namespaces.links import both_ways, one_way
 from tests.namespaces.machine import Container, remove
 from tests.namespaces.switch import GATEWAY
 from tests.process.driver import pause
-from tests.process.processes import ProcessFailed
 from tests.process.programs import RUNNER, Program, Step
+from tests.support.child_process import ProcessFailed
 
 Fault = Callable[["FaultContext"], Awaitable[None]]
 

@@ -26,8 +26,8 @@ from tests.namespaces.links import between_zones
 from tests.namespaces.machine import IMAGES, Container, Machine
 from tests.process.calls import NoResponse, Response, post_json, request
 from tests.process.driver import CrashRun, RunOptions
-from tests.process.processes import ServerProcess
 from tests.process.programs import CELL
+from tests.support.server_process import ServerProcess
 from tools.repository import ROOT
 
 SERVICE = "programs"

@@ -15,7 +15,8 @@ from tests.chaos.run import ChaosRun
 from tests.namespaces.links import both_ways
 from tests.namespaces.machine import Container
 from tests.process.calls import request
-from tests.process.processes import ProcessFailed, watch
+from tests.support.child_process import ProcessFailed
+from tests.support.polling import until
 
 _TWO_ZONES = ("abab",)
 LAYOUTS = ("abc", "abcabc", *_TWO_ZONES)
@@ -108,12 +109,7 @@ async def _wait_placed(run: ChaosRun) -> None:
                 return found
         return []
 
-    await watch(
-        find_problems,
-        lambda found: not found,
-        _PLACED_SECONDS,
-        lambda found: f"the placement doesn't heal, or the status isn't clean: {found}",
-    )
+    await until(find_problems, lambda found: not found, timeout=_PLACED_SECONDS)
 
 
 async def _stay_away(context: FaultContext, zone: list[Container]) -> None:

@@ -1,12 +1,12 @@
 """Fixtures for tests of commands. The environment has no settings of perdure."""
 
 import os
-import socket
 from collections.abc import Iterator
 
 import pytest
 from tests.cli.fake_admin_server import FakeAdminServer, serving
 from tests.cli.terminal import Terminal
+from tests.support import ports
 
 
 @pytest.fixture
@@ -20,9 +20,7 @@ def terminal(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 @pytest.fixture
 def free_port() -> int:
     """Returns a port without a listener."""
-    with socket.socket() as listener:
-        listener.bind(("127.0.0.1", 0))
-        return int(listener.getsockname()[1])
+    return ports.free_port()
 
 
 @pytest.fixture

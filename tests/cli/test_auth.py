@@ -16,7 +16,7 @@ import pytest
 from tests.cli.fake_admin_server import FakeAdminServer
 from tests.cli.node_process import node_words, running
 from tests.cli.terminal import Done, Terminal
-from tests.process.processes import clean_environment
+from tests.support.child_process import clean_environment
 
 from perdure.cli.admin_client import AdminClient
 from perdure.cli.auth import _remove_expired

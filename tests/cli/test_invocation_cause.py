@@ -3,8 +3,8 @@
 import asyncio
 
 import pytest
-from tests.admin.api.running_node import wait_for
 from tests.cli.terminal import Terminal
+from tests.support.polling import wait_for
 
 from perdure import App, Embedded, Service, Workflow, handler, promise, running, signal, sync
 from perdure.cli.debugging.session import Session

@@ -11,6 +11,7 @@ import click
 import pytest
 from tests.cli.command_tree import COMMANDS
 from tests.cli.terminal import Terminal
+from tests.support.polling import DEADLINE_SECONDS
 
 import perdure
 from perdure.cli import exit_codes, main, reference_page
@@ -210,7 +211,7 @@ def test_closed_pipe_is_no_error() -> None:
     process.stdout.close()
     assert process.stderr.read() == ""
     process.stderr.close()
-    assert process.wait(timeout=30) == exit_codes.FAILED
+    assert process.wait(timeout=DEADLINE_SECONDS) == exit_codes.FAILED
 
 
 def test_argument_with_invalid_utf8_is_usage_error(terminal: Terminal) -> None:

@@ -8,7 +8,6 @@ import pty
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,6 +17,7 @@ from urllib.parse import urlsplit
 import pytest
 from tests.cli.node_process import ROOT, node_words, running
 from tests.cli.terminal import Done, Terminal
+from tests.support.polling import DEADLINE_SECONDS, wait_for
 
 from perdure.admin.invocation_status import ALIASES, STATUSES
 from perdure.cli import exit_codes, invocation_selection
@@ -25,8 +25,6 @@ from perdure.cli.admin_client import AdminClient, Document
 from perdure.core.status_words import SYNONYMS
 
 pytestmark = pytest.mark.slow
-
-_DEADLINE_SECONDS = 20.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +40,7 @@ class Shop:
 
     def call(self, path: str, body: object = None) -> Any:
         address = urlsplit(str(self.node["ingress_url"]))
-        connection = http.client.HTTPConnection(address.netloc, timeout=_DEADLINE_SECONDS)
+        connection = http.client.HTTPConnection(address.netloc, timeout=DEADLINE_SECONDS)
         content = json.dumps(body) if body is not None else None
         headers = {"content-type": "application/json"} if body is not None else {}
         connection.request("POST", path, content, headers)
@@ -61,9 +59,7 @@ class Shop:
         self.wait(lambda: self.describe(invocation)["status"], status)
 
     def wait(self, read: Callable[[], object], wanted: object) -> None:
-        deadline = time.monotonic() + _DEADLINE_SECONDS
-        while (found := read()) != wanted:
-            assert time.monotonic() < deadline, f"{found!r} instead of {wanted!r}"
+        wait_for(read, lambda found: found == wanted, what=repr(wanted))
 
 
 @pytest.fixture(scope="module")
@@ -359,7 +355,7 @@ def test_watch_on_terminal(shop: Shop) -> None:
         with contextlib.suppress(OSError):  # Linux reports the end of a terminal this way
             while piece := os.read(master, 4096):
                 shown += piece
-        assert process.wait(timeout=_DEADLINE_SECONDS) == 0
+        assert process.wait(timeout=DEADLINE_SECONDS) == 0
     os.close(master)
     text = shown.decode()
     assert "Greeter/stumble" in text
@@ -476,7 +472,7 @@ def test_up_continues_after_restart(tmp_path: Path, terminal: Terminal) -> None:
             done = terminal.type("services", "list", "--admin-url", ready["admin_url"])
             assert done.code == 0
             process.terminate()
-            assert process.wait(timeout=_DEADLINE_SECONDS) == 0
+            assert process.wait(timeout=DEADLINE_SECONDS) == 0
         assert "continues with the same data" in log.read_text()
 
 
@@ -485,7 +481,7 @@ def test_wildcard_address_accepts_ipv4(tmp_path: Path, free_port: int, host: str
     words = [*node_words("server", tmp_path), "--ingress-address", f"{host}:{free_port}"]
     with running(tmp_path / "node.log", *words) as (_, line):
         assert json.loads(line)["ingress_url"] == f"http://localhost:{free_port}/"
-        with socket.create_connection(("127.0.0.1", free_port), timeout=_DEADLINE_SECONDS):
+        with socket.create_connection(("127.0.0.1", free_port), timeout=DEADLINE_SECONDS):
             pass
 
 

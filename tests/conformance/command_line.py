@@ -10,10 +10,10 @@ from pathlib import Path
 
 from tests.conformance.server import Server
 from tests.conformance.services import install_packages, nodejs_binary
+from tests.support.polling import DEADLINE_SECONDS
 
 _FOLDER = Path(__file__).parent / "cli"
 _SCRIPT = _FOLDER / "node_modules" / "@restatedev" / "restate" / "lib" / "index.js"
-_TIMEOUT_S = 30.0
 _EDITOR = """#!{python}
 import pathlib, sys, urllib.request
 path = pathlib.Path(sys.argv[1])
@@ -87,7 +87,7 @@ class CommandLine:
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
-            timeout=_TIMEOUT_S,
+            timeout=DEADLINE_SECONDS,
             check=False,
         )
         text = _ANSI_STYLES.sub("", done.stdout + done.stderr)

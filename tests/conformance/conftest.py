@@ -40,7 +40,7 @@ def server(suite_directory: Path) -> Iterator[Server]:
     server = Server(suite_directory / "server")
     server.start()
     yield server
-    server.stop()
+    server.kill()
 
 
 @pytest.fixture(scope="session", params=variant_params(*SDK_VARIANTS, *OLDER_PROTOCOL_VARIANTS))

@@ -6,13 +6,12 @@ through them, so they see what any HTTP client sees.
 
 import http.client
 import json
-import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 from urllib.parse import quote, urlsplit
 
-from tests.support.polling import next_pause
+from tests.support.polling import wait_for
 
 T = TypeVar("T")
 
@@ -177,7 +176,7 @@ class Admin(HttpClient):
 
     def wait_for_status(self, invocation_id: str, status: str) -> None:
         description = f"{invocation_id} is {status}"
-        wait_until(lambda: self.status(invocation_id) == status, description)
+        wait_for(lambda: self.status(invocation_id) == status, what=description)
 
 
 def wait_until(
@@ -188,12 +187,4 @@ def wait_until(
     Raises:
         AssertionError: after ``timeout_s``, with the ``description`` of the condition.
     """
-    started = time.monotonic()
-    deadline = started + timeout_s
-    while True:
-        found = probe()
-        if found is not None and found is not False:
-            return found
-        if time.monotonic() > deadline:
-            raise AssertionError(f"not within {timeout_s} s: {description}")
-        time.sleep(next_pause(started))
+    return wait_for(probe, what=description, timeout=timeout_s)

@@ -24,11 +24,10 @@ from h2.events import (
     WindowUpdated,
 )
 from h2.exceptions import ProtocolError
-from tests.conformance.http_client import wait_until
+from tests.support.polling import DEADLINE_SECONDS, wait_for
 from tests.support.ports import free_port
 
 M = TypeVar("M", bound=Message)
-_SCRIPT_TIMEOUT_S = 20.0
 _CONNECTION_WINDOW_BYTES = 1 << 24
 _HEADER = struct.Struct(">HHI")  # type code, flags, payload length
 _ACK_REQUESTED = 0x8000
@@ -80,7 +79,7 @@ class Attempt:
     def invocation_id(self) -> str:
         return self.headers["x-restate-invocation-id"]
 
-    async def receive(self, timeout_s: float = _SCRIPT_TIMEOUT_S) -> Frame | None:
+    async def receive(self, timeout_s: float = DEADLINE_SECONDS) -> Frame | None:
         """Waits for the next frame. Returns ``None`` after the server has ended the stream."""
         async with asyncio.timeout(timeout_s):
             while self._consumed_frames == len(self.received):
@@ -102,7 +101,7 @@ class Attempt:
         return received.parse(message)
 
     async def wait_for_reset(self) -> None:
-        async with asyncio.timeout(_SCRIPT_TIMEOUT_S):
+        async with asyncio.timeout(DEADLINE_SECONDS):
             while not self.is_reset:
                 self._changed.clear()
                 await self._changed.wait()
@@ -300,7 +299,7 @@ class ScriptedEndpoint:
                     return attempt
             return None
 
-        return wait_until(find, f"an attempt at {path}")
+        return wait_for(find, what=f"an attempt at {path}")
 
     def start(self) -> None:
         self._loop = asyncio.new_event_loop()
@@ -368,7 +367,7 @@ class ScriptedEndpoint:
             await connection.lost.wait()
 
     def _run(self, coroutine: Coroutine[Any, Any, None]) -> None:
-        asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(_SCRIPT_TIMEOUT_S)
+        asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(DEADLINE_SECONDS)
 
 
 def manifest(

@@ -5,19 +5,18 @@ against Restate's own server. A test that passes there too shows that perdure is
 """
 
 import os
-import sys
 import urllib.error
 import urllib.request
 from collections.abc import Mapping
 from pathlib import Path
 
-from tests.conformance.http_client import Admin, Ingress, wait_until
-from tests.conformance.processes import ChildProcess
+from tests.conformance.http_client import Admin, Ingress
+from tests.support.polling import wait_for
 from tests.support.ports import free_port
+from tests.support.server_process import ServerProcess
 
 from perdure.core.ids import format_invocation_id, make_invocation_id
 
-START_TIMEOUT_S = 30.0
 _IS_REFERENCE = os.environ.get("PERDURE_UNDER_TEST", "perdure") == "reference"
 _IDENTITY_KEY_SETTING = (
     "RESTATE_WORKER__INVOKER__REQUEST_IDENTITY_PRIVATE_KEY_PEM_FILE"
@@ -27,7 +26,7 @@ _IDENTITY_KEY_SETTING = (
 
 
 class Server:
-    """A server process. ``start`` after ``kill`` reuses ports and data, as after a crash.
+    """A ``ServerProcess`` with clients for its ingress and its admin API.
 
     With an ``identity_key``, a private key in a PEM file, it signs its requests to services.
     ``settings`` are further environment variables.
@@ -40,32 +39,29 @@ class Server:
         settings: Mapping[str, str] | None = None,
     ) -> None:
         self.base = base
-        base.mkdir(parents=True, exist_ok=True)
-        ports = [free_port() for _ in range(3)]
-        self.ingress = Ingress(f"http://127.0.0.1:{ports[0]}")
-        self.admin = Admin(f"http://127.0.0.1:{ports[1]}")
-        addresses = [f"127.0.0.1:{port}" for port in ports]
-        make_command = _reference_command if _IS_REFERENCE else _perdure_command
-        command, environment = make_command(base, addresses)
+        self.process = process = ServerProcess(base)
+        process.cwd, process.has_own_group = base, True
+        self.ingress = Ingress(f"http://127.0.0.1:{process.ingress_port}")
+        self.admin = Admin(f"http://127.0.0.1:{process.admin_port}")
+        if _IS_REFERENCE:
+            process.command, process.environment = _reference_command(process)
         if identity_key is not None:
-            environment[_IDENTITY_KEY_SETTING] = str(identity_key)
-        environment |= settings or {}
-        self.process = ChildProcess(command, environment, base / "server.log", base)
+            process.environment[_IDENTITY_KEY_SETTING] = str(identity_key)
+        process.environment |= settings or {}
 
     def start(self) -> None:
         """Starts the process and waits until the server is healthy."""
         self.process.start()
-        wait_until(self._is_healthy, "server healthy", START_TIMEOUT_S)
+        wait_for(self._is_healthy, details=self.process.log_tail)
 
-    def stop(self) -> int:
-        return self.process.stop()
+    def stop(self) -> None:
+        self.process.stop()
 
     def kill(self) -> None:
-        self.process.kill()
+        self.process.close()
 
     def _is_healthy(self) -> bool:
-        if not self.process.is_running:
-            raise AssertionError(f"the server ended:\n{self.process.log_tail()}")
+        self.process.check_alive()
         urls = (f"{self.admin.url}/health", f"{self.ingress.url}/restate/health")
         return all(map(_returns_200, urls)) and all(map(self._has_leader, range(0, 256, 16)))
 
@@ -89,27 +85,17 @@ def _returns_200(url: str) -> bool:
         return False
 
 
-def _perdure_command(base: Path, addresses: list[str]) -> tuple[list[str], dict[str, str]]:
-    environment = {
-        "PERDURE_INGRESS__BIND_ADDRESS": addresses[0],
-        "PERDURE_ADMIN__BIND_ADDRESS": addresses[1],
-        "PERDURE_BIND_ADDRESS": addresses[2],
-        "PERDURE_BASE_DIR": str(base / "data"),
-    }
-    return [sys.executable, "-m", "perdure", "server"], environment
-
-
-def _reference_command(base: Path, addresses: list[str]) -> tuple[list[str], dict[str, str]]:
+def _reference_command(server: ServerProcess) -> tuple[list[str], dict[str, str]]:
     if len(Path("/proc/net/route").read_text().splitlines()) > 1:
         raise RuntimeError(
             "the reference server asks the internet for newer releases: run it in a network "
             "namespace without a way out, as tests/conformance/compare.py does"
         )
     environment = {
-        "RESTATE_INGRESS__BIND_ADDRESS": addresses[0],
-        "RESTATE_ADMIN__BIND_ADDRESS": addresses[1],
-        "RESTATE_BIND_ADDRESS": addresses[2],
-        "RESTATE_BASE_DIR": str(base / "data"),
+        "RESTATE_INGRESS__BIND_ADDRESS": f"127.0.0.1:{server.ingress_port}",
+        "RESTATE_ADMIN__BIND_ADDRESS": f"127.0.0.1:{server.admin_port}",
+        "RESTATE_BIND_ADDRESS": f"127.0.0.1:{free_port()}",
+        "RESTATE_BASE_DIR": str(server.base_dir),
         "RESTATE_DEFAULT_NUM_PARTITIONS": "4",
         "RESTATE_DISABLE_TELEMETRY": "true",
         "RESTATE_LISTEN_MODE": "tcp",

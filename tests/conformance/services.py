@@ -14,16 +14,16 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.conformance.http_client import Response, wait_until
+from tests.conformance.http_client import Response
 from tests.conformance.ledger import Ledger
-from tests.conformance.processes import ChildProcess, is_listening
 from tests.conformance.sdk_builds import TOOLCHAINS, build_services, run_command
 from tests.conformance.server import Server
-from tests.support.ports import free_port
+from tests.support.child_process import ChildProcess
+from tests.support.polling import wait_for
+from tests.support.ports import free_port, is_listening
 
 ROOT = Path(__file__).resolve().parents[2]
 _TYPESCRIPT = Path(__file__).parent / "typescript"
-_START_TIMEOUT_S = 30.0
 LANGUAGES = os.environ.get("SDKS", "python perdure typescript").split()
 _PREFIXES = {"python": "Py", "perdure": "Own", "typescript": "Ts"}
 
@@ -138,7 +138,7 @@ class Services:
     def start(self) -> None:
         self.process.start()
         description = f"{self.variant.name} services listening"
-        wait_until(self._is_listening, description, _START_TIMEOUT_S)
+        wait_for(self._is_listening, what=description)
 
     def register(self, server: Server, *, force: bool = False) -> Response:
         use_http_11 = not self.variant.is_bidirectional

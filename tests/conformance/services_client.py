@@ -4,10 +4,11 @@ import uuid
 from dataclasses import dataclass
 from typing import Any
 
-from tests.conformance.http_client import Admin, CallOptions, Ingress, Response, wait_until
+from tests.conformance.http_client import Admin, CallOptions, Ingress, Response
 from tests.conformance.ledger import Ledger
 from tests.conformance.server import Server
 from tests.conformance.services import SdkVariant
+from tests.support.polling import wait_for
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +75,7 @@ class ServicesClient:
 
     def wait_for_entry(self, key: str, index: int = 0) -> str:
         """Waits until the ledger has an entry of ``key`` at ``index``, and returns it."""
-        wait_until(lambda: self.ledger.count(key) > index, f"ledger entry {index} of {key!r}")
+        wait_for(lambda: self.ledger.count(key) > index, what=f"ledger entry {index} of {key!r}")
         return self.ledger.entries(key)[index]
 
     def wait_for_result(self, invocation_id: str) -> object:

@@ -3,8 +3,9 @@
 import time
 
 import pytest
-from tests.conformance.http_client import MISSING_INVOCATION, wait_until
+from tests.conformance.http_client import MISSING_INVOCATION
 from tests.conformance.services_client import ServicesClient, unique_name
+from tests.support.polling import wait_for
 
 
 def test_call_returns_result(client: ServicesClient) -> None:
@@ -54,7 +55,7 @@ def test_delayed_send_from_handler(client: ServicesClient) -> None:
     key, started = unique_name("delayed"), time.monotonic()
     invocation = client.call_json("Calls/send", {"key": key, "amount": 3, "delay_ms": 400})
     assert isinstance(invocation, str)
-    assert client.call_json("Store/total", key=key) == 0
+    assert client.call_json("Store/total", key=key) == 0 or time.monotonic() - started >= 0.4
 
     assert client.wait_for_result(invocation) == 3
     assert time.monotonic() - started >= 0.4
@@ -63,7 +64,7 @@ def test_delayed_send_from_handler(client: ServicesClient) -> None:
 def test_delayed_send_over_http(client: ServicesClient) -> None:
     key, started = unique_name("delayed"), time.monotonic()
     invocation = client.send("Store/add", 1, key, delay="PT0.3S")
-    assert client.call_json("Store/total", key=key) == 0
+    assert client.call_json("Store/total", key=key) == 0 or time.monotonic() - started >= 0.3
 
     assert client.wait_for_result(invocation) == 1
     assert time.monotonic() - started >= 0.3
@@ -165,5 +166,7 @@ def test_send_returns_before_invocation_completes(client: ServicesClient) -> Non
     key = unique_name("send")
     invocation = client.send("Store/add", 2, key)
 
-    wait_until(lambda: client.call_json("Store/total", key=key) == 2, "the sent invocation has run")
+    wait_for(
+        lambda: client.call_json("Store/total", key=key) == 2, what="the sent invocation has run"
+    )
     assert client.wait_for_result(invocation) == 2

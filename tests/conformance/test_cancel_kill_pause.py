@@ -5,10 +5,11 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from tests.conformance import protocol
 from tests.conformance.conftest import Deploy
-from tests.conformance.http_client import CallOptions, wait_until
+from tests.conformance.http_client import CallOptions
 from tests.conformance.scripted_endpoint import manifest, service
 from tests.conformance.server import Server
 from tests.conformance.services_client import ServicesClient, unique_name
+from tests.support.polling import wait_for
 
 
 def test_cancelling_caller_cancels_callee(client: ServicesClient) -> None:
@@ -41,9 +42,9 @@ def test_handler_may_catch_cancellation(client: ServicesClient) -> None:
     first = client.wait_for_entry(key)
 
     client.admin.cancel(invocation)
-    wait_until(
+    wait_for(
         lambda: len(set(client.ledger.entries(key))) > 1,
-        "the handler has created its second awakeable",
+        what="the handler has created its second awakeable",
     )
     second = (set(client.ledger.entries(key)) - {first}).pop()
     client.ingress.resolve(second, "finished")
@@ -105,7 +106,9 @@ def test_cancel_kill_and_resume_after_completion_are_rejected(client: ServicesCl
     assert client.admin.kill(invocation).status == 409
     assert client.admin.resume(invocation).status == 409
     assert client.admin.purge(invocation).status == 200
-    wait_until(lambda: client.ingress.output(invocation).status == 404, "the invocation is purged")
+    wait_for(
+        lambda: client.ingress.output(invocation).status == 404, what="the invocation is purged"
+    )
     assert client.admin.cancel(invocation).status == 404
 
 
@@ -113,7 +116,7 @@ def test_resuming_paused_invocation(client: ServicesClient) -> None:
     key = unique_name("paused")
     invocation = client.send("Failing/pause_after_retries", key)
     client.wait_for_entry(key, 2)
-    wait_until(lambda: client.admin.pause(invocation).status == 200, "the invocation is paused")
+    wait_for(lambda: client.admin.pause(invocation).status == 200, what="the invocation is paused")
     assert client.ledger.count(key) == 3
 
     client.ledger.add(f"{key} fixed")
@@ -126,7 +129,7 @@ def test_cancelling_paused_invocation_resumes_it(client: ServicesClient) -> None
     key = unique_name("paused")
     invocation = client.send("Failing/pause_after_retries", key)
     client.wait_for_entry(key, 2)
-    wait_until(lambda: client.admin.pause(invocation).status == 200, "the invocation is paused")
+    wait_for(lambda: client.admin.pause(invocation).status == 200, what="the invocation is paused")
     client.ledger.add(f"{key} fixed")
 
     assert client.admin.cancel(invocation).status == 202
@@ -147,7 +150,7 @@ def test_cancelling_while_invocation_completes(server: Server, deploy: Deploy) -
     with ThreadPoolExecutor(8) as pool:
         statuses = list(pool.map(send_and_cancel, range(100)))
     assert set(statuses) <= {200, 409}
-    wait_until(lambda: _count_unfinished(server, name) == 0, "all invocations are completed")
+    wait_for(lambda: _count_unfinished(server, name) == 0, what="all invocations are completed")
 
 
 def _count_unfinished(server: Server, name: str) -> int:

@@ -9,11 +9,12 @@ from typing import Any
 
 import pytest
 from tests.conformance.command_line import CommandLine
-from tests.conformance.http_client import MISSING_INVOCATION, wait_until
+from tests.conformance.http_client import MISSING_INVOCATION
 from tests.conformance.scripted_endpoint import ScriptedEndpoint, manifest, service
 from tests.conformance.server import Server
 from tests.conformance.services import SDK_VARIANTS, Services
 from tests.conformance.services_client import ServicesClient, unique_name
+from tests.support.polling import wait_for
 
 pytestmark = pytest.mark.slow
 VARIANT = replace(SDK_VARIANTS[0], label="Cli")
@@ -363,10 +364,10 @@ def test_purging_and_restarting_invocations(cli: CommandLine, client: ServicesCl
 
     restarted = cli.run("invocations", "restart-as-new", first)
     assert "Restarted 1 invocations" in restarted.text
-    wait_until(lambda: client.ledger.count(key) == 2, "the step ran again")
+    wait_for(lambda: client.ledger.count(key) == 2, what="the step ran again")
 
     assert "Purged 1 invocations" in cli.run("invocations", "purge", first).text
-    wait_until(lambda: client.admin.status(first) == "absent", "the invocation is purged")
+    wait_for(lambda: client.admin.status(first) == "absent", what="the invocation is purged")
     cli.run_failing("invocations", "restart-as-new", first)
 
 
@@ -414,15 +415,15 @@ def test_reading_patching_and_clearing_state(cli: CommandLine, client: ServicesC
 
     patch = [{"op": "replace", "path": "/total", "value": 7}, {"op": "remove", "path": "/name"}]
     cli.run("state", "patch", store, key, "--patch", json.dumps(patch))
-    wait_until(lambda: client.call_json("Store/total", key=key) == 7, "the patch is applied")
+    wait_for(lambda: client.call_json("Store/total", key=key) == 7, what="the patch is applied")
     assert read_state() == {"total": 7, "list": [1, 2]}
 
     change = [{"op": "replace", "path": "/total", "value": 8}]
     cli.run("state", "patch", store, key, "--force", "--patch", json.dumps(change))
-    wait_until(lambda: client.call_json("Store/total", key=key) == 8, "the patch is applied")
+    wait_for(lambda: client.call_json("Store/total", key=key) == 8, what="the patch is applied")
 
     cli.run("state", "clear", f"{store}/{key}")
-    wait_until(lambda: client.call_json("Store/names", key=key) == [], "the state is cleared")
+    wait_for(lambda: client.call_json("Store/names", key=key) == [], what="the state is cleared")
     assert read_state() == {}
     cli.run_failing("state", "get", client.service_name("Basics"), key)
 
@@ -435,11 +436,11 @@ def test_editing_state(cli: CommandLine, client: ServicesClient) -> None:
         "assert '\"total\": 5' in text\ntext = text.replace('\"total\": 5', '\"total\": 6')",
         *("state", "edit", store, key),
     )
-    wait_until(lambda: client.call_json("Store/total", key=key) == 6, "the edit is applied")
+    wait_for(lambda: client.call_json("Store/total", key=key) == 6, what="the edit is applied")
     assert client.call_json("Store/names", key=key) == ["list", "total"]
 
     cli.run_with_editor("text = '{\"total\": 7}'", "state", "edit", store, key)
-    wait_until(lambda: client.call_json("Store/total", key=key) == 7, "the edit is applied")
+    wait_for(lambda: client.call_json("Store/total", key=key) == 7, what="the edit is applied")
     assert client.call_json("Store/names", key=key) == ["total"]
 
 
@@ -460,7 +461,7 @@ def test_editing_state_that_changes_in_between(cli: CommandLine, client: Service
     assert client.call_json("Store/total", key=key) == 8
 
     cli.run_with_editor(write_while_editing(9), "state", "edit", "--force", store, key)
-    wait_until(lambda: client.call_json("Store/total", key=key) == 1, "the edit is applied")
+    wait_for(lambda: client.call_json("Store/total", key=key) == 1, what="the edit is applied")
 
 
 def test_sql_queries(cli: CommandLine, client: ServicesClient) -> None:

@@ -1,9 +1,10 @@
 """Functions and options of the SDKs' context that the other modules leave out."""
 
 import pytest
-from tests.conformance.http_client import CallOptions, wait_until
+from tests.conformance.http_client import CallOptions
 from tests.conformance.services import PYTHON_AND_TYPESCRIPT
 from tests.conformance.services_client import ServicesClient, unique_name
+from tests.support.polling import wait_for
 
 pytestmark = PYTHON_AND_TYPESCRIPT
 
@@ -58,4 +59,4 @@ def test_cancelled_handler_cleans_up_with_steps(client: ServicesClient) -> None:
     client.wait_for_entry(key)
     assert client.admin.cancel(sent).status == 202
     assert client.ingress.attach(sent).status == 409
-    wait_until(lambda: client.ledger.count(f"{key} cleaned up") == 1, "the step has run")
+    wait_for(lambda: client.ledger.count(f"{key} cleaned up") == 1, what="the step has run")

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from tests.conformance import protocol
 from tests.conformance.conftest import Deploy
-from tests.conformance.http_client import MISSING_DEPLOYMENT, wait_until
+from tests.conformance.http_client import MISSING_DEPLOYMENT
 from tests.conformance.scripted_endpoint import Attempt, Script, ScriptedEndpoint, manifest, service
 from tests.conformance.server import Server
 from tests.conformance.services import (
@@ -20,12 +20,14 @@ from tests.conformance.services import (
     variant_params,
 )
 from tests.conformance.services_client import ServicesClient, unique_name
+from tests.support.polling import wait_for
 
 from perdure.proto import service_pb2 as pb
 
 StartServices = Callable[..., Services]
 # A call on a lost connection takes longer than this.
-CALL_TIMEOUT_S = 10.0
+# Less than the 40 seconds that a lost request takes to time out.
+CALL_TIMEOUT_S = 30.0
 RESTART_AFTER_INPUT = pytest.mark.differs("restart-deployment")
 
 
@@ -298,7 +300,7 @@ def test_registering_deployment_again(
     revisions = {service["revision"] for service in forced.json()["services"]}
     assert revisions == {2}
     names = {service["name"] for service in forced.json()["services"]}
-    wait_until(
+    wait_for(
         lambda: names <= set(server.ingress.get("/restate/health").json()["services"]),
-        "the health check lists the services",
+        what="the health check lists the services",
     )

@@ -10,11 +10,11 @@ from tests.conformance.conftest import Deploy
 from tests.conformance.http_client import (
     MISSING_INVOCATION,
     CallOptions,
-    wait_until,
 )
 from tests.conformance.scripted_endpoint import Attempt, manifest, service
 from tests.conformance.server import Server
 from tests.conformance.services_client import unique_name
+from tests.support.polling import DEADLINE_SECONDS, wait_for
 
 from perdure.core.ids import format_awakeable_id, parse_invocation_id
 from perdure.proto import service_pb2 as pb
@@ -42,7 +42,9 @@ def test_call_without_idempotency_key_keeps_no_result(server: Server, deploy: De
 
 @pytest.mark.differs("error-format")
 def test_error_for_large_content_length_is_json(server: Server) -> None:
-    connection = http.client.HTTPConnection(urlsplit(server.ingress.url).netloc, timeout=20)
+    connection = http.client.HTTPConnection(
+        urlsplit(server.ingress.url).netloc, timeout=DEADLINE_SECONDS
+    )
     try:
         connection.putrequest("POST", "/Any/handler")
         connection.putheader("content-length", str(BODY_BYTES_MAX + 1))
@@ -134,7 +136,7 @@ def test_delayed_call_starts_within_its_second(server: Server, deploy: Deploy) -
         return str(row["running_at"])[:second] == sent.json()["executionTime"][:second]
 
     # Unless the second ends just then, or the machine is busy.
-    wait_until(starts_within_its_second, "a delayed call starts within its second")
+    wait_for(starts_within_its_second, what="a delayed call starts within its second")
 
 
 @pytest.mark.differs("pause-after-step")

@@ -1,6 +1,5 @@
 """Endpoints that read slowly or never end, URIs with paths, headers, and reported failures."""
 
-import asyncio
 import threading
 from collections.abc import Callable
 from typing import Any
@@ -12,6 +11,7 @@ from tests.conformance.http_client import MISSING_INVOCATION
 from tests.conformance.scripted_endpoint import Attempt, manifest, service
 from tests.conformance.server import Server
 from tests.conformance.services_client import unique_name
+from tests.support.polling import DEADLINE_SECONDS, until
 
 from perdure.proto import service_pb2 as pb
 
@@ -69,7 +69,7 @@ def test_slow_reader_does_not_block_other_invocations(server: Server, deploy: De
     endpoint.pauses_reading = lambda attempt: attempt.path.endswith("/slow") and attempt.number == 2
     invocation = server.ingress.send(name, "slow", "x").invocation_id
 
-    assert window_full.wait(20)
+    assert window_full.wait(DEADLINE_SECONDS)
     for _ in range(20):
         assert server.ingress.call(name, "quick", "x").json() == "done"
     may_read.set()
@@ -78,10 +78,9 @@ def test_slow_reader_does_not_block_other_invocations(server: Server, deploy: De
 
 
 async def _poll_until(attempt: Attempt, condition: Callable[[], bool]) -> None:
-    """Polls a condition. The timeout is that of the test, which waits for the script."""
-    while not condition():
-        assert not attempt.is_reset
-        await asyncio.sleep(0.005)
+    """Waits for a condition, and fails if the attempt is reset first."""
+    await until(lambda: condition() or attempt.is_reset)
+    assert condition()
 
 
 @pytest.mark.slow

@@ -5,11 +5,12 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.conformance.http_client import CallOptions, wait_until
-from tests.conformance.processes import ChildProcess, is_listening
+from tests.conformance.http_client import CallOptions
 from tests.conformance.server import Server
 from tests.conformance.services import ROOT, install_packages, nodejs_binary
-from tests.support.ports import free_port
+from tests.support.child_process import ChildProcess
+from tests.support.polling import wait_for
+from tests.support.ports import free_port, is_listening
 
 TYPESCRIPT = ROOT / "examples" / "typescript"
 LANGUAGES = pytest.mark.parametrize("language", ["python", "typescript"])
@@ -26,7 +27,7 @@ def test_greeter(server: Server, tmp_path: Path, language: str) -> None:
     process = ChildProcess(command, {"PORT": str(port)}, tmp_path / "log", ROOT)
     process.start()
     try:
-        wait_until(lambda: is_listening(port), "greeter listening")
+        wait_for(lambda: is_listening(port), what="greeter listening")
         assert server.admin.register(f"http://127.0.0.1:{port}").status == 201
         assert server.ingress.call("Greeter", "greet", "Ada").json() == "Hello, Ada!"
     finally:
@@ -69,7 +70,7 @@ def test_door_with_the_own_sdk(server: Server, tmp_path: Path) -> None:
     process = ChildProcess(command, {}, tmp_path / "log", ROOT)
     process.start()
     try:
-        wait_until(lambda: is_listening(port), "door listening")
+        wait_for(lambda: is_listening(port), what="door listening")
         assert server.admin.register(f"http://127.0.0.1:{port}").status == 201
         assert server.ingress.call("Door", "do", "open", CallOptions(key="a")).json() == "open"
     finally:

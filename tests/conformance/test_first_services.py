@@ -11,11 +11,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from tests.conformance.http_client import CallOptions, wait_until
-from tests.conformance.processes import ChildProcess, is_listening
+from tests.conformance.http_client import CallOptions
 from tests.conformance.server import Server
 from tests.conformance.services import LANGUAGES, ROOT, prepare
-from tests.support.ports import free_port
+from tests.support.child_process import ChildProcess
+from tests.support.polling import wait_for
+from tests.support.ports import free_port, is_listening
 
 PAGE = ROOT / "docs/languages.md"
 START_TIMEOUT_S = 300.0
@@ -87,7 +88,7 @@ def test_first_service(server: Server, tmp_path: Path, service: FirstService) ->
             assert process.is_running, process.log_tail()
             return is_listening(port)
 
-        wait_until(is_started, f"{service.file} is listening", START_TIMEOUT_S)
+        wait_for(is_started, what=f"{service.file} is listening", timeout=START_TIMEOUT_S)
         assert server.admin.register(f"http://127.0.0.1:{port}", force=True).status == 201
         if "greeter" in service.file.lower():
             assert server.ingress.call("Greeter", "greet", "Ada").json() == "Hello, Ada!"

@@ -7,9 +7,11 @@ from tests.conformance.services_client import ServicesClient
 pytestmark = PYTHON_AND_TYPESCRIPT
 
 SERVICES = pytest.mark.parametrize("service", ["Futures", "SuspendingFutures"])
-# On a busy machine, what comes first needs a lead of more than some hundred milliseconds.
-FAST, SLOW, NEVER = {"ms": 1, "value": "fast"}, {"ms": 1_500, "value": "slow"}, {"ms": 60_000}
-FAILURE, LATE_FAILURE = {"ms": 1, "code": 418}, {"ms": 1_500, "code": 419}
+# SLOW only has to outlast the inactivity timeout. Where the order decides the result, the loser
+# is NEVER if it doesn't have to finish, and LATE otherwise.
+FAST, SLOW = {"ms": 1, "value": "fast"}, {"ms": 300, "value": "slow"}
+LATE, NEVER = {"ms": 2_000, "value": "late"}, {"ms": 60_000}
+FAILURE, LATE_FAILURE = {"ms": 1, "code": 418}, {"ms": 2_000, "code": 419}
 FAILED = {"code": 418, "message": "settled"}
 
 
@@ -21,12 +23,12 @@ FAILED = {"code": 418, "message": "settled"}
         ("all", [SLOW, FAST], {"value": ["slow", "fast"]}),
         ("all", [], {"value": []}),
         ("all", [SLOW, FAILURE], FAILED),
-        ("race", [SLOW, FAST], {"value": "fast"}),
+        ("race", [NEVER, FAST], {"value": "fast"}),
         ("race", [NEVER, SLOW, NEVER], {"value": "slow"}),
-        ("race", [SLOW, FAILURE], FAILED),
+        ("race", [NEVER, FAILURE], FAILED),
         ("any", [FAILURE, SLOW], {"value": "slow"}),
         ("any", [FAILURE, LATE_FAILURE], [418, 419]),
-        ("as_completed", [SLOW, FAST], [1, 0]),
+        ("as_completed", [LATE, FAST], [1, 0]),
         ("all_or_first", [NEVER, FAST, SLOW], {"value": ["fast", "slow"]}),
         ("all_or_first", [SLOW, FAST, NEVER], {"value": "slow"}),
         ("with_timeout", {"timeout_ms": 200, "call": NEVER}, "timeout"),

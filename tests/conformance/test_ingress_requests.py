@@ -14,6 +14,7 @@ from tests.conformance.http_client import MISSING_INVOCATION, Response
 from tests.conformance.scripted_endpoint import Attempt, manifest, service
 from tests.conformance.server import Server
 from tests.conformance.services_client import unique_name
+from tests.support.polling import DEADLINE_SECONDS
 
 from perdure.proto import service_pb2 as pb
 
@@ -230,7 +231,9 @@ def test_harmless_headers_are_accepted(
 
 @pytest.mark.differs("repeated-headers")
 def test_handler_receives_all_lines_of_a_header(server: Server, echo: str) -> None:
-    connection = http.client.HTTPConnection(urlsplit(server.ingress.url).netloc, timeout=20)
+    connection = http.client.HTTPConnection(
+        urlsplit(server.ingress.url).netloc, timeout=DEADLINE_SECONDS
+    )
     try:
         connection.putrequest("GET", f"/{echo}/echo")
         for name, value in (("x-tag", "a"), ("x-tag", "b"), ("cookie", "a=1"), ("cookie", "b=2")):
@@ -244,7 +247,9 @@ def test_handler_receives_all_lines_of_a_header(server: Server, echo: str) -> No
 
 
 def test_content_length_over_limit_is_rejected_before_body(server: Server, echo: str) -> None:
-    connection = http.client.HTTPConnection(urlsplit(server.ingress.url).netloc, timeout=20)
+    connection = http.client.HTTPConnection(
+        urlsplit(server.ingress.url).netloc, timeout=DEADLINE_SECONDS
+    )
     try:
         connection.putrequest("POST", f"/{echo}/echo")
         connection.putheader("content-type", "application/json")
@@ -282,7 +287,9 @@ def _chunks(size: int) -> Iterator[bytes]:
 @pytest.mark.differs("body-at-limit")
 @pytest.mark.parametrize("is_chunked", [False, True], ids=["content-length", "chunked"])
 def test_body_of_maximum_size(server: Server, lengths: str, is_chunked: bool) -> None:
-    connection = http.client.HTTPConnection(urlsplit(server.ingress.url).netloc, timeout=60)
+    connection = http.client.HTTPConnection(
+        urlsplit(server.ingress.url).netloc, timeout=DEADLINE_SECONDS
+    )
     headers = {"content-type": "text/plain"}
     if not is_chunked:
         headers["content-length"] = str(BODY_BYTES_MAX)
@@ -297,7 +304,9 @@ def test_body_of_maximum_size(server: Server, lengths: str, is_chunked: bool) ->
 
 @pytest.mark.slow
 def test_chunked_body_over_limit_is_rejected(server: Server, lengths: str) -> None:
-    connection = http.client.HTTPConnection(urlsplit(server.ingress.url).netloc, timeout=30)
+    connection = http.client.HTTPConnection(
+        urlsplit(server.ingress.url).netloc, timeout=DEADLINE_SECONDS
+    )
     try:
         # The server may respond and close the connection before it has received the whole body.
         with suppress(ConnectionError):

@@ -6,10 +6,11 @@ from pathlib import Path
 import pytest
 from tests.conformance import protocol
 from tests.conformance.conftest import endpoint_deployer
-from tests.conformance.http_client import CallOptions, wait_until
+from tests.conformance.http_client import CallOptions
 from tests.conformance.scripted_endpoint import Attempt, frame, manifest, service
 from tests.conformance.server import Server
 from tests.conformance.services_client import ServicesClient, unique_name
+from tests.support.polling import wait_for
 
 from perdure.proto import service_pb2 as pb
 
@@ -53,7 +54,7 @@ def separate_server(tmp_path: Path) -> Iterator[Server]:
     server = Server(tmp_path / "server")
     server.start()
     yield server
-    server.stop()
+    server.kill()
 
 
 async def hold_lock(attempt: Attempt) -> None:
@@ -116,7 +117,7 @@ def test_hundred_thousand_calls_to_one_key(separate_server: Server) -> None:
         for _ in range(SENDERS):
             assert server.ingress.call(sender_name, "send", "x").json() == "sent"
         description = "all calls are in the inbox"
-        wait_until(lambda: _inbox_length(server, object_name) == INBOX_LENGTH, description, 60.0)
+        wait_for(lambda: _inbox_length(server, object_name) == INBOX_LENGTH, what=description)
 
         # Other keys are not blocked, and the inbox survives a crash.
         assert call_other_key() == "taken"
@@ -126,8 +127,9 @@ def test_hundred_thousand_calls_to_one_key(separate_server: Server) -> None:
         assert call_other_key() == "taken"
 
         assert server.admin.kill(holder.invocation_id).status in (200, 202)
-        wait_until(
-            lambda: _inbox_length(server, object_name) < INBOX_LENGTH, "the inbox becomes shorter"
+        wait_for(
+            lambda: _inbox_length(server, object_name) < INBOX_LENGTH,
+            what="the inbox becomes shorter",
         )
 
 

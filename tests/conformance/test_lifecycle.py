@@ -7,10 +7,11 @@ from typing import Any
 import pytest
 from tests.conformance import protocol
 from tests.conformance.conftest import endpoint_deployer
-from tests.conformance.http_client import MISSING_INVOCATION, CallOptions, Response, wait_until
+from tests.conformance.http_client import MISSING_INVOCATION, CallOptions, Response
 from tests.conformance.scripted_endpoint import Attempt, manifest, service
 from tests.conformance.server import Server
 from tests.conformance.services_client import unique_name
+from tests.support.polling import wait_for
 
 from perdure.core.ids import format_awakeable_id, parse_invocation_id
 from perdure.proto import service_pb2 as pb
@@ -321,7 +322,7 @@ def test_purging_journal_keeps_result(invocations: Invocations) -> None:
     def journal() -> list[dict[str, object]]:
         return invocations.admin.query(f"select index from sys_journal where id = '{invocation}'")
 
-    wait_until(lambda: journal() == [], "the journal is purged")
+    wait_for(lambda: journal() == [], what="the journal is purged")
     assert invocations.ingress.output(invocation).json() == "done"
     assert invocations.change(invocation, "restart-as-new").status == 410
 

@@ -5,10 +5,11 @@ from pathlib import Path
 
 import pytest
 from tests.conformance.command_line import CommandLine
-from tests.conformance.http_client import Response, wait_until
+from tests.conformance.http_client import Response
 from tests.conformance.scope_gate import Gate
 from tests.conformance.server import Server
 from tests.conformance.services_client import unique_name
+from tests.support.polling import wait_for
 
 
 def test_rules_are_put_and_removed(gate: Gate) -> None:
@@ -90,7 +91,7 @@ def test_rules_limit_what_runs(
     ids = [gate.send(key) for key in keys]
     assert gate.started(ids) == expected
     gate.remove_rules()
-    wait_until(lambda: gate.statuses(ids) == ["running"] * len(ids), "all run without rules")
+    wait_for(lambda: gate.statuses(ids) == ["running"] * len(ids), what="all run without rules")
 
 
 def test_changed_rule_counts_at_once(gate: Gate) -> None:
@@ -101,9 +102,9 @@ def test_changed_rule_counts_at_once(gate: Gate) -> None:
     gate.open(*ids[:2])
     assert gate.started(ids[2:]) == [0]
     gate.rule("s", 2)
-    wait_until(lambda: gate.started(ids[2:]) == [0, 1], "one more runs")
+    wait_for(lambda: gate.started(ids[2:]) == [0, 1], what="one more runs")
     gate.rule("s", 1, disabled=True)
-    wait_until(lambda: gate.started(ids[2:]) == [0, 1, 2], "a disabled rule limits nothing")
+    wait_for(lambda: gate.started(ids[2:]) == [0, 1, 2], what="a disabled rule limits nothing")
 
 
 @pytest.mark.slow

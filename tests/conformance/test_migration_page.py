@@ -8,14 +8,14 @@ from textwrap import indent
 from typing import Any
 
 import pytest
-from tests.conformance.http_client import CallOptions, wait_until
-from tests.conformance.processes import ChildProcess, is_listening
+from tests.conformance.http_client import CallOptions
 from tests.conformance.server import Server
-from tests.support.ports import free_port
+from tests.support.child_process import ChildProcess
+from tests.support.polling import wait_for
+from tests.support.ports import free_port, is_listening
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 PAGE = (ROOT / "docs" / "python" / "restate-sdk.md").read_text()
-START_TIMEOUT_S = 60.0
 # Each invocation has its own values of these; their types are the same.
 OF_THE_INVOCATION = ("uuid()", "random()", "time()", "request()", "key()")
 
@@ -94,7 +94,7 @@ def test_both_columns_do_the_same(server: Server, tmp_path: Path) -> None:
         )
         process.start()
         try:
-            wait_until(lambda port=port: is_listening(port), f"{name} listening", START_TIMEOUT_S)
+            wait_for(lambda port=port: is_listening(port), what=f"{name} listening")
             assert server.admin.register(f"http://127.0.0.1:{port}", force=True).status == 201
             key = CallOptions(key=name)
             values.append(server.ingress.call(f"{name}Pairs", "run", name, key).json())

@@ -4,11 +4,11 @@ import re
 from pathlib import Path
 
 import pytest
-from tests.conformance.http_client import wait_until
-from tests.conformance.processes import ChildProcess, is_listening
 from tests.conformance.server import Server
 from tests.conformance.services import LANGUAGES, ROOT, nodejs_binary, prepare
-from tests.support.ports import free_port
+from tests.support.child_process import ChildProcess
+from tests.support.polling import wait_for
+from tests.support.ports import free_port, is_listening
 
 PROGRAM = """
 import * as restate from "@restatedev/restate-sdk";
@@ -37,7 +37,7 @@ def test_line_of_the_page_waits_for_a_place(server: Server, tmp_path: Path) -> N
     process = ChildProcess(command, {}, tmp_path / "log", tmp_path)
     process.start()
     try:
-        wait_until(lambda: is_listening(port), "the service is listening")
+        wait_for(lambda: is_listening(port), what="the service is listening")
         assert server.admin.register(f"http://127.0.0.1:{port}", force=True).status == 201
         closed = {"pattern": "@model", "concurrency": 0}
         assert server.admin.send_json("PUT", "/perdure/limits", closed).status == 200
@@ -47,7 +47,7 @@ def test_line_of_the_page_waits_for_a_place(server: Server, tmp_path: Path) -> N
             statement = f"select status from sys_invocation where target = '{handler}'"
             return [row["status"] for row in server.admin.query(statement)]
 
-        wait_until(lambda: status("perdure.Limits/take") == ["pending"], "the call waits")
+        wait_for(lambda: status("perdure.Limits/take") == ["pending"], what="the call waits")
         opened = {"pattern": "@model", "concurrency": 1}
         assert server.admin.send_json("PUT", "/perdure/limits", opened).status == 200
         assert server.ingress.attach(invocation).json() == "taken"

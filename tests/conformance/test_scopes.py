@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 from tests.conformance import protocol
 from tests.conformance.conftest import Deploy, endpoint_deployer
-from tests.conformance.http_client import wait_until
 from tests.conformance.scope_gate import JSON, Gate
 from tests.conformance.scripted_endpoint import Attempt, manifest, service
 from tests.conformance.sdk_builds import TOOLCHAINS
 from tests.conformance.server import Server
 from tests.conformance.services import SDK_VARIANTS, variant_params
 from tests.conformance.services_client import ServicesClient, unique_name
+from tests.support.polling import wait_for
 
 from perdure.core.ids import format_awakeable_id, parse_invocation_id
 from perdure.proto import service_pb2 as pb
@@ -28,9 +28,9 @@ def test_suspended_and_paused_ones_free_their_place(gate: Gate) -> None:
     runs, last = gate.send(), gate.send()
     assert gate.started([runs, last]) == [0]
     _signal(gate, waits)
-    wait_until(lambda: gate.statuses([waits]) == ["ready"], "the woken one waits for room")
+    wait_for(lambda: gate.statuses([waits]) == ["ready"], what="the woken one waits for room")
     gate.open(runs)
-    wait_until(lambda: gate.statuses([waits, last]) == ["running", "pending"], "it goes first")
+    wait_for(lambda: gate.statuses([waits, last]) == ["running", "pending"], what="it goes first")
     gate.open(waits)
     gate.server.admin.wait_for_status(last, "running")
     assert gate.server.admin.pause(last).status == 202
@@ -56,7 +56,7 @@ def _signal(gate: Gate, id: str) -> None:
 def test_long_retry_delay_frees_the_place(gate: Gate, delay_ms: int, is_free: bool) -> None:
     gate.rule("s", 1)
     fails = gate.send(target=f"{gate.name}/fail", body=delay_ms)
-    wait_until(lambda: gate.statuses([fails]) == ["backing-off"], "the attempt has failed")
+    wait_for(lambda: gate.statuses([fails]) == ["backing-off"], what="the attempt has failed")
     other = gate.send()
     assert gate.started([other]) == [0] * is_free
     gate.opened.add(other)
@@ -179,7 +179,7 @@ def test_state_is_edited_within_a_scope(gate: Gate) -> None:
     path = f"/services/{gate.object}/state"
     assert gate.server.admin.send_json("POST", path, edit).status == 202
     state = f"select scope, key, value_utf8 from state where service_name = '{gate.object}'"
-    wait_until(lambda: gate.server.admin.query(state) or None, "the state is there")
+    wait_for(lambda: gate.server.admin.query(state), what="the state is there")
     row = {"scope": gate.scope, "key": "a", "value_utf8": "1"}
     assert gate.server.admin.query(f"{state} and service_key = 'k'") == [row]
     assert gate.server.admin.query(f"{state} and service_key = 'k' and scope is null") == []
@@ -326,7 +326,9 @@ def test_limit_holds_while_the_server_is_killed(tmp_path: Path) -> None:
             sent = [server.ingress.request("POST", path, b"1", JSON) for _ in range(calls)]
             assert {response.status for response in sent} == {202}
             for kill in range(1, kills + 1):
-                wait_until(lambda done=kill: len(counts) > done * calls // (kills + 1), "progress")
+                wait_for(
+                    lambda done=kill: len(counts) > done * calls // (kills + 1), what="progress"
+                )
                 server.kill()
                 server.start()
             for response in sent:

@@ -6,7 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from tests.conformance.http_client import Response, wait_until
+from tests.conformance.http_client import Response
 from tests.conformance.server import Server
 from tests.conformance.services import (
     SDK_VARIANTS,
@@ -16,6 +16,7 @@ from tests.conformance.services import (
     variant_params,
 )
 from tests.conformance.services_client import ServicesClient
+from tests.support.polling import wait_for
 
 pytestmark = pytest.mark.slow
 KILLS, CALLERS, CALLS_EACH = 3, 8, 25
@@ -115,10 +116,8 @@ def _retry(request: Callable[[], Response]) -> Response:
         )
         return None if is_ingress_error else response
 
-    return wait_until(attempt, "a response from the invocation", timeout_s=60)
+    return wait_for(attempt, what="a response from the invocation")
 
 
 def _wait_for_steps(client: ServicesClient, count: int) -> None:
-    wait_until(
-        lambda: len(set(client.ledger.keys("step "))) >= count, f"{count} steps", timeout_s=60
-    )
+    wait_for(lambda: len(set(client.ledger.keys("step "))) >= count, what=f"{count} steps")

@@ -6,10 +6,11 @@ import json
 import pytest
 from tests.conformance import protocol
 from tests.conformance.conftest import Deploy
-from tests.conformance.http_client import CallOptions, wait_until
+from tests.conformance.http_client import CallOptions
 from tests.conformance.scripted_endpoint import Attempt, frame, manifest, service
 from tests.conformance.server import Server
 from tests.conformance.services_client import unique_name
+from tests.support.polling import wait_for
 
 from perdure.core.ids import format_awakeable_id, parse_invocation_id
 from perdure.proto import service_pb2 as pb
@@ -404,7 +405,7 @@ def test_killing_invocation_resets_its_stream(server: Server, deploy: Deploy) ->
     assert server.admin.kill(sent).status == 200
 
     assert server.ingress.attach(sent).status == 409
-    wait_until(lambda: attempt.is_reset, "the stream is reset")
+    wait_for(lambda: attempt.is_reset, what="the stream is reset")
 
 
 def test_key_and_eager_state_of_virtual_object(server: Server, deploy: Deploy) -> None:
@@ -460,7 +461,7 @@ def test_manifest_selects_keys_of_eager_state(server: Server, deploy: Deploy) ->
     def call(handler: str) -> object:
         return server.ingress.call(name, handler, "x", CallOptions(key="k")).json()
 
-    wait_until(lambda: call("all") == [{"a": "1", "b": "2"}, False], "the state is there")
+    wait_for(lambda: call("all") == [{"a": "1", "b": "2"}, False], what="the state is there")
     assert call("some") == [{"b": "2"}, True]
     assert call("lazy") == [{}, True]
     described = {each["name"]: each for each in server.admin.service(name)["handlers"]}

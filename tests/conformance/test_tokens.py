@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 from tests.conformance.command_line import CommandLine
-from tests.conformance.http_client import wait_until
 from tests.conformance.server import Server
 from tests.node.access.oidc_issuer import AUDIENCE, OidcIssuer, SigningKey, issuer_in_thread
+from tests.support.polling import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.differs("api-keys")]
 
@@ -31,9 +31,9 @@ def test_command_line_sends_the_token(issuer: OidcIssuer, tmp_path: Path) -> Non
         (tmp_path / "home").mkdir()
         environment = {"RESTATE_AUTH_TOKEN": issuer.token(groups=["shop"])}
         viewer = CommandLine(server, tmp_path / "home", environment)
-        wait_until(
+        wait_for(
             lambda: viewer.run_unchecked("services", "list").exit_code == 0,
-            "the node knows the issuer's keys",
+            what="the node knows the issuer's keys",
         )
         assert "AUTH0003" in viewer.run_failing("deployments", "register", "localhost:1").text
         stranger = CommandLine(server, tmp_path / "home")

@@ -4,8 +4,8 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import groupby
 
 import pytest
-from tests.conformance.http_client import wait_until
 from tests.conformance.services_client import ServicesClient, unique_name
+from tests.support.polling import wait_for
 
 STORES = pytest.mark.parametrize("store", ["Store", "LazyStore"])
 
@@ -98,8 +98,9 @@ def test_sends_from_one_handler_are_processed_in_order(client: ServicesClient) -
     key, count = unique_name("sent"), 20
     client.call_json("Calls/send_in_order", {"key": key, "count": count})
 
-    wait_until(
-        lambda: client.call_json("Queue/processed", key=key) == count, "all sends are processed"
+    wait_for(
+        lambda: client.call_json("Queue/processed", key=key) == count,
+        what="all sends are processed",
     )
     assert client.call_json("Queue/process", "last", key) == count + 1
     assert processing_order(client, key) == [f"{index:03d}" for index in range(count)] + ["last"]

@@ -1,13 +1,16 @@
 """Workflows: a single run per key, promises, attach, output and purge."""
 
-from tests.conformance.http_client import CallOptions, wait_until
+from tests.conformance.http_client import CallOptions
 from tests.conformance.services_client import ServicesClient, unique_name
+from tests.support.polling import wait_for
 
 
 def test_shared_handler_resolves_promise_of_run(client: ServicesClient) -> None:
     key = unique_name("workflow")
     run = client.send("Workflow/run", "order", key)
-    wait_until(lambda: client.call_json("Workflow/status", key=key) == "waiting", "the run waits")
+    wait_for(
+        lambda: client.call_json("Workflow/status", key=key) == "waiting", what="the run waits"
+    )
     assert client.call_json("Workflow/peek", key=key) is None
 
     client.call_json("Workflow/approve", "yes", key)
@@ -48,7 +51,9 @@ def test_several_handlers_wait_for_one_promise(client: ServicesClient) -> None:
     key = unique_name("several")
     waiting = [client.send("Workflow/wait", key=key) for _ in range(5)]
     run = client.send("Workflow/run", "order", key)
-    wait_until(lambda: client.call_json("Workflow/status", key=key) == "waiting", "the run waits")
+    wait_for(
+        lambda: client.call_json("Workflow/status", key=key) == "waiting", what="the run waits"
+    )
     client.call_json("Workflow/approve", "all", key)
 
     assert [client.wait_for_result(invocation) for invocation in waiting] == ["all"] * 5
@@ -90,7 +95,9 @@ def test_attach_and_output_of_workflow(client: ServicesClient) -> None:
 def test_calling_workflow_from_handler(client: ServicesClient) -> None:
     key = unique_name("called")
     caller = client.send("Calls/call_workflow", {"key": key, "value": "order"})
-    wait_until(lambda: client.call_json("Workflow/status", key=key) == "waiting", "the run waits")
+    wait_for(
+        lambda: client.call_json("Workflow/status", key=key) == "waiting", what="the run waits"
+    )
     assert client.call_json("Calls/call_workflow", {"key": key, "value": "again"}) == {"code": 409}
     client.call_json("Workflow/approve", "yes", key)
 
@@ -109,7 +116,7 @@ def test_purged_workflow_can_run_again(client: ServicesClient) -> None:
 
     assert client.admin.purge(run).status == 200
 
-    wait_until(lambda: client.ingress.output(run).status == 404, "the run is purged")
+    wait_for(lambda: client.ingress.output(run).status == 404, what="the run is purged")
     assert client.call_json("Workflow/status", key=key) is None
     assert client.call_json("Workflow/peek", key=key) is None
     client.call_json("Workflow/approve", "second", key)

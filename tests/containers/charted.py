@@ -4,10 +4,11 @@ import secrets
 
 from tests.containers import nodes
 from tests.containers.kubernetes import STORAGE_CLASS, kubectl
-from tests.containers.lab import run, say, wait_for
+from tests.containers.lab import run, say
 from tests.containers.nodes import wait_updated
 from tests.containers.pods import STORE_KEYS, STORE_SETTINGS
 from tests.containers.programs import IMAGE
+from tests.support.polling import wait_for
 from tools.repository import ROOT
 
 _CHART = (*("perdure", ROOT / "deploy" / "chart"), "--namespace", "perdure")
@@ -45,7 +46,12 @@ def run_chart() -> None:
     say("adding two nodes")
     with nodes.calls("Shop"):
         _upgrade("replicas=5")
-        wait_for("five voters", lambda: len(nodes.voters()) == 5, _VOTERS_SECONDS, pause=5)
+        wait_for(
+            lambda: len(nodes.voters()) == 5,
+            what="five voters",
+            timeout=_VOTERS_SECONDS,
+            interval=5,
+        )
         wait_updated()
 
 

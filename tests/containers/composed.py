@@ -10,7 +10,8 @@ import yaml
 from tests.conformance.http_client import Admin, CallOptions, Ingress
 from tests.containers.calls import Address, Calls
 from tests.containers.engine import Engine
-from tests.containers.lab import output, preparing, run, say, wait_for
+from tests.containers.lab import output, preparing, run, say
+from tests.support.polling import wait_for
 from tools.repository import ROOT
 
 _FILE = ROOT / "deploy" / "compose.yaml"
@@ -42,7 +43,7 @@ class Stack:
         else:
             self.remove(*services)
             self.run("up", "--detach", *chosen)
-            wait_for("healthy nodes", self._are_healthy, _SECONDS)
+            wait_for(self._are_healthy, what="healthy nodes", timeout=_SECONDS)
         self.wait_well()
 
     def kill(self, service: str) -> None:
@@ -62,7 +63,9 @@ class Stack:
 
     def wait_well(self) -> None:
         self.find_addresses()
-        wait_for("a cluster without problems", lambda: is_well(self.status()), _SECONDS)
+        wait_for(
+            lambda: is_well(self.status()), what="a cluster without problems", timeout=_SECONDS
+        )
 
     def status(self) -> str:
         return self.perdure("cluster", "status")

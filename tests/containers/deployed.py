@@ -18,10 +18,11 @@ from tests.containers.kubernetes import (
     load_images,
     signal_container,
 )
-from tests.containers.lab import LOGS, output, run, say, wait_for
+from tests.containers.lab import LOGS, output, run, say
 from tests.containers.nodes import Manifests, perdure, status, wait_updated
 from tests.containers.policies import run_policies
 from tests.containers.programs import build_images, run_programs
+from tests.support.polling import wait_for
 from tools.repository import ROOT
 
 from perdure import __version__
@@ -100,7 +101,7 @@ def _kill() -> None:
     with nodes.calls(repeat=True):
         before = _restarts("perdure-2")
         kill_container("perdure-2")
-        wait_for("a new container", lambda: _restarts("perdure-2") > before, _SECONDS)
+        wait_for(lambda: _restarts("perdure-2") > before, what="a new container", timeout=_SECONDS)
         wait_updated()
 
 
@@ -113,7 +114,7 @@ def _upgrade(manifests: Manifests) -> None:
     signal_container("perdure-0", "SIGSTOP")
     kubectl("wait", "pod/perdure-0", "--for=condition=Ready=false", f"--timeout={_SECONDS}s")
     manifests.use_image(_IMAGE, "next")
-    wait_for("a refused deletion", _is_update_paused, _SECONDS)
+    wait_for(_is_update_paused, what="a refused deletion", timeout=_SECONDS)
     assert "deletionTimestamp" not in get("pod", "perdure-2")["metadata"]
     signal_container("perdure-0", "SIGCONT")
     say("upgrading node by node")

@@ -6,8 +6,9 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.containers.lab import FOLDER, GROUP, LOGS, Missing, run, say, start, wait_for
+from tests.containers.lab import FOLDER, GROUP, LOGS, Missing, run, say, start
 from tests.containers.packages import PROGRAMS, install_conda
+from tests.support.polling import WaitTimeout, wait_for
 from tools.repository import ROOT
 
 PREVIOUS = "bfe97c29"
@@ -120,8 +121,8 @@ def start_docker() -> None:
     proxy = {"HTTP_PROXY": _NO_PROXY_LISTENS, "HTTPS_PROXY": _NO_PROXY_LISTENS}
     start("dockerd", "dockerd", *options, environment=proxy)
     try:
-        wait_for("Docker", DOCKER.is_running, 60)
-    except TimeoutError as error:
+        wait_for(DOCKER.is_running, what="Docker")
+    except WaitTimeout as error:
         log = (LOGS / "dockerd.log").read_text().splitlines()
         raise Missing(f"Docker doesn't start on this machine: {log[-1]}") from error
 

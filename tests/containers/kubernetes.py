@@ -10,18 +10,9 @@ from typing import Any
 
 from tests.containers.engine import DOCKER
 from tests.containers.images import PYTHON
-from tests.containers.lab import (
-    FOLDER,
-    GROUP,
-    LOGS,
-    Missing,
-    output,
-    run,
-    say,
-    start,
-    wait_for,
-)
+from tests.containers.lab import FOLDER, GROUP, LOGS, Missing, output, run, say, start
 from tests.containers.packages import PROGRAMS, install_conda, prepare_go
+from tests.support.polling import WaitTimeout, wait_for
 
 STORAGE_CLASS = "fast-ssd"
 ZONE = "lab-a"
@@ -74,7 +65,7 @@ def start_kubernetes() -> None:
     try:
         _start_control_plane(ip)
         _start_machine(ip)
-    except TimeoutError as error:
+    except WaitTimeout as error:
         raise Missing(f"Kubernetes doesn't start on this machine: {error}, see {LOGS}") from error
     storage = {
         "apiVersion": "storage.k8s.io/v1",
@@ -176,7 +167,7 @@ def _start_control_plane(ip: str) -> None:
         *(f"--service-account-key-file={key}", f"--service-account-signing-key-file={key}"),
         "--kubelet-preferred-address-types=InternalIP",
     )
-    wait_for("the API server", lambda: output("kubectl", "get", "--raw=/readyz") == "ok", 120)
+    wait_for(lambda: output("kubectl", "get", "--raw=/readyz") == "ok", what="the API server")
     start(
         "kube-controller-manager",
         *("kube-controller-manager", f"--kubeconfig={_CONFIG}", "--leader-elect=false"),
@@ -191,7 +182,7 @@ def _start_machine(ip: str) -> None:
     """Starts what each machine of a Kubernetes has, and DNS."""
     _write_container_settings()
     start("containerd", "containerd", f"--config={_STATE / 'containerd.toml'}")
-    wait_for("containerd", lambda: Path(_CONTAINERD).exists(), 60)
+    wait_for(lambda: Path(_CONTAINERD).exists(), what="containerd")
     DOCKER.build_from(_PAUSE, f'FROM {PYTHON}\nENTRYPOINT ["sleep", "infinity"]\n', _STATE)
     load_images(_PAUSE)
     settings = {
@@ -231,7 +222,7 @@ def _start_machine(ip: str) -> None:
         f"  kubeconfig {_CONFIG} {_MACHINE}\n }}\n}}\n"
     )
     start("coredns", "coredns", "-conf", names)
-    wait_for("a machine for pods", _is_ready, _START_SECONDS)
+    wait_for(_is_ready, what="a machine for pods", timeout=_START_SECONDS)
 
 
 def _is_ready() -> bool:

@@ -13,10 +13,11 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
+from tests.support.polling import wait_for
 from tools.repository import ROOT
 
 FOLDER = Path(tempfile.gettempdir()) / "perdure-lab"
@@ -31,7 +32,6 @@ _CPU_WEIGHT = (
 _DNS = "10.0.2.3"  # slirp4netns asks the machine's DNS server
 _BOUND_TO_PARENT = ("setpriv", "--pdeathsig", "KILL", "--")
 _SPACES = ("--net", "--mount", "--pid", "--uts", "--ipc")
-_START_SECONDS = 30.0
 
 
 class Missing(Exception):
@@ -53,19 +53,6 @@ def preparing() -> Iterator[None]:
         yield
     except (OSError, RuntimeError, subprocess.CalledProcessError) as error:
         raise Missing(f"Containers can't be prepared on this machine: {error}") from error
-
-
-def wait_for(what: str, condition: Callable[[], bool], seconds: float, pause: float = 0.5) -> None:
-    """Waits until a condition is true.
-
-    Raises:
-        TimeoutError: it isn't true in time.
-    """
-    deadline = time.monotonic() + seconds
-    while not condition():
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"{what}: not within {seconds:.0f} s")
-        time.sleep(pause)
 
 
 def check_namespaces() -> None:
@@ -110,10 +97,7 @@ def run_inside(arguments: Sequence[str], *, keep: bool) -> int:
     try:
         home = os.readlink("/proc/self/ns/net")
         wait_for(
-            "the lab's network",
-            lambda: os.readlink(f"/proc/{inside.pid}/ns/net") != home,
-            _START_SECONDS,
-            0.05,
+            lambda: os.readlink(f"/proc/{inside.pid}/ns/net") != home, what="the lab's network"
         )
         options = ["--configure", "--mtu=1400", "--disable-host-loopback"]
         with (LOGS / "network.log").open("wb") as log:
@@ -159,7 +143,7 @@ def enter() -> None:
         "sysctl -qw net.ipv4.ip_forward=1",
     ):
         subprocess.run(command.split(), check=True)
-    wait_for("the lab's way out", lambda: "default" in output("ip", "route"), _START_SECONDS, 0.1)
+    wait_for(lambda: "default" in output("ip", "route"), what="the lab's way out")
     # No program finds the metadata service of a cloud that this machine may run in.
     run("ip", "route", "add", "unreachable", "169.254.0.0/16")
 
@@ -236,7 +220,7 @@ def _remove_group() -> None:
     tops = [_GROUPS / GROUP, *_GROUPS.glob(f"*/{GROUP}")]
     for top in tops:
         for folder, _, _ in os.walk(top, topdown=False):
-            wait_for(f"the end of {folder}", partial(_is_removed, folder), 30, 0.1)
+            wait_for(partial(_is_removed, folder), what=f"the end of {folder}")
 
 
 def _is_removed(folder: str) -> bool:

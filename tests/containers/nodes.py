@@ -11,8 +11,9 @@ from tests.conformance.http_client import Ingress
 from tests.containers.calls import Address, Calls
 from tests.containers.composed import is_well
 from tests.containers.kubernetes import get, kubectl
-from tests.containers.lab import output, run, wait_for
+from tests.containers.lab import output, run
 from tests.containers.pods import STORE_KEYS, STORE_SETTINGS
+from tests.support.polling import wait_for
 from tools.repository import ROOT
 
 NODES = ("perdure-0", "perdure-1", "perdure-2")
@@ -83,7 +84,7 @@ def wait_updated() -> None:
     """Waits until all nodes are ready and as their manifests say, and have no problems."""
     kubectl("rollout", "status", "statefulset/perdure", f"--timeout={_SECONDS}s")
     perdure("cluster", "wait", f"--timeout={_SECONDS}s")
-    wait_for("a cluster without problems", lambda: is_well(status()), _SECONDS)
+    wait_for(lambda: is_well(status()), what="a cluster without problems", timeout=_SECONDS)
 
 
 def status() -> str:

@@ -4,10 +4,10 @@ import subprocess
 
 from tests.containers import nodes
 from tests.containers.kubernetes import start_policies
-from tests.containers.lab import say, wait_for
+from tests.containers.lab import say
+from tests.support.polling import wait_for
 
 _CONNECT = "import socket; socket.create_connection(('{}', {}), 5)"
-_SECONDS = 120
 
 
 def run_policies() -> None:
@@ -15,7 +15,7 @@ def run_policies() -> None:
     say("applying network policies")
     assert _is_reached("perdure-admin.perdure", 9070), "without policies, the port is closed"
     start_policies()
-    wait_for("a closed port", lambda: not _is_reached("perdure-admin.perdure", 9070), _SECONDS)
+    wait_for(lambda: not _is_reached("perdure-admin.perdure", 9070), what="a closed port")
     assert _is_reached("perdure.perdure", 8080), "the policies refuse calls"
     nodes.copy_metadata("copy-with-policies")  # its pod has the label
 

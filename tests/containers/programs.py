@@ -4,13 +4,14 @@ import re
 import subprocess
 from pathlib import Path
 
-from tests.conformance.http_client import Ingress, wait_until
+from tests.conformance.http_client import Ingress
 from tests.containers import nodes
 from tests.containers.engine import DOCKER
 from tests.containers.kubernetes import apply, get, kubectl
-from tests.containers.lab import output, say, wait_for
+from tests.containers.lab import output, say
 from tests.containers.nodes import Manifests, perdure, wait_updated
 from tests.containers.pods import deployment
+from tests.support.polling import wait_for
 
 IMAGE = "registry.example.com/shop"
 _DOCKERFILE = 'FROM perdure\nCOPY . /app\nCMD ["server", "/app/shop.py"]\n'
@@ -18,7 +19,6 @@ _VERSION = "VERSION = 1"
 _VERSIONS = {"1": _VERSION, "2": "VERSION = 2", "broken": "import missing_module"}
 """The tags of the image, and a line of the program in it."""
 _STARTED = 20
-_SECONDS = 120
 
 
 def build_images(folder: Path) -> list[str]:
@@ -59,9 +59,7 @@ def _connect(ingress: Ingress) -> None:
         env=[{"name": "PERDURE_AUTH_TOKEN", "value": key}],
     )
     apply(pod)
-    wait_until(
-        lambda: ingress.call("Shop", "greet", "Ada").status == 200, "the program serves", _SECONDS
-    )
+    wait_for(lambda: ingress.call("Shop", "greet", "Ada").status == 200, what="the program serves")
 
 
 def _finish(ingress: Ingress, invocation: str) -> None:
@@ -77,7 +75,7 @@ def _try_broken(manifests: Manifests) -> None:
     say("updating to a program that can't be imported")
     with nodes.calls("Shop"):
         manifests.use_image(IMAGE, "broken")
-        wait_for("the error in the log", lambda: "missing_module" in _log("perdure-2"), _SECONDS)
+        wait_for(lambda: "missing_module" in _log("perdure-2"), what="the error in the log")
         update = ("kubectl", "rollout", "status", "statefulset/perdure", "--timeout=60s")
         assert subprocess.run(update, capture_output=True).returncode != 0
         images = [get("pod", pod)["spec"]["containers"][0]["image"] for pod in nodes.NODES]

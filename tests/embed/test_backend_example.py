@@ -10,7 +10,7 @@ from textwrap import indent
 
 import pytest
 from tests.conformance.http_client import HttpClient, wait_until
-from tests.conformance.processes import ChildProcess
+from tests.support.child_process import ChildProcess
 from tests.support.ports import free_port
 
 ROOT = Path(__file__).resolve().parent.parent.parent

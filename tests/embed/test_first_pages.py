@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 from tests.conformance.http_client import HttpClient, Response, wait_until
-from tests.conformance.processes import ChildProcess
+from tests.support.child_process import ChildProcess
 from tests.support.ports import free_port
 
 ROOT = Path(__file__).resolve().parent.parent.parent

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from tests.process.calls import request
-from tests.process.processes import ServerProcess
+from tests.support.server_process import ServerProcess
 
 from perdure import Client, Service
 from perdure.node.config.model import Config

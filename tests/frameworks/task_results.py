@@ -1,14 +1,12 @@
 """Waits for Django's tasks."""
 
-import time
 from typing import Any
+
+from tests.support.polling import wait_for
 
 
 def finish(result: Any) -> Any:
     """Refreshes a task's result until it has finished, and returns it."""
-    deadline = time.monotonic() + 60
-    while not result.is_finished:
-        assert time.monotonic() < deadline, result
-        time.sleep(0.02)
-        result.refresh()
+    if not result.is_finished:
+        wait_for(result.refresh, lambda _: result.is_finished, details=lambda: repr(result))
     return result

@@ -7,7 +7,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -15,7 +14,7 @@ from pathlib import Path
 import httpx
 import pytest
 from tests.postgres.database import Database
-from tests.support.polling import next_pause
+from tests.support.polling import wait_for
 from tests.support.ports import free_port
 
 pytestmark = pytest.mark.slow
@@ -72,10 +71,7 @@ class Project:
             assert process.wait(180) == 0, self.log.read_text()
 
     def wait_until(self, is_done: Callable[[], bool]) -> None:
-        started = time.monotonic()
-        while not is_done():
-            assert time.monotonic() - started < 120, self.log.read_text()
-            time.sleep(next_pause(started))
+        wait_for(is_done, details=self.log.read_text)
 
 
 @pytest.fixture(scope="module")

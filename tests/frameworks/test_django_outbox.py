@@ -4,12 +4,12 @@ import os
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from tests.postgres.database import Database
+from tests.support.polling import wait_for
 from tests.support.ports import free_port
 
 from perdure.django.outbox import PROPERTIES
@@ -94,7 +94,13 @@ def test_each_committed_task_runs_once_though_its_process_is_killed(project: Pro
     last = project.run("-m", f"{PROJECT}.web_process", str(KILLS)).strip()
     server = project.start(MANAGE, "perdure", *project.addresses)
     try:
-        wait_for(lambda: len(project.numbers("runs")) >= len(project.numbers("orders")), server)
+        wait_for(
+            lambda: (
+                server.poll() is not None
+                or len(project.numbers("runs")) >= len(project.numbers("orders"))
+            )
+        )
+        assert server.poll() is None
         followed = project.run("-c", FOLLOW, last)
         assert followed == f"SUCCESSFUL {KILLS}\n" + "SUCCESSFUL -1\n" * 5
     finally:
@@ -104,14 +110,6 @@ def test_each_committed_task_runs_once_though_its_process_is_killed(project: Pro
     orders = project.numbers("orders")
     assert KILLS // 2 < len(orders) < KILLS
     assert project.numbers("runs") == [*[-1] * 5, *orders]
-
-
-def wait_for(is_done: Callable[[], bool], server: subprocess.Popen[str]) -> None:
-    deadline = time.monotonic() + 90
-    while not is_done():
-        assert server.poll() is None
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
 
 
 def test_properties_are_those_that_servers_take() -> None:

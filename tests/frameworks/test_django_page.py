@@ -9,7 +9,6 @@ import shlex
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -18,6 +17,7 @@ from urllib.request import urlopen
 import django
 import pytest
 from tests.postgres.database import Database
+from tests.support.polling import wait_for
 from tests.support.ports import free_port
 
 PAGE = (Path(__file__).parents[2] / "docs/python/django.md").read_text()
@@ -127,10 +127,7 @@ class Project:
         self.wait_until(lambda: text in self.log.read_text())
 
     def wait_until(self, is_done: Callable[[], bool]) -> None:
-        deadline = time.monotonic() + 90
-        while not is_done():
-            assert time.monotonic() < deadline, self.log.read_text()
-            time.sleep(0.1)
+        wait_for(is_done, details=self.log.read_text)
 
     def wait_for_admin(self, path: str, text: str) -> None:
         """Waits until a response of the admin API contains a text."""

@@ -11,9 +11,9 @@ from urllib.request import urlopen
 import pytest
 from django.conf import settings
 from django.test import override_settings
-from tests.admin.api.running_node import wait_for
 from tests.frameworks import django_app as tasks
 from tests.sdk.connected_processes import server
+from tests.support.polling import wait_for
 from tests.support.ports import free_port
 from tools.repository import ROOT
 

@@ -17,9 +17,9 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import transaction
 from django.test import override_settings
 from django.utils.safestring import mark_safe
-from tests.admin.api.running_node import wait_for
 from tests.frameworks import django_app as tasks
 from tests.frameworks.task_results import finish
+from tests.support.polling import until, wait_for
 
 from perdure import Client, SyncClient, TerminalError
 from perdure.core.ids import parse_invocation_id
@@ -88,9 +88,7 @@ def test_task_gets_the_context_of_enqueue_and_not_of_the_commit(tenant) -> None:
 def test_coroutines() -> None:
     async def run() -> Any:
         result = await tasks.add_later.aenqueue(1, 2)
-        while not result.is_finished:
-            await asyncio.sleep(0.02)
-            await result.arefresh()
+        await until(result.arefresh, lambda _: result.is_finished)
         return await tasks.add_later.aget_result(result.id)
 
     result = asyncio.run(asyncio.wait_for(run(), 60))

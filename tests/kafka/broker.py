@@ -3,18 +3,17 @@
 import base64
 import os
 import shutil
-import socket
 import subprocess
-import time
 from pathlib import Path
 
 import pytest
 from confluent_kafka import KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
+from tests.support.polling import wait_for
+from tests.support.ports import free_port
 
 _FOLDER = Path(__file__).parent
 _JARS = _FOLDER.parents[1] / "build" / "kafka"
-_DEADLINE_S = 90.0
 _PROPERTIES = """\
 process.roles=broker,controller
 node.id=1
@@ -59,7 +58,7 @@ class KafkaBroker:
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._class_path = f"{find_jars()}/*"
-        self.port, controller = _free_port(), _free_port()
+        self.port, controller = free_port(), free_port()
         self.address = f"127.0.0.1:{self.port}"
         self._properties = folder / "server.properties"
         self._properties.write_text(
@@ -87,14 +86,16 @@ class KafkaBroker:
                 stderr=output,
             )
         admin = AdminClient({"bootstrap.servers": self.address, "log_level": 0})
-        deadline = time.monotonic() + _DEADLINE_S
-        while True:
+
+        def responds() -> bool:
+            assert self._process.poll() is None, (self._folder / "output").read_text()[-2000:]
             try:
                 admin.list_topics(timeout=1)
-                return
             except KafkaException:
-                assert self._process.poll() is None, (self._folder / "output").read_text()[-2000:]
-                assert time.monotonic() < deadline, "the broker doesn't answer"
+                return False
+            return True
+
+        wait_for(responds)
 
     def stop(self) -> None:
         """Ends the process. Its data stay."""
@@ -115,9 +116,3 @@ class KafkaBroker:
         for key, value in records:
             self.producer.produce(topic, value, key)
         self.producer.flush()
-
-
-def _free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as listening:
-        port: int = listening.getsockname()[1]
-        return port

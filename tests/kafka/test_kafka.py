@@ -10,8 +10,9 @@ from typing import Any
 
 import pytest
 from confluent_kafka import Producer, TopicPartition
-from tests.admin.api.running_node import RunningNode, serve, wait_for
+from tests.admin.api.running_node import RunningNode, serve
 from tests.kafka.broker import KafkaBroker
+from tests.support.polling import DEADLINE_SECONDS, wait_for
 
 from perdure.engine.tables.ruleset import Connection, Subscription
 from perdure.node.sources.interface import SourceBatch
@@ -117,7 +118,7 @@ def test_offsets_of_the_group_count(broker: KafkaBroker, node: RunningNode) -> N
     wait_notes(node, "group", ["3 3", "4 4"])
 
     def committed() -> int:
-        (found,) = consumer.committed([TopicPartition("group", 0)], timeout=10)
+        (found,) = consumer.committed([TopicPartition("group", 0)], timeout=DEADLINE_SECONDS)
         return found.offset
 
     wait_for(committed, lambda offset: offset == 5)
@@ -132,7 +133,7 @@ def test_topic_that_was_made_again(broker: KafkaBroker, node: RunningNode) -> No
     broker.delete_topic("again")
     wait_for(lambda: describe(node, id)["parts"][0]["waits_for"], bool)
     broker.create_topic("again")
-    Producer({"bootstrap.servers": broker.address}).list_topics("again", timeout=10)
+    Producer({"bootstrap.servers": broker.address}).list_topics("again", timeout=DEADLINE_SECONDS)
     broker.send("again", ("again", "c"))
     wait_notes(node, "again", ["0 a", "1 b", "0 c"])
 

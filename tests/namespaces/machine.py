@@ -13,11 +13,9 @@ import contextlib
 import ctypes
 import json
 import os
-import random
 import secrets
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import time
@@ -30,6 +28,7 @@ from typing import Any
 from tests.namespaces.compose import SECRETS, Image, Mount, Service
 from tests.namespaces.links import Link, both_ways
 from tests.namespaces.switch import GATEWAY, NETWORK
+from tests.support.ports import free_port
 from tools.repository import ROOT
 
 _MODULE = "tests.namespaces"
@@ -481,15 +480,6 @@ class Machine:
             for volume in container.volumes.values():
                 volume.close()
         self.network.close()
-
-
-def free_port() -> int:
-    """Returns a free port of 127.0.0.1 that the kernel doesn't use for outgoing connections."""
-    while True:
-        port = random.randrange(20_000, 32_000)
-        with socket.socket() as probe, contextlib.suppress(OSError):
-            probe.bind(("127.0.0.1", port))
-            return port
 
 
 def children(pid: int) -> list[int]:

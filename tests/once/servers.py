@@ -4,7 +4,6 @@ import os
 import shutil
 import sqlite3
 import subprocess
-import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
@@ -15,6 +14,7 @@ import psycopg
 import pymysql
 import pytest
 from tests.postgres.database import Database
+from tests.support.polling import wait_for
 
 _BOUNCER = """
 [databases]
@@ -50,7 +50,7 @@ class Server(NamedTuple):
         else:
             self.query(f"select pg_terminate_backend({session})")
             remaining = f"select 1 from pg_stat_activity where pid = {session}"
-        wait_until(lambda: not self.query(remaining))
+        wait_for(lambda: not self.query(remaining))
 
 
 class Servers:
@@ -109,13 +109,6 @@ class Servers:
                 yield server
 
 
-def wait_until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.002)
-
-
 def _find(program: str, package: str) -> str:
     found = shutil.which(program) or shutil.which(program, path="/usr/sbin")
     if found is None:
@@ -152,7 +145,7 @@ def _running(
     with log.open("w") as output:
         process = subprocess.Popen(command, user=user, cwd=folder, stdout=output, stderr=output)
     try:
-        wait_until(is_up)
+        wait_for(is_up)
         with closing(connections[0]) as connection:
             yield connection
     finally:

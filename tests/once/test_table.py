@@ -15,7 +15,8 @@ from alembic.migration import MigrationContext
 from django.core.management import call_command
 from django.db import transaction
 from tests.once.libraries import Psycopg, SqlAlchemy, django_alias
-from tests.once.servers import Server, Servers, wait_until
+from tests.once.servers import Server, Servers
+from tests.support.polling import wait_for
 
 from perdure import (
     AccessRefused,
@@ -118,7 +119,7 @@ def running_shop(server: Server, connect: Any) -> Iterator[tuple[Embedded, str]]
     with node as client:
         client.call(buy, 0)
         waiting = client.send(buy, 3600)
-        wait_until(lambda: len(server.query("select id from perdure_steps")) == 2)
+        wait_for(lambda: len(server.query("select id from perdure_steps")) == 2)
         yield node, waiting.id
 
 

@@ -7,8 +7,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.admin.api.running_node import RunningNode, serve, wait_for
+from tests.admin.api.running_node import RunningNode, serve
 from tests.postgres.database import Database
+from tests.support.polling import wait_for
 
 pytestmark = pytest.mark.slow
 

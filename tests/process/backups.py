@@ -9,11 +9,12 @@ from tests.process.calls import post_json, request
 from tests.process.driver import CrashRun, Submission
 from tests.process.ledger import LedgerReader
 from tests.process.model import Observed, check_outcome
-from tests.process.processes import ROOT, ServerProcess
 from tests.process.programs import FLOW, awakeable_value
+from tests.support.child_process import ROOT
+from tests.support.polling import DEADLINE_SECONDS
+from tests.support.server_process import ServerProcess
 
 _UNFINISHED = "scheduled,pending,ready,running,backing-off,suspended,paused"
-DEADLINE_SECONDS = 60.0
 
 
 def perdure(*arguments: str, environment: dict[str, str] | None = None) -> str:

@@ -16,8 +16,9 @@ from pathlib import Path
 
 from tests.process.calls import request
 from tests.process.echo_service import HANDLER, RESULT, SERVICE
-from tests.process.processes import ManagedProcess, ServerProcess, wait_listening
+from tests.support.child_process import ManagedProcess, wait_listening
 from tests.support.ports import free_port
+from tests.support.server_process import ServerProcess
 
 _CONNECTIONS = 64
 _SAMPLES_EVERY = 1_000

@@ -4,7 +4,6 @@ Requests go to the nodes in turn, whether they are up or not. If a node is down,
 next one, as with a load balancer.
 """
 
-import asyncio
 import signal
 import sys
 import time
@@ -15,21 +14,16 @@ from urllib.parse import quote
 
 from tests.process.calls import request
 from tests.process.driver import CrashRun, RunOptions
-from tests.process.processes import (
-    ManagedProcess,
-    ServerProcess,
-    led_partitions,
-    wait_listening,
-    watch,
-)
+from tests.process.processes import led_partitions
 from tests.process.programs import CELL
+from tests.support.child_process import ManagedProcess, wait_listening
+from tests.support.polling import DEADLINE_SECONDS, until
 from tests.support.ports import free_ports
+from tests.support.server_process import ServerProcess
 
 NODES = 3
 PARTITIONS = 8
 _PORTS_EACH = 5
-# Timeout until all nodes know a new registration. It returns earlier if a node is slow.
-_KNOWN_SECONDS = 10.0
 
 
 class ClusterNode(ServerProcess):
@@ -68,17 +62,13 @@ class ClusterNode(ServerProcess):
         """Returns the partitions that the node leads; none if it doesn't respond."""
         return await led_partitions(self.own_port)
 
-    async def wait_logged(self, text: str, timeout_seconds: float = 30.0) -> None:
+    async def wait_logged(self, text: str, timeout_seconds: float = DEADLINE_SECONDS) -> None:
         """Waits until the node's log contains a text."""
-
-        async def read() -> str:
-            return self.log_path.read_text()
-
-        await watch(
-            read,
-            lambda written: text in written,
-            timeout_seconds,
-            lambda _: f"{text} isn't in the log{self.log_tail()}",
+        await until(
+            lambda: text in self.log_path.read_text(),
+            what=f"{text} in the log",
+            details=self.log_tail,
+            timeout=timeout_seconds,
         )
 
     def metadata_process(self) -> int | None:
@@ -110,7 +100,7 @@ class ClusterServers:
         for node in self.nodes:
             node.start()
 
-    async def wait_healthy(self, timeout_seconds: float = 60.0) -> float:
+    async def wait_healthy(self, timeout_seconds: float = DEADLINE_SECONDS) -> float:
         """Waits until all nodes are up, each partition has a leader, and any node may be lost.
         Returns the seconds it took."""
         started = time.monotonic()
@@ -121,18 +111,18 @@ class ClusterServers:
         return time.monotonic() - started
 
     async def wait_led(
-        self, nodes: list[ClusterNode], timeout_seconds: float = 60.0
+        self, nodes: list[ClusterNode], timeout_seconds: float = DEADLINE_SECONDS
     ) -> dict[str, int]:
         """Waits until these nodes lead all partitions. Returns how many each node leads."""
 
         async def read() -> dict[str, set[int]]:
             return {node.node_name: await node.led() for node in nodes}
 
-        led = await watch(
+        led = await until(
             read,
             lambda led: sorted(chain(*led.values())) == list(range(self.partition_count)),
-            timeout_seconds,
-            lambda led: f"led are {led}" + "".join(node.log_tail(15) for node in nodes),
+            details=lambda: "".join(node.log_tail(15) for node in nodes),
+            timeout=timeout_seconds,
         )
         return {name: len(partitions) for name, partitions in led.items()}
 
@@ -150,14 +140,13 @@ class ClusterServers:
                 len(log["nodeset"]) for response in responses for log in response.json()["logs"]
             ]
 
-        await watch(
+        await until(
             widths,
             lambda found: found == [len(self.nodes)] * self.partition_count * len(self.nodes),
-            timeout_seconds,
-            lambda found: f"logs are on so many nodes: {found}",
+            timeout=timeout_seconds,
         )
 
-    async def wait_alive(self, timeout_seconds: float = 60.0) -> None:
+    async def wait_alive(self, timeout_seconds: float = DEADLINE_SECONDS) -> None:
         """Waits until every node considers all nodes alive."""
 
         async def states() -> list[str]:
@@ -166,11 +155,8 @@ class ClusterServers:
             ]
             return [row["state"] for response in responses for row in response.json()["nodes"]]
 
-        await watch(
-            states,
-            lambda found: found == ["alive"] * len(self.nodes) ** 2,
-            timeout_seconds,
-            lambda found: f"nodes are {found}",
+        await until(
+            states, lambda found: found == ["alive"] * len(self.nodes) ** 2, timeout=timeout_seconds
         )
 
     async def find_busiest(self) -> ClusterNode:
@@ -213,10 +199,8 @@ class ClusterRun(CrashRun):
         self.cluster.start()
         await self.cluster.wait_healthy()
         await self.cluster.nodes[-1].register(self.service.port)
-        async with asyncio.timeout(_KNOWN_SECONDS):
-            for node in self.cluster.nodes:
-                while (await request(node.admin_port, "GET", f"/services/{CELL}")).status != 200:
-                    await self.wait_briefly()
+        for node in self.cluster.nodes:
+            await node.wait_for_service(CELL)
 
     def close(self) -> None:
         self.cluster.close()

@@ -7,9 +7,9 @@ import sys
 from typing import Any
 
 from tests.process.cluster import ClusterNode
-from tests.process.processes import ROOT, ServerProcess, clean_environment
-
-DEADLINE_SECONDS = 60.0
+from tests.support.child_process import ROOT, clean_environment
+from tests.support.polling import DEADLINE_SECONDS
+from tests.support.server_process import ServerProcess
 
 
 def perdure(node: ServerProcess, *arguments: str) -> tuple[int, Any]:

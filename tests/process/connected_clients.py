@@ -9,7 +9,8 @@ from pathlib import Path
 from tests.process.calls import NoResponse, post_json, request
 from tests.process.connected_program import STEPS
 from tests.process.ledger import LedgerReader, check_steps
-from tests.process.processes import ServerProcess, watch
+from tests.support.polling import until
+from tests.support.server_process import ServerProcess
 
 _CLIENTS = 6
 _TRIES = 12
@@ -30,7 +31,7 @@ class Clients:
             ports = [node.admin_port for node in self._nodes] * _TRIES
             return {(await request(port, "GET", "/services/Work")).status for port in ports}
 
-        await watch(statuses, lambda found: found == {200}, 30, lambda found: f"got {found}")
+        await until(statuses, lambda found: found == {200})
 
     async def call(self, name: str) -> None:
         while name not in self.results:
@@ -68,7 +69,7 @@ class Clients:
         async def finished() -> int:
             return len(self.results)
 
-        await watch(finished, lambda found: found >= wanted, 180, lambda found: f"only {found}")
+        await until(finished, lambda found: found >= wanted, timeout=180)
 
 
 def check_results(folder: Path, clients: Clients) -> None:

@@ -11,8 +11,9 @@ from typing import Any
 
 from tests.process.calls import NoResponse, request
 from tests.process.cluster import ClusterNode, ClusterServers
-from tests.process.processes import ROOT, ManagedProcess, clean_environment, wait_listening, watch
 from tests.process.two_zones import COUNTER_PROGRAM, TwoZones
+from tests.support.child_process import ROOT, ManagedProcess, clean_environment, wait_listening
+from tests.support.polling import until
 from tests.support.ports import free_port
 
 SECONDS = 180.0
@@ -56,7 +57,7 @@ class Counters:
                     client.result()
             return [now - then for now, then in zip(self.acknowledged, before, strict=True)]
 
-        await watch(read, lambda new: min(new) > 1, SECONDS, lambda _: self.node.log_tail())
+        await until(read, lambda new: min(new) > 1, details=self.node.log_tail, timeout=SECONDS)
 
 
 @asynccontextmanager
@@ -94,7 +95,7 @@ async def _wait_for_replicas(node: ClusterNode) -> None:
         rows = (await request(node.admin_port, "GET", "/perdure/partitions")).json()["partitions"]
         return [sum(not each["is_coming"] for each in row["replicas"]) for row in rows]
 
-    await watch(count, lambda counts: min(counts) >= 3, SECONDS, str)
+    await until(count, lambda counts: min(counts) >= 3, timeout=SECONDS)
 
 
 async def run_on(node: ClusterNode, command: str) -> tuple[int, Any, str]:
@@ -126,4 +127,4 @@ async def check_tables_agree(node: ClusterNode, names: list[str]) -> None:
         assert not any(each.get("wrong") for each in tables), tables
         return [set(each.get("right", ())) for each in tables]
 
-    await watch(compare, lambda found: found and found == [{*names}] * len(found), SECONDS, str)
+    await until(compare, lambda found: found and found == [{*names}] * len(found), timeout=SECONDS)

@@ -19,7 +19,8 @@ from typing import Protocol
 
 from tests.process.driver import CrashRun, RunOptions, RunStatistics
 from tests.process.killer import Killer
-from tests.process.processes import ServerProcess
+from tests.support.polling import DEADLINE_SECONDS
+from tests.support.server_process import ServerProcess
 
 _KILLS_PER_ROUND = 50
 
@@ -45,7 +46,7 @@ async def run_round(
     """
     run = CrashRun(folder, options, server)
     try:
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(DEADLINE_SECONDS):
             await run.start()
         await load(run, make_chaos(run))
         await _compare(run)

@@ -24,7 +24,7 @@ from tests.process.model import (
     check_lane,
     check_outcome,
 )
-from tests.process.processes import InterpreterProcess, ServerProcess, wait_listening
+from tests.process.processes import InterpreterProcess
 from tests.process.programs import (
     CELL,
     FLOW,
@@ -39,6 +39,8 @@ from tests.process.programs import (
     promise_value,
     walk,
 )
+from tests.support.child_process import wait_listening
+from tests.support.server_process import ServerProcess
 
 _RETRY_SECONDS = 0.03
 _RETRY_SECONDS_MAX = 0.3

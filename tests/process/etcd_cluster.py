@@ -4,7 +4,7 @@ from pathlib import Path
 
 from tests.cluster.metadata.backends import EtcdServer
 from tests.process.cluster import ClusterServers
-from tests.process.processes import ManagedProcess
+from tests.support.child_process import ManagedProcess
 
 _PASSWORD = "correct horse"
 

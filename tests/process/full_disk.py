@@ -19,14 +19,16 @@ from pathlib import Path
 from tests.process.calls import Response, post_json
 from tests.process.commands import perdure
 from tests.process.driver import CrashRun, RunOptions, Submission
-from tests.process.processes import EXIT_START, ProcessFailed, ServerProcess
+from tests.process.processes import EXIT_START
 from tests.process.programs import RUNNER, Program, Step, encode
+from tests.support.child_process import ProcessFailed
+from tests.support.polling import DEADLINE_SECONDS
+from tests.support.server_process import ServerProcess
 
 _DISK_BYTES = 320 * 1024 * 1024
 _PADDING_BYTES = 1024 * 1024
 _PURGE_ROOM_BYTES = 140 * 1024 * 1024
 _SENDS_MAX = 200
-_ROOM_SECONDS = 20.0
 _SCENARIO_SECONDS = 120.0
 
 
@@ -88,7 +90,7 @@ class Sender:
         raise AssertionError("no request is refused with a full disk")
 
     async def send_until_accepted(self) -> None:
-        async with asyncio.timeout(_ROOM_SECONDS):
+        async with asyncio.timeout(DEADLINE_SECONDS):
             while (await self.send()).status != 202:
                 await self._run.wait_briefly()
 

@@ -20,14 +20,14 @@ from tests.process.calls import NoResponse, request
 from tests.process.cluster import ClusterNode, ClusterRun, ClusterServers
 from tests.process.driver import RunOptions
 from tests.process.dying_server import VARIABLE
-from tests.process.processes import ROOT, ProcessFailed, clean_environment, wait_listening, watch
 from tests.process.programs import cell_key
+from tests.support.child_process import ROOT, ProcessFailed, clean_environment, wait_listening
+from tests.support.polling import DEADLINE_SECONDS, until
 from tests.support.ports import free_ports
 
 _MEMBERS = "PERDURE_CLUSTER__MEMBERS"
 _PORTS_EACH = 5
 _NODES_MAX = 5
-_STEP_SECONDS = 90.0
 _KILLED = -signal.SIGKILL
 
 # Failpoints at which the first node is killed during its promotion, one per start.
@@ -124,7 +124,7 @@ class Growth:
         for operation_id in PROMOTION_KILLS:
             first.environment[VARIABLE] = operation_id
             first.start()
-            code = await asyncio.to_thread(first.wait_exit, _STEP_SECONDS)
+            code = await asyncio.to_thread(first.wait_exit, DEADLINE_SECONDS)
             self._run.expect(
                 code == _KILLED, f"at {operation_id} it ended with {code}{first.log_tail()}"
             )
@@ -174,7 +174,7 @@ class Growth:
         await self._wait_until_up(node)
         await self._wait("it is back", lambda seen: _has_joined(seen, node, before))
         voting = asyncio.create_task(self._run_on_cluster("cluster", "voters", *names))
-        code = await asyncio.to_thread(node.wait_exit, _STEP_SECONDS)
+        code = await asyncio.to_thread(node.wait_exit, DEADLINE_SECONDS)
         self._run.expect(
             code == _KILLED, f"at {operation_id} it ended with {code}{node.log_tail()}"
         )
@@ -204,7 +204,7 @@ class Growth:
         self._servers.nodes = self._servers.all_nodes[:3]
         for node in leaving:
             await self._run_on_cluster("nodes", "remove", node.node_name, "--drain", "--yes")
-            code = await asyncio.to_thread(node.wait_exit, _STEP_SECONDS)
+            code = await asyncio.to_thread(node.wait_exit, DEADLINE_SECONDS)
             self._run.expect(code == 0, f"{node.node_name} ended with {code}{node.log_tail()}")
             shutil.rmtree(node.data)
         await self._wait("three are left", lambda seen: len(seen["nodes"]) == 3)
@@ -228,7 +228,7 @@ class Growth:
         managers do."""
         while True:
             try:
-                await node.wait_healthy(_STEP_SECONDS)
+                await node.wait_healthy()
             except ProcessFailed:
                 if node.exit_code() is None or "MD0001" not in node.log_tail(1):
                     raise
@@ -246,11 +246,12 @@ class Growth:
                 return None
             return response.json() if response.status == 200 else None
 
-        def describe(seen: Any) -> str:
-            tails = "".join(node.log_tail(15) for node in self._servers.nodes)
-            return f"never came: {what}: {seen}{tails}"
+        def describe() -> str:
+            return "".join(node.log_tail(15) for node in self._servers.nodes)
 
-        await watch(read, lambda seen: seen is not None and is_done(seen), _STEP_SECONDS, describe)
+        await until(
+            read, lambda seen: seen is not None and is_done(seen), what=what, details=describe
+        )
 
     async def _run_on_cluster(self, *arguments: str) -> None:
         url = f"http://127.0.0.1:{self._servers.first.admin_port}"

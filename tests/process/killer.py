@@ -8,7 +8,7 @@ import asyncio
 import random
 
 from tests.process.driver import CrashRun, pause
-from tests.process.processes import wait_listening
+from tests.support.child_process import wait_listening
 
 _WHILE_SECONDS = (0.05, 1.2)
 _BOOT_SECONDS = (0.0, 0.6)

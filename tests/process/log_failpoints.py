@@ -7,15 +7,12 @@ from the remaining files.
 
 import asyncio
 import signal
-import time
 from collections.abc import Iterable
 
-from tests.process.driver import CrashRun, pause
+from tests.process.driver import CrashRun
 from tests.process.dying_server import LOG_FAILPOINTS, VARIABLE
-from tests.process.processes import ProcessFailed
-
-_POLL_SECONDS = 0.02
-_LIFE_SECONDS_MAX = 60.0
+from tests.support.child_process import ProcessFailed
+from tests.support.polling import until
 
 
 class LogFailpoints:
@@ -41,11 +38,12 @@ class LogFailpoints:
 
     async def _wait_killed(self, operation_id: str) -> None:
         server = self._run.server
-        deadline = time.monotonic() + _LIFE_SECONDS_MAX
-        while (code := server.exit_code()) is None:
-            if time.monotonic() > deadline:
-                raise ProcessFailed(f"the server never passed {operation_id}{server.log_tail()}")
-            await pause(self._never, _POLL_SECONDS)
+        code = await until(
+            server.exit_code,
+            lambda code: code is not None,
+            what=f"the server reaches {operation_id}",
+            details=server.log_tail,
+        )
         if code != -signal.SIGKILL:
             raise ProcessFailed(
                 f"the server ended with {code} before {operation_id}{server.log_tail()}"

@@ -5,7 +5,7 @@ import subprocess
 import sys
 
 import pytest
-from tests.process.processes import ROOT
+from tests.support.child_process import ROOT
 
 _PREVIOUS_COMMIT = "a4e39efb"  # release 0.6.0
 CURRENT = (sys.executable, "-m", "perdure")

@@ -7,7 +7,9 @@ from pathlib import Path
 from typing import Any
 
 from tests.process.calls import NoResponse, post_json, request
-from tests.process.processes import ManagedProcess, ServerProcess, watch
+from tests.support.child_process import ManagedProcess
+from tests.support.polling import until
+from tests.support.server_process import ServerProcess
 
 WAIT_SECONDS = 90
 
@@ -35,11 +37,10 @@ class Supervised:
         return response.json() if response.body else None
 
     async def wait_for_status(self, id: str, status: str) -> None:
-        await watch(
+        await until(
             lambda: self.describe(id),
             lambda found: found["status"] == status,
-            WAIT_SECONDS,
-            lambda found: f"{found}{self.server.log_tail()}{self.supervisor.log_tail()}",
+            details=lambda: self.server.log_tail() + self.supervisor.log_tail(),
         )
 
     async def wait_for_worker(self, other_than: int | None = None) -> int:
@@ -52,18 +53,15 @@ class Supervised:
                 return None
             return response.json() if response.status == 200 else None
 
-        return await watch(
-            call,
-            lambda pid: pid not in (None, other_than),
-            WAIT_SECONDS,
-            lambda _: self.supervisor.log_tail(),
+        return await until(
+            call, lambda pid: pid not in (None, other_than), details=self.supervisor.log_tail
         )
 
     async def wait_for_log(self, text: str) -> None:
         async def read() -> str:
             return self.supervisor.log_path.read_text()
 
-        await watch(read, lambda log: text in log, WAIT_SECONDS, str)
+        await until(read, lambda log: text in log)
 
 
 @asynccontextmanager
@@ -85,7 +83,7 @@ async def supervised(
         supervisor = ManagedProcess("worker", connect, folder / "worker.log", variables)
     try:
         server.start()
-        await server.wait_healthy(WAIT_SECONDS)
+        await server.wait_healthy()
         if supervisor is not server:
             supervisor.start()
         yield Supervised(server, supervisor)

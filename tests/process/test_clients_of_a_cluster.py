@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 from tests.process.cluster import ClusterNode, ClusterServers
-from tests.process.processes import ManagedProcess
+from tests.support.child_process import ManagedProcess
+from tests.support.polling import until
 
 from perdure import Client, InvocationPaused, Service, TerminalError
 
@@ -107,10 +108,12 @@ def test_any_node_takes_requests_for_all_invocations(tmp_path: Path) -> None:
 
 async def _wait_known(client: Client) -> None:
     """Waits until a node knows the handlers."""
-    async with asyncio.timeout(60):
-        while True:
-            try:
-                await (await client.send(wait)).cancel()
-                return
-            except TerminalError:
-                await asyncio.sleep(0.05)
+
+    async def is_known() -> bool:
+        try:
+            await (await client.send(wait)).cancel()
+        except TerminalError:
+            return False
+        return True
+
+    await until(is_known)

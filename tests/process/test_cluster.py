@@ -17,16 +17,12 @@ from tests.process.calls import request
 from tests.process.cluster import ClusterNode, ClusterRun, ClusterServers
 from tests.process.crash import load
 from tests.process.driver import RunOptions, pause
-from tests.process.processes import (
-    EXIT_CONFIGURATION,
-    InterpreterProcess,
-    wait_listening,
-)
+from tests.process.processes import EXIT_CONFIGURATION, InterpreterProcess
 from tests.process.programs import CELL, cell_key
+from tests.support.child_process import wait_listening
+from tests.support.polling import DEADLINE_SECONDS, until
 
 _WHILE_SECONDS = 1.0
-_SLEEP_SECONDS = 10.0
-_STEP_SECONDS = 40.0
 _JSON = {"content-type": "application/json"}
 
 
@@ -66,9 +62,7 @@ class ClusterChaos:
         victim = node.metadata_process()
         assert victim is not None
         os.kill(victim, signal.SIGKILL)
-        async with asyncio.timeout(_STEP_SECONDS):
-            while node.metadata_process() in (None, victim):
-                await self._wait(0.05)
+        await until(lambda: node.metadata_process() not in (None, victim))
         await self._wait()
         self._run.record_pause("metadata", began)
 
@@ -78,8 +72,8 @@ class ClusterChaos:
         node = await self._cluster.find_busiest()
         began = time.monotonic()
         node.signal(signal.SIGSTOP)
-        await self._wait(_SLEEP_SECONDS)
         await self._cluster.wait_led(self._others(node))
+        await self._wait()  # so that the new leaders get ahead of the paused one
         node.signal(signal.SIGCONT)
         await self._cluster.find_busiest()
         self._run.record_pause("freeze", began)
@@ -99,7 +93,7 @@ class ClusterChaos:
 
     async def _start(self, node: ClusterNode) -> None:
         node.start()
-        await node.wait_healthy(_STEP_SECONDS)
+        await node.wait_healthy()
 
     def _others(self, gone: ClusterNode) -> list[ClusterNode]:
         return [node for node in self._cluster.nodes if node is not gone]
@@ -187,14 +181,16 @@ def test_voter_with_unmounted_disk_waits_and_can_return_with_it(tmp_path: Path) 
                 kept = tmp_path / f"kept-{node.node_name}"
                 shutil.move(node.data, kept)
                 node.start()
-                await node.wait_logged(f"`perdure nodes replace {node.node_name}`", _STEP_SECONDS)
+                await node.wait_logged(
+                    f"`perdure nodes replace {node.node_name}`", DEADLINE_SECONDS
+                )
                 assert "DIR0004" in node.log_tail()
                 assert await asyncio.to_thread(node.terminate) == 0
                 await cluster.wait_led([other for other in cluster.nodes if other is not node])
                 shutil.rmtree(node.data)
                 shutil.move(kept, node.data)
                 node.start()
-                await node.wait_healthy(_STEP_SECONDS)
+                await node.wait_healthy()
             assert not any("storage.lost" in node.log_path.read_text() for node in cluster.nodes)
         finally:
             cluster.close()
@@ -274,7 +270,7 @@ def test_public_cluster_address_requires_secret(tmp_path: Path) -> None:
     node = ClusterServers(tmp_path, {"PERDURE_CLUSTER__BIND_ADDRESS": "0.0.0.0:5123"}).nodes[0]
     try:
         node.start()
-        assert node.wait_exit(_STEP_SECONDS) == EXIT_CONFIGURATION
+        assert node.wait_exit() == EXIT_CONFIGURATION
         output = node.log_tail()
         assert "CONF0001" in output
         assert "cluster.insecure" in output

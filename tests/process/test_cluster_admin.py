@@ -8,8 +8,10 @@ from typing import Any
 import pytest
 from tests.process.calls import Response, request
 from tests.process.cluster import ClusterNode, ClusterServers
-from tests.process.processes import InterpreterProcess, wait_listening, watch
+from tests.process.processes import InterpreterProcess
 from tests.process.programs import CELL
+from tests.support.child_process import wait_listening
+from tests.support.polling import DEADLINE_SECONDS, until
 
 from perdure.core.ids import parse_invocation_id
 
@@ -26,7 +28,7 @@ async def read(node: ClusterNode, path: str) -> dict[str, Any]:
 
 async def read_whole(node: ClusterNode, path: str) -> dict[str, Any]:
     """Reads until no part is missing: on a busy machine, leaders may answer late."""
-    async with asyncio.timeout(60):
+    async with asyncio.timeout(DEADLINE_SECONDS):
         while (found := await read(node, path))["missing"]:
             pass
     return found
@@ -131,11 +133,9 @@ async def check_job(nodes: list[ClusterNode], ids: list[str]) -> None:
     body = json.dumps({"verb": "cancel", "filter": {"service": CELL}}).encode()
     started = await request(nodes[0].admin_port, "POST", "/perdure/jobs", body, _JSON)
     assert (started.status, started.json()["total"]) == (201, _COUNT)
-    ended = await watch(
+    ended = await until(
         lambda: read(nodes[1], f"/perdure/jobs/{started.json()['id']}"),
         lambda job: job["state"] != "running",
-        30,
-        str,
     )
     assert (ended["state"], ended["done"]) == ("done", _COUNT)
     left = await read(nodes[2], "/perdure/invocations?order=newest&status=scheduled")

@@ -17,7 +17,7 @@ from tests.process.calls import request
 from tests.process.cluster import ClusterServers
 from tests.process.commands import perdure
 from tests.process.etcd_cluster import EtcdCluster
-from tests.process.processes import ROOT, ManagedProcess
+from tests.support.child_process import ROOT, ManagedProcess
 
 
 def cluster(tmp_path: Path) -> Iterator[EtcdCluster]:

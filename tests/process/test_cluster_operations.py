@@ -5,9 +5,9 @@ import asyncio
 import json
 import re
 import sys
-import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -15,14 +15,14 @@ import pytest
 from tests.process.calls import request
 from tests.process.cluster import ClusterNode, ClusterServers
 from tests.process.commands import perdure
-from tests.process.processes import ManagedProcess, wait_listening
+from tests.support.child_process import ManagedProcess, wait_listening
+from tests.support.polling import DEADLINE_SECONDS, until, wait_for
 from tests.support.ports import free_port
 
 from perdure.admin.metrics import cluster_metrics
 
 pytestmark = pytest.mark.long
 
-_DEADLINE_SECONDS = 60.0
 _CALLS = 160
 _RESTARTED = 20
 _BODY = b"x" * 10_000
@@ -49,24 +49,20 @@ def echo(tmp_path: Path) -> Iterator[ManagedProcess]:
     service.close()
 
 
-def watch(node: ClusterNode, is_done: Callable[[Any], bool]) -> Any:
-    """Polls the cluster's status until it is as expected."""
-    deadline = time.monotonic() + _DEADLINE_SECONDS
-    while True:
-        _, document = perdure(node, "cluster", "status")
-        if not isinstance(document, str) and is_done(document):
-            return document
-        assert time.monotonic() < deadline, document
+def wait_for_status(node: ClusterNode, is_done: Callable[[Any], bool]) -> Any:
+    """Polls the cluster's status over HTTP, which is much cheaper than running the command."""
+    return wait_for(
+        lambda: asyncio.run(request(node.admin_port, "GET", "/perdure/cluster")),
+        lambda response: response.status == 200 and is_done(response.json()),
+    ).json()
 
 
 def move(node: ClusterNode, partition: int, to: str) -> None:
     """Makes a node lead a partition. Repeats this, because the controller may be moving it, too."""
-    deadline = time.monotonic() + _DEADLINE_SECONDS
-    while True:
-        code, response = perdure(node, "partitions", "lead", str(partition), "--to", to)
-        if code == 0 and response["leader"] == to:
-            return
-        assert time.monotonic() < deadline, response
+    wait_for(
+        lambda: perdure(node, "partitions", "lead", str(partition), "--to", to),
+        lambda result: result[0] == 0 and result[1]["leader"] == to,
+    )
 
 
 def documented(scrape: str) -> set[str]:
@@ -83,20 +79,22 @@ def get(port: int, path: str) -> Any:
 def test_operating_a_cluster_with_the_command(
     servers: ClusterServers, echo: ManagedProcess
 ) -> None:
-    asyncio.run(servers.wait_healthy(_DEADLINE_SECONDS))
+    asyncio.run(servers.wait_healthy())
     one, _, three = servers.nodes
-    well = watch(one, lambda document: not document["problems"])
-    ids = {row["name"]: row["id"] for row in well["nodes"]}
+    well = wait_for_status(one, lambda document: not document["problems"])
+    _, status = perdure(one, "cluster", "status")
+    ids = {row["name"]: row["id"] for row in status["nodes"]}
     assert sorted(ids) == ["n1", "n2", "n3"]
     members = get(three.admin_port, "/cluster-health").json()["metadata_cluster_health"]["members"]
     assert sorted(members) == sorted(ids.values())
     assert get(one.own_port, "/health").json()["log_server_status"] == "Ready"
     # Some metrics appear only after leaders have checked their logs.
-    deadline = time.monotonic() + _DEADLINE_SECONDS
     absent = (cluster_metrics.REPLICA_LAG, cluster_metrics.DOMAIN_DOWN, cluster_metrics.DOMAIN_RISK)
     expected = {each.name for each in cluster_metrics.METRICS if each not in absent}
-    while missing := expected - documented(get(one.own_port, "/metrics").body.decode()):
-        assert time.monotonic() < deadline, missing
+    wait_for(
+        lambda: expected - documented(get(one.own_port, "/metrics").body.decode()),
+        lambda missing: not missing,
+    )
 
     asyncio.run(check_sql(servers, echo))
 
@@ -112,17 +110,20 @@ def test_operating_a_cluster_with_the_command(
     code, refused = perdure(one, "nodes", "remove", "n3", "--yes")
     assert code == 1
     assert "MEMB0001" in refused
-    watch(one, lambda document: _node(document, "n3")["leads"] == 0)
+    wait_for_status(one, lambda document: _node(document, "n3")["leads"] == 0)
     assert perdure(three, "nodes", "undrain", "n3")[1]["worker"] == "active"
 
     for number in range(1, 4):
         move(one, number, "n3")
     asyncio.run(check_sql_while_a_leader_dies(one, three))
-    ill = watch(one, lambda document: _node(document, "n3")["state"] == "dead")
+    wait_for_status(one, lambda document: _node(document, "n3")["state"] == "dead")
+    ill = wait_for(
+        lambda: perdure(one, "cluster", "status")[1], lambda found: isinstance(found, dict)
+    )
     assert any(problem["what"].startswith("n3 is dead") for problem in ill["problems"])
-    watch(one, lambda document: all(row["leader"] for row in document["partitions"]))
+    wait_for_status(one, lambda document: all(row["leader"] for row in document["partitions"]))
     three.start()
-    watch(one, lambda document: _node(document, "n3")["state"] == "alive")
+    wait_for_status(one, lambda document: _node(document, "n3")["state"] == "alive")
 
 
 def check_logs_and_metadata(servers: ClusterServers) -> None:
@@ -163,26 +164,22 @@ def check_logs_and_metadata(servers: ClusterServers) -> None:
 
 async def sql(node: ClusterNode, statement: str) -> list[dict[str, Any]]:
     """Returns the rows of a statement. Repeats it while a partition has no leader."""
-    deadline = time.monotonic() + _DEADLINE_SECONDS
     headers = {"content-type": "application/json", "accept": "application/json"}
     body = json.dumps({"query": statement}).encode()
-    while True:
-        response = await request(node.admin_port, "POST", "/query", body, headers)
-        if response.status == 200:
-            rows: list[dict[str, Any]] = response.json()["rows"]
-            return rows
-        assert response.status == 503, response
-        assert time.monotonic() < deadline, response
+    response = await until(
+        lambda: request(node.admin_port, "POST", "/query", body, headers),
+        lambda response: response.status != 503,
+    )
+    assert response.status == 200, response
+    return response.json()["rows"]
 
 
 async def check_sql(servers: ClusterServers, echo: ManagedProcess) -> None:
     """Checks that every node sees all acknowledged invocations, and the sessions of all leaders."""
     port = int(echo.command[-1])
     await servers.nodes[0].register(port)
-    deadline = time.monotonic() + _DEADLINE_SECONDS
     for node in servers.nodes:
-        while (await request(node.admin_port, "GET", "/services/Echo")).status != 200:
-            assert time.monotonic() < deadline, f"{node.node_name} doesn't hear of the service"
+        await node.wait_for_service("Echo")
 
     async def call(number: int, verb: str) -> str:
         node = servers.nodes[number % len(servers.nodes)]
@@ -203,11 +200,10 @@ async def check_sql(servers: ClusterServers, echo: ManagedProcess) -> None:
     failing = [await call(_CALLS + number, "/send") for number in range(3)]
     statement = "select id, retry_count from sys_invocation where status = 'backing-off'"
     for node in servers.nodes:
-        deadline = time.monotonic() + _DEADLINE_SECONDS
-        rows = await sql(node, statement)
-        while sorted(row["id"] for row in rows) != sorted(failing):
-            assert time.monotonic() < deadline, rows
-            rows = await sql(node, statement)
+        rows = await until(
+            partial(sql, node, statement),
+            lambda rows: sorted(row["id"] for row in rows) == sorted(failing),
+        )
         assert all(row["retry_count"] >= 1 for row in rows)
     echo.start()
     await wait_listening(echo, port)
@@ -243,7 +239,7 @@ async def check_sql_while_a_leader_dies(one: ClusterNode, other: ClusterNode) ->
         + body
     )
     with closing(writer):
-        async with asyncio.timeout(_DEADLINE_SECONDS):
+        async with asyncio.timeout(DEADLINE_SECONDS):
             assert b" 200 " in await reader.readline()
             other.kill()
             remaining = await reader.read()

@@ -21,9 +21,9 @@ from tests.process.counters import (
     succeed,
     under_load,
 )
-from tests.process.processes import watch
 from tests.process.two_zones import TwoZones
 from tests.storage.s3_bucket import CREDENTIALS, make_bucket, moto_server
+from tests.support.polling import until
 from tests.support.ports import free_ports
 
 pytestmark = pytest.mark.long
@@ -119,7 +119,7 @@ async def _move_logs_off(dead: ClusterNode, via: ClusterNode) -> None:
         await asyncio.gather(*(run_on(via, f"log seal {number} --yes") for number in left))
         return left
 
-    await watch(seal, lambda left: not left, SECONDS, str)
+    await until(seal, lambda left: not left, timeout=SECONDS)
 
 
 async def _lose_acknowledged_calls(cluster: _FourNodes, ledger: Counters, stored: list[int]) -> str:
@@ -139,7 +139,7 @@ async def _lose_acknowledged_calls(cluster: _FourNodes, ledger: Counters, stored
     async def plan() -> int:
         return (await run_on(n4, "cluster recover --lost n1,n2 --dry-run"))[0]
 
-    await watch(plan, lambda code: code == 0, SECONDS, lambda _: n4.log_tail())
+    await until(plan, lambda code: code == 0, details=n4.log_tail, timeout=SECONDS)
     code, _, messages = await run_on(n4, "cluster recover --lost n1,n2 --yes")
     assert code == 1 and "partitions 0, 1, 2" in messages and "may be forgotten" in messages
     code, _, messages = await run_on(n4, "cluster recover --lost n1,n2 --yes --accept-data-loss")
@@ -176,7 +176,7 @@ async def _replace_beyond_the_log(via: ClusterNode, lost: list[ClusterNode]) -> 
     async def plan() -> str:
         return str(await succeed(via, f"nodes replace {name} --dry-run"))
 
-    await watch(plan, lambda text: "`perdure cluster recover`" in text, SECONDS, str)
+    await until(plan, lambda text: "`perdure cluster recover`" in text, timeout=SECONDS)
     replacing = [
         asyncio.create_task(succeed(via, f"nodes replace {node.node_name} --yes")) for node in lost
     ]

@@ -17,17 +17,17 @@ from tests.process.calls import post_json, request
 from tests.process.cluster import PARTITIONS, ClusterRun, ClusterServers
 from tests.process.driver import RunOptions, Submission
 from tests.storage.s3_bucket import CREDENTIALS, make_bucket, moto_server
+from tests.support.polling import DEADLINE_SECONDS, until
 
 pytestmark = pytest.mark.long
 
-_DEADLINE_SECONDS = 90.0
 _CLIENTS = 4
 _ACKNOWLEDGED = 30
 
 
 async def create_snapshots(run: ClusterRun) -> str:
     """Creates a set through a node that leads some of the partitions, and returns its name."""
-    async with asyncio.timeout(_DEADLINE_SECONDS):
+    async with asyncio.timeout(DEADLINE_SECONDS):
         while True:
             response = await post_json(run.cluster.nodes[1].admin_port, "/perdure/snapshots", {})
             if response.status == 200:
@@ -45,16 +45,12 @@ async def run_and_kill(run: ClusterRun) -> tuple[str, list[Submission], dict[str
     is_done = asyncio.Event()
     tasks = [asyncio.ensure_future(run.client(number)) for number in range(_CLIENTS)]
     tasks.append(asyncio.ensure_future(run.resolve_awakeables(is_done)))
-    async with asyncio.timeout(_DEADLINE_SECONDS):
-        while sum(bool(item.invocation) for item in run.submissions) < _ACKNOWLEDGED:
-            await run.wait_briefly()
+    await until(lambda: sum(bool(item.invocation) for item in run.submissions) >= _ACKNOWLEDGED)
     acknowledged = [item for item in run.submissions if item.invocation]
     known = {item.invocation: item.outcome for item in acknowledged if item.outcome is not None}
     name = await create_snapshots(run)
     count = len(run.submissions)
-    async with asyncio.timeout(_DEADLINE_SECONDS):
-        while len(run.submissions) < count + 10:
-            await run.wait_briefly()
+    await until(lambda: len(run.submissions) >= count + 10)
     for node in run.cluster.nodes:
         node.kill()
     for task in tasks:
@@ -69,10 +65,10 @@ async def replace_first_disk(run: ClusterRun) -> None:
     first.kill()
     shutil.rmtree(first.base_dir)
     first.start()
-    await first.wait_logged("`perdure nodes replace n1`", _DEADLINE_SECONDS)
+    await first.wait_logged("`perdure nodes replace n1`", DEADLINE_SECONDS)
     admin = ("--admin-url", f"http://127.0.0.1:{second.admin_port}")
     await asyncio.to_thread(perdure, "nodes", "replace", "n1", "--yes", *admin)
-    await first.wait_healthy(_DEADLINE_SECONDS)
+    await first.wait_healthy()
 
 
 async def restore(
@@ -80,7 +76,7 @@ async def restore(
 ) -> dict[str, object]:
     """Starts the new cluster and checks that it is complete. Returns its status."""
     run.cluster.start()
-    await run.cluster.wait_healthy(_DEADLINE_SECONDS)
+    await run.cluster.wait_healthy()
     await check_kept(run, acknowledged, known)
     await create_snapshots(run)  # into the same destination
     status: dict[str, object] = (
@@ -88,11 +84,11 @@ async def restore(
     ).json()
     for node in run.cluster.nodes:
         # Each node copies its own replicas. The last node may get some only later.
-        await node.wait_logged("source=snapshot", _DEADLINE_SECONDS)
+        await node.wait_logged("source=snapshot", DEADLINE_SECONDS)
     await replace_first_disk(run)
     await check_kept(run, acknowledged, known)
     for node in run.cluster.nodes:
-        assert await asyncio.to_thread(node.terminate, _DEADLINE_SECONDS) == 0, node.log_tail()
+        assert await asyncio.to_thread(node.terminate, DEADLINE_SECONDS) == 0, node.log_tail()
     return status
 
 
@@ -116,7 +112,7 @@ def test_cluster_restored_from_bucket(tmp_path: Path) -> None:
                 # Without the setting, the first node refuses to create an empty cluster.
                 cluster.start()
                 first, *others = cluster.nodes
-                assert first.wait_exit(_DEADLINE_SECONDS) == 4, first.log_tail()
+                assert first.wait_exit() == 4, first.log_tail()
                 assert "DIR0007" in first.log_tail()
                 for node in others:
                     node.kill()

@@ -10,7 +10,7 @@ from tests.process.cluster import ClusterNode, ClusterRun, ClusterServers
 from tests.process.commands import perdure
 from tests.process.crash import load
 from tests.process.driver import RunOptions
-from tests.process.processes import watch
+from tests.support.polling import until
 
 pytestmark = pytest.mark.long
 
@@ -58,11 +58,9 @@ class Operator:
             perdure, others[0], "cluster", "wait", "--timeout", "0"
         )
         assert (code, answer["is_safe"]) == (1, False)
-        (cause,), _ = await watch(
+        (cause,), _ = await until(
             lambda: asyncio.gather(*map(problems, others)),
             lambda lists: lists[0] == lists[1] and [p["severity"] for p in lists[0]] == ["warning"],
-            60,
-            str,
         )
         assert cause["what"].startswith(f"{node.node_name} is dead")
 
@@ -97,7 +95,7 @@ def test_status_can_be_trusted_through_restarts_and_damage(tmp_path: Path) -> No
         with min((node.data / "wal").glob("*.log")).open("r+b") as log:
             log.write(b"\xff" * _HEADER_BYTES)
         node.start()
-        assert node.wait_exit(60) != 0
+        assert node.wait_exit() != 0
         assert "perdure nodes replace n3" in node.log_tail(5)
     finally:
         run.close()

@@ -17,9 +17,10 @@ from tests.process.calls import post_json, request
 from tests.process.cluster import ClusterServers
 from tests.process.connected_clients import Clients, check_results
 from tests.process.connected_program import STEPS
-from tests.process.processes import ManagedProcess, watch
 from tests.process.tcp_balancer import TcpBalancer
 from tests.process.worker_processes import WorkersProcess
+from tests.support.child_process import ManagedProcess
+from tests.support.polling import until
 from tests.support.ports import free_ports
 from tests.web.proxies import ReverseProxy
 
@@ -71,7 +72,7 @@ def test_process_that_reaches_one_node_serves_all_partitions(tmp_path: Path) -> 
 
             async def pause_relay() -> None:
                 relay.signal(signal.SIGSTOP)
-                await asyncio.sleep(3)  # others take its partitions over meanwhile
+                await cluster.wait_led([node for node in cluster.nodes if node is not relay])
                 relay.signal(signal.SIGCONT)
 
             try:
@@ -100,7 +101,7 @@ async def check_inspection(cluster: ClusterServers) -> None:
             request, node.admin_port, "POST", path, b"", {"authorization": f"Bearer {key}"}
         )
         # The key takes a moment to reach the other nodes, and the worker to reconnect to them.
-        response = await watch(signed, lambda got: "report" in got.json(), 30, repr)
+        response = await until(signed, lambda got: "report" in got.json())
         assert len(response.json()["report"]["commands"]) == STEPS
         anonymous = await request(node.admin_port, "POST", path)
         assert anonymous.json()["unavailable"]["code"] == "needs-key"
@@ -155,7 +156,7 @@ def test_process_behind_a_load_balancer_serves_all_partitions(tmp_path: Path) ->
                 assert len(await _connected(cluster)) == 1
                 port = cluster.nodes[0].admin_port
                 await request(port, "DELETE", "/perdure/keys/handlers")
-                await watch(partial(_connected, cluster), lambda found: not found, 120, str)
+                await until(partial(_connected, cluster), lambda found: not found)
             finally:
                 process.close()
                 balancer.close()

@@ -15,7 +15,7 @@ from tests.process.crash import run_round
 from tests.process.driver import RunOptions
 from tests.process.dying_server import LOG_FAILPOINTS
 from tests.process.log_failpoints import LogFailpoints
-from tests.process.processes import ServerProcess
+from tests.support.server_process import ServerProcess
 
 _SLICE_KILLS = 24
 _KILLS_PER_ROUND = 50

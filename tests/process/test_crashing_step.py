@@ -8,8 +8,10 @@ from collections import Counter
 
 import pytest
 from tests.process.calls import NoResponse, post_json, request
-from tests.process.processes import ManagedProcess, ServerProcess, watch
-from tests.process.supervised import WAIT_SECONDS, supervised
+from tests.process.supervised import supervised
+from tests.support.child_process import ManagedProcess
+from tests.support.polling import until
+from tests.support.server_process import ServerProcess
 
 pytestmark = pytest.mark.slow
 
@@ -85,7 +87,7 @@ async def wait_for_start(folder, name, count):
     async def read():
         return read_starts(folder, name)
 
-    return (await watch(read, lambda starts: len(starts) >= count, WAIT_SECONDS, str))[-1]
+    return (await until(read, lambda starts: len(starts) >= count))[-1]
 
 
 @pytest.mark.parametrize(("command", "tries"), [("up", 2), ("run", None)])
@@ -164,12 +166,12 @@ async def scenario(tmp_path):
 
     try:
         server.start()
-        await server.wait_healthy(60)
+        await server.wait_healthy()
         worker.start()
-        await watch(ping, lambda status: status == 200, 60, lambda _: worker.log_tail())
+        await until(ping, lambda status: status == 200, details=worker.log_tail)
         ids = [await send(name) for name in [*OTHERS, "poison"]]
         expected = [*["completed"] * len(OTHERS), "paused"]
-        await watch(statuses, lambda found: found == expected, 90, str)
+        await until(statuses, lambda found: found == expected)
     finally:
         worker.close()
         server.close()

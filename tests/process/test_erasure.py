@@ -10,9 +10,11 @@ from typing import Any
 import pytest
 from tests.process.calls import request
 from tests.process.cluster import ClusterNode, ClusterServers
-from tests.process.processes import InterpreterProcess, wait_listening, watch
+from tests.process.processes import InterpreterProcess
 from tests.process.programs import CELL
+from tests.support.child_process import wait_listening
 from tests.support.planted_text import files_with
+from tests.support.polling import until
 
 _STREET, _CUSTOMER = "17 Example Street", "cust-4711"
 _JSON = {"content-type": "application/json"}
@@ -58,11 +60,11 @@ async def play(cluster: ClusterServers, folders: list[Path], has_snapshots: bool
 
     third.start()
     await cluster.wait_healthy()
-    await watch(
+    await until(
         lambda: admin(first, "GET", _AT),
         lambda found: not found["pending"],
-        180,
-        lambda found: f"{found}" + "".join(node.log_tail(15) for node in cluster.nodes),
+        details=lambda: "".join(node.log_tail(15) for node in cluster.nodes),
+        timeout=180,
     )
     assert files_with(_STREET, *folders) == []
     assert not [node for node in cluster.nodes if "another snapshot" in node.log_path.read_text()]
@@ -84,17 +86,15 @@ async def play_drained(cluster: ClusterServers, folders: list[Path]) -> None:
     async def read_tables() -> list[str]:
         return files_with(_STREET, third.data / "partitions")
 
-    await watch(read_tables, bool, 30, str)
+    await until(read_tables)
     await admin(first, "PATCH", "/perdure/nodes/n3/drain")
-    await watch(
+    await until(
         lambda: admin(first, "GET", "/perdure/partitions"),
         lambda found: all(r["node"] != "n3" for p in found["partitions"] for r in p["replicas"]),
-        60,
-        str,
     )
     report = await admin(first, "POST", _AT, {"label": f"customer={_CUSTOMER}", "compact": True})
     assert (report["invocations"], report["failures"]) == (24, [])
-    await watch(lambda: admin(first, "GET", _AT), lambda found: not found["pending"], 90, str)
+    await until(lambda: admin(first, "GET", _AT), lambda found: not found["pending"])
     assert files_with(_STREET, *folders) == []
 
     await admin(first, "PATCH", "/perdure/nodes/n3/undrain")
@@ -102,7 +102,7 @@ async def play_drained(cluster: ClusterServers, folders: list[Path]) -> None:
     async def read_others() -> list[str]:
         return files_with("1 Other Road", third.data / "partitions")
 
-    await watch(read_others, bool, 60, lambda _: third.log_tail())
+    await until(read_others, details=third.log_tail)
     listed = await admin(third, "GET", "/perdure/invocations?limit=100")
     assert len(listed["invocations"]) == 24
 

@@ -5,7 +5,9 @@ import sys
 
 import pytest
 from tests.process.calls import request
-from tests.process.processes import ManagedProcess, ServerProcess, watch
+from tests.support.child_process import ManagedProcess
+from tests.support.polling import until
+from tests.support.server_process import ServerProcess
 
 pytestmark = pytest.mark.slow
 
@@ -52,15 +54,15 @@ async def scenario(folder):
 
     try:
         server.start()
-        await server.wait_healthy(60)
+        await server.wait_healthy()
         worker.start()
-        await watch(lambda: get("/services/Jobs"), lambda found: found.status == 200, 60, str)
+        await until(lambda: get("/services/Jobs"), lambda found: found.status == 200)
         hook = b'{"events": ["retrying"], "to": "service://Jobs/alert"}'
         headers = {"content-type": "application/json"}
         made = await request(server.admin_port, "PUT", "/perdure/hooks/outage", hook, headers)
         assert made.status in (200, 201), made
         id = (await request(server.ingress_port, "POST", "/Jobs/run/send")).json()["invocationId"]
-        await watch(read_event, lambda text: "provider is down" in text, 30, str)
+        await until(read_event, lambda text: "provider is down" in text)
         assert b"has failed at least 3 times" in (await get(f"/perdure/invocations/{id}")).body
     finally:
         worker.close()

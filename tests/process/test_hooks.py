@@ -7,8 +7,10 @@ from pathlib import Path
 
 import pytest
 from tests.process.calls import NoResponse, post_json, request
-from tests.process.processes import ManagedProcess, ServerProcess, wait_listening, watch
+from tests.support.child_process import ManagedProcess, wait_listening
+from tests.support.polling import until
 from tests.support.ports import free_port
+from tests.support.server_process import ServerProcess
 
 pytestmark = pytest.mark.slow
 
@@ -74,7 +76,7 @@ async def _run(folder: Path) -> None:
         def is_complete(found: list[int]) -> bool:
             return len(found) >= _ORDERS
 
-        seen = await watch(read, is_complete, 60, lambda found: f"{len(found)} events arrived")
+        seen = await until(read, is_complete)
         assert sorted(seen) == list(range(_ORDERS))
     finally:
         server.close()

@@ -14,7 +14,8 @@ from pathlib import Path
 import pytest
 from tests.process.calls import NoResponse, Response, post_json, request
 from tests.process.cluster import ClusterServers
-from tests.process.processes import ManagedProcess, wait_listening, watch
+from tests.support.child_process import ManagedProcess, wait_listening
+from tests.support.polling import DEADLINE_SECONDS, until
 from tests.support.ports import free_port
 
 pytestmark = pytest.mark.slow
@@ -54,7 +55,7 @@ class _Run:
             return await request(admin, "PUT", "/perdure/limits", body, typed)
 
         # Right after the start, nodes don't know yet that all of them have this release.
-        await watch(put, lambda response: response.status == 200, 30, str)
+        await until(put, lambda response: response.status == 200)
 
     async def call(self, path: str, number: int, **more: object) -> Response:
         """Repeats a request at any node until it has an answer."""
@@ -88,7 +89,7 @@ class _Run:
             node.kill()
             await self.cluster.wait_led([each for each in self.cluster.nodes if each is not node])
             node.start()
-            await node.wait_healthy(60)
+            await node.wait_healthy()
 
     async def most(self) -> dict[str, int]:
         response = await request(self.cluster.nodes[0].ingress_port, "POST", "/Witness/most")
@@ -119,7 +120,7 @@ def test_service_sees_limits_hold(tmp_path: Path) -> None:
             killing, numbers = asyncio.create_task(run.kill_nodes()), count()
             await asyncio.gather(killing, *(run.call_on(numbers, killing) for _ in range(_CLIENTS)))
             assert await run.most() == _LIMITS
-            async with asyncio.timeout(60):
+            async with asyncio.timeout(DEADLINE_SECONDS):
                 await run.fill()
             expected = {pool: places for pool, places in _LIMITS.items() if pool != "@model/c"}
             assert await run.most() == expected

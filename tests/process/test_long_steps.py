@@ -12,14 +12,15 @@ from pathlib import Path
 import pytest
 from tests.process.calls import NoResponse, Response, post_json, request
 from tests.process.cluster import PARTITIONS, ClusterServers
-from tests.process.processes import ManagedProcess, ServerProcess, watch
+from tests.support.child_process import ManagedProcess
+from tests.support.polling import DEADLINE_SECONDS, until
+from tests.support.server_process import ServerProcess
 
 from perdure.core.ids import parse_invocation_id, partition_key_of, partition_of
 
 pytestmark = pytest.mark.slow
 
 _PROGRAM = Path(__file__).with_name("long_steps_program.py")
-_WAIT_SECONDS = 60
 _SHORT_TIMEOUTS = {
     "PERDURE_INVOKER__INACTIVITY_TIMEOUT": "1s",
     "PERDURE_INVOKER__ABORT_TIMEOUT": "500ms",
@@ -48,7 +49,7 @@ class Steps:
 
     async def result(self, name: str) -> Response:
         path = f"/restate/invocation/{self.ids[name]}/attach"
-        async with asyncio.timeout(_WAIT_SECONDS):
+        async with asyncio.timeout(DEADLINE_SECONDS):
             while True:
                 response = await request(self._server.ingress_port, "GET", path)
                 if response.status != 503:  # the partition has no leader yet
@@ -67,12 +68,7 @@ class Steps:
         async def missing() -> set[str]:
             return set(names) - {name for name, each, _ in self._lines() if each == event}
 
-        await watch(
-            missing,
-            lambda found: not found,
-            _WAIT_SECONDS,
-            lambda found: f"not {event}: {found}{self._server.log_tail()}",
-        )
+        await until(missing, lambda found: not found, details=self._server.log_tail)
 
     async def check_each_ran_once(self) -> None:
         self.release()
@@ -116,11 +112,10 @@ async def _workers(folder: Path, servers: Sequence[ServerProcess]) -> AsyncItera
     try:
         for worker in workers:
             worker.start()
-        await watch(
+        await until(
             count,
             lambda found: found == len(workers),
-            _WAIT_SECONDS,
-            lambda _: "".join(worker.log_tail() for worker in workers),
+            details=lambda: "".join(worker.log_tail() for worker in workers),
         )
         yield
     finally:
@@ -137,7 +132,7 @@ async def _server(
     server.environment.update(settings or {})
     try:
         server.start()
-        await server.wait_healthy(_WAIT_SECONDS)
+        await server.wait_healthy()
         async with _workers(folder, [server] * worker_count):
             yield server, Steps(folder, server)
     finally:
@@ -196,7 +191,7 @@ def test_steps_stay_on_their_workers_when_the_server_is_killed(tmp_path: Path) -
             assert len(steps.pids()) == 2
             server.kill()
             server.start()
-            await server.wait_healthy(_WAIT_SECONDS)
+            await server.wait_healthy()
             await steps.check_each_ran_once()
 
     asyncio.run(scenario())

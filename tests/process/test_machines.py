@@ -15,7 +15,8 @@ from tests.process.calls import NoResponse, request
 from tests.process.cluster import ClusterNode
 from tests.process.commands import perdure
 from tests.process.connected_clients import Clients, check_results
-from tests.process.processes import EXIT_CONFIGURATION, watch
+from tests.process.processes import EXIT_CONFIGURATION
+from tests.support.polling import until
 from tests.support.ports import free_ports
 
 from perdure.core.limits import PORTS_PER_ENGINE_PROCESS
@@ -64,7 +65,7 @@ class Machine(ClusterNode):
             except NoResponse:
                 return set()
 
-        await watch(read, {status}.__eq__, _DEADLINE_SECONDS, lambda _: path + self.log_tail())
+        await until(read, {status}.__eq__, details=self.log_tail, timeout=_DEADLINE_SECONDS)
 
     async def wait_ready(self) -> None:
         await self.wait_status(200, self.own_port, "/ready")
@@ -75,7 +76,7 @@ class Machine(ClusterNode):
         async def read() -> Any:
             return (await request(self.admin_port, "GET", path)).json()
 
-        return await watch(read, is_done, _DEADLINE_SECONDS, str)
+        return await until(read, is_done, timeout=_DEADLINE_SECONDS)
 
     async def run(self, *arguments: str) -> Any:
         code, output = await asyncio.to_thread(perdure, self, *arguments)

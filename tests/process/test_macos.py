@@ -6,8 +6,9 @@ from pathlib import Path
 
 import pytest
 from tests.process.driver import CrashRun, RunOptions
-from tests.process.processes import EXIT_CONFIGURATION, ServerProcess
+from tests.process.processes import EXIT_CONFIGURATION
 from tests.process.programs import RUNNER, Program, Sleep, Step
+from tests.support.server_process import ServerProcess
 
 pytestmark = pytest.mark.slow
 

@@ -17,14 +17,13 @@ from tests.process.cluster import PARTITIONS, ClusterNode, ClusterRun, ClusterSe
 from tests.process.commands import perdure, perdure_here
 from tests.process.crash import load
 from tests.process.driver import RunOptions
-from tests.process.processes import watch
 from tests.process.programs import RUNNER, Program, Sleep, Step
+from tests.support.polling import DEADLINE_SECONDS, until
 
 from perdure.cluster.metadata.raft.member_storage import decode_backup
 
 pytestmark = pytest.mark.long
 
-_STEP_SECONDS = 40.0
 _FIRST_QUORUM = "metadata-member"
 
 
@@ -56,9 +55,9 @@ class Disaster:
             node.log_path.write_text("")
             node.start()
         # One node has the old metadata alone, one has none. Neither may form a quorum.
-        await three.wait_logged("metadata.member.started", _STEP_SECONDS)
+        await three.wait_logged("metadata.member.started", DEADLINE_SECONDS)
         two.start()
-        await cluster.wait_healthy(_STEP_SECONDS)
+        await cluster.wait_healthy()
         await self._run.attach(sleeper)
         self._check_versions(copied, await _registers(one))
         await self._restore_old_storage((one, three))
@@ -99,7 +98,7 @@ class Disaster:
             node.log_path.write_text("")
         for node in nodes:
             node.start()
-        await self._run.cluster.wait_healthy(_STEP_SECONDS)
+        await self._run.cluster.wait_healthy()
         for node in nodes:
             assert node.metadata_process() is None
             assert "metadata.member.started" not in node.log_path.read_text()
@@ -129,11 +128,10 @@ async def _wait_voters(node: ClusterNode, names: list[str]) -> None:
     async def read() -> Any:
         return (await request(node.admin_port, "GET", "/perdure/metadata/voters")).json()
 
-    await watch(
+    await until(
         read,
         lambda seen: seen.get("voters") == names and "following" not in seen,
-        _STEP_SECONDS,
-        lambda seen: f"{names} don't hold the metadata: {seen}{node.log_tail()}",
+        details=node.log_tail,
     )
 
 

@@ -13,8 +13,8 @@ from pathlib import Path
 from threading import Event
 
 import pytest
-from tests.admin.api.running_node import wait_for
 from tests.sdk.connected_processes import Server
+from tests.support.polling import wait_for
 
 pytestmark = pytest.mark.slow
 
@@ -62,7 +62,8 @@ async def buy(order: str, pause: float = 0.3) -> list[str]:
 """
 BROKEN = "\nimport nothing_of_this_name\n"
 CLIENTS = 6
-STOP_SECONDS_MAX = 20.0
+# Less than the minute for which a server waits for requests when it shuts down.
+STOP_SECONDS_MAX = 45.0
 
 
 def write(folder: Path, version: str, addition: str = "") -> Path:
@@ -161,8 +162,8 @@ def _seconds_to_stop(node: Server) -> float:
 
 def _repeat_until_answered(node: Server, order: str, body: object = None) -> list[str]:
     """Orders with one idempotency key until there is a result, as clients do."""
-    deadline = time.monotonic() + 120
-    while True:
+
+    def order_once() -> list[str] | None:
         try:
             found: list[str] = node.call("Shop/buy", body or {"order": order}, key=order)
             return found
@@ -171,13 +172,12 @@ def _repeat_until_answered(node: Server, order: str, body: object = None) -> lis
                 assert error.code == 503, error.read()
         except OSError:  # the server is away
             pass
-        assert time.monotonic() < deadline, f"{order} has no result"
-        time.sleep(0.05)
+        return None
+
+    return wait_for(order_once, what=f"the result of {order}")
 
 
 def _wait_for_more(results: dict[str, list[str]], count: int) -> None:
     """Waits until so many further orders have a result."""
-    wanted, deadline = len(results) + count, time.monotonic() + 120
-    while len(results) < wanted:
-        assert time.monotonic() < deadline, "no order ends any longer"
-        time.sleep(0.05)
+    wanted = len(results) + count
+    wait_for(lambda: len(results), lambda finished: finished >= wanted)

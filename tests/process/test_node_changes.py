@@ -17,7 +17,8 @@ from tests.process.cluster import ClusterNode, ClusterRun, ClusterServers
 from tests.process.commands import perdure
 from tests.process.crash import load
 from tests.process.driver import RunOptions
-from tests.process.processes import ROOT, clean_environment, watch
+from tests.support.child_process import ROOT, clean_environment
+from tests.support.polling import until
 from tests.support.ports import free_ports
 
 pytestmark = pytest.mark.long
@@ -61,11 +62,9 @@ class _Operator:
         await self._replace_lost(n3, via=n1)
         for node in (n4, n5):
             node.start()
-        await watch(
+        await until(
             lambda: _get(n1, "/perdure/nodes"),
             lambda found: [row["state"] for row in found["nodes"]] == ["alive"] * 5,
-            _SECONDS,
-            str,
         )
         self._servers.nodes += [n4, n5]
         await self._remove_running(n2)
@@ -84,9 +83,7 @@ class _Operator:
         node.start()
         await node.wait_logged(f"`perdure nodes replace {node.node_name}`", _SECONDS)
         replace = ("nodes", "replace", node.node_name)
-        await watch(
-            lambda: _command(via, *replace, "--dry-run"), lambda plan: plan["steps"], _SECONDS, str
-        )
+        await until(lambda: _command(via, *replace, "--dry-run"), lambda plan: plan["steps"])
         assert not (node.data / "MARKER").exists()
         assert (await _command(via, *replace, "--yes"))["is_done"]
         await self._check_replaced(node, via)
@@ -117,11 +114,9 @@ class _Operator:
         removal = asyncio.create_task(
             _command(node, "nodes", "remove", node.node_name, "--drain", "--yes")
         )
-        await watch(
+        await until(
             lambda: request(node.own_port, "GET", "/ready"),
             lambda response: b"being removed" in response.body,
-            _SECONDS,
-            str,
         )
         self._servers.nodes.remove(node)
         assert (await removal)["is_done"]
@@ -154,7 +149,7 @@ async def _get(node: ClusterNode, path: str) -> Any:
             return None
         return response.json() if response.status == 200 else None
 
-    return await watch(read, bool, _SECONDS, lambda _: node.log_tail())
+    return await until(read, details=node.log_tail)
 
 
 async def _command(node: ClusterNode, *arguments: str) -> Any:

@@ -9,8 +9,8 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
-from tests.admin.api.running_node import wait_for
 from tests.sdk.connected_processes import write_program
+from tests.support.polling import DEADLINE_SECONDS, wait_for
 from tests.support.ports import free_port
 from tools.repository import ROOT
 
@@ -37,7 +37,9 @@ def _instance(
 
 
 def _get(port: int, path: str = "/ready", method: str = "GET") -> tuple[int, bytes]:
-    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=10)) as connection:
+    with closing(
+        http.client.HTTPConnection("127.0.0.1", port, timeout=DEADLINE_SECONDS)
+    ) as connection:
         try:
             connection.request(method, path)
             response = connection.getresponse()
@@ -89,7 +91,7 @@ def test_new_instance_takes_over_when_the_old_one_has_stopped(tmp_path: Path) ->
         with _instance(log, port):
             _wait_until_logged(log, "data.locked")
             old.terminate()
-            assert old.wait(60) == 0
+            assert old.wait(DEADLINE_SECONDS) == 0
             _wait_until_ready(port)
 
 
@@ -100,7 +102,7 @@ def test_wait_for_the_lock_ends_with_a_signal_or_the_timeout(tmp_path: Path) -> 
         with _instance(log, port) as new:
             _wait_until_logged(log, "data.locked")
             new.terminate()
-            assert new.wait(30) == 0
+            assert new.wait(DEADLINE_SECONDS) == 0
         with _instance(log, port, "--set", "lock-timeout=100ms") as new:
-            assert new.wait(30) == exit_codes.START
+            assert new.wait(DEADLINE_SECONDS) == exit_codes.START
         assert _get(port)[0] == 200

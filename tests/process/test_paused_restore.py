@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 from tests.process.calls import post_json, request
-from tests.process.processes import ServerProcess, watch
+from tests.support.polling import DEADLINE_SECONDS, until
+from tests.support.server_process import ServerProcess
 
 pytestmark = pytest.mark.slow
 
-_DEADLINE_SECONDS = 60.0
 _PROGRAM = """
 import os
 from pathlib import Path
@@ -50,8 +50,8 @@ async def _start(server: ServerProcess) -> None:
         return (await request(server.ingress_port, "GET", "/ready")).status == 200
 
     server.start()
-    await server.wait_healthy(_DEADLINE_SECONDS)
-    await watch(is_ready, bool, _DEADLINE_SECONDS, lambda _: server.log_tail())
+    await server.wait_healthy()
+    await until(is_ready, details=server.log_tail)
 
 
 def test_restored_node_has_no_effects_until_it_is_resumed(
@@ -77,13 +77,13 @@ def test_restored_node_has_no_effects_until_it_is_resumed(
         found = await request(new.admin_port, "GET", f"/perdure/invocations/{id}")
         assert found.json()["status"] == "scheduled"
         assert (await request(new.ingress_port, "POST", "/Effects/delayed")).status == 503
-        assert await asyncio.to_thread(new.terminate, _DEADLINE_SECONDS) == 0
+        assert await asyncio.to_thread(new.terminate, DEADLINE_SECONDS) == 0
         assert await effects() == set()
         assert not (tmp_path / "bucket" / "generations").exists()
 
         del new.environment["PERDURE_READ_ONLY"]
         await _start(new)
-        await watch(effects, {"scheduled"}.__eq__, _DEADLINE_SECONDS, lambda _: new.log_tail())
+        await until(effects, {"scheduled"}.__eq__, details=new.log_tail)
         assert (tmp_path / "bucket" / "generations").exists()
 
     asyncio.run(work())

@@ -13,16 +13,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.process.backups import (
-    DEADLINE_SECONDS,
-    check_kept,
-    create_snapshots,
-    perdure,
-)
+from tests.process.backups import check_kept, create_snapshots, perdure
 from tests.process.calls import post_json, request
 from tests.process.driver import CrashRun, RunOptions, Submission
-from tests.process.processes import ServerProcess
 from tests.storage.s3_bucket import CREDENTIALS, make_bucket, moto_server
+from tests.support.polling import DEADLINE_SECONDS, until
+from tests.support.server_process import ServerProcess
 
 pytestmark = pytest.mark.slow
 
@@ -47,16 +43,12 @@ def test_node_restored_from_directory(run: CrashRun, tmp_path: Path) -> None:
         over = asyncio.Event()
         tasks = [asyncio.ensure_future(run.client(number)) for number in range(_CLIENTS)]
         tasks.append(asyncio.ensure_future(run.resolve_awakeables(over)))
-        async with asyncio.timeout(DEADLINE_SECONDS):
-            while sum(bool(item.invocation) for item in run.submissions) < 40:
-                await run.wait_briefly()
+        await until(lambda: sum(bool(item.invocation) for item in run.submissions) >= 40)
         acknowledged = [item for item in run.submissions if item.invocation]
         known = {item.invocation: item.outcome for item in acknowledged if item.outcome is not None}
         name = await create_snapshots(run.server)
         count = len(run.submissions)
-        async with asyncio.timeout(DEADLINE_SECONDS):
-            while len(run.submissions) < count + 20:
-                await run.wait_briefly()
+        await until(lambda: len(run.submissions) >= count + 20)
         run.server.kill()
         for task in tasks:
             task.cancel()

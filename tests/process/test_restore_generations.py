@@ -16,13 +16,13 @@ from tests.process.backups import perdure
 from tests.process.calls import post_json, request
 from tests.process.crash import run_round
 from tests.process.driver import CrashRun, RunOptions
-from tests.process.processes import ServerProcess, watch
+from tests.support.polling import DEADLINE_SECONDS, until
+from tests.support.server_process import ServerProcess
 
 from perdure.cli import exit_codes
 
 pytestmark = pytest.mark.long
 
-_DEADLINE_SECONDS = 90.0
 _PROGRAMS = 8
 _READ_ONLY = {"PERDURE_READ_ONLY": "true"}
 
@@ -115,9 +115,7 @@ class Drill:
     async def _back_up(self) -> str:
         """Waits for more calls, and returns the name of a new set."""
         count = len(self._run.submissions) + _PROGRAMS
-        async with asyncio.timeout(_DEADLINE_SECONDS):
-            while len(self._run.submissions) < count:
-                await self._run.wait_briefly()
+        await until(lambda: len(self._run.submissions) >= count)
         return json.loads(await self._admin("snapshots", "create", "--json"))["name"]
 
     async def _take_last_set(self) -> str:
@@ -153,18 +151,18 @@ async def _start(server: ServerProcess, settings: dict[str, str]) -> None:
         return (await request(server.ingress_port, "GET", "/ready")).status == 200
 
     _launch(server, settings)
-    await server.wait_healthy(_DEADLINE_SECONDS)
-    await watch(is_ready, bool, _DEADLINE_SECONDS, lambda _: server.log_tail())
+    await server.wait_healthy()
+    await until(is_ready, details=server.log_tail)
 
 
 async def _stop(server: ServerProcess) -> None:
-    assert await asyncio.to_thread(server.terminate, _DEADLINE_SECONDS) == 0, server.log_tail()
+    assert await asyncio.to_thread(server.terminate, DEADLINE_SECONDS) == 0, server.log_tail()
 
 
 async def _refusal(server: ServerProcess, settings: dict[str, str]) -> str:
     """Returns the message with which a server refuses to start."""
     _launch(server, settings)
-    code = await asyncio.to_thread(server.wait_exit, _DEADLINE_SECONDS)
+    code = await asyncio.to_thread(server.wait_exit, DEADLINE_SECONDS)
     assert code in (exit_codes.START, exit_codes.FAILED), server.log_tail()
     return server.log_tail(4)
 

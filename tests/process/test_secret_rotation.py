@@ -10,15 +10,14 @@ from tests.process.calls import request
 from tests.process.cluster import ClusterNode, ClusterServers
 from tests.process.echo_service import HANDLER, SERVICE
 from tests.process.load_balancer import LoadBalancer
-from tests.process.processes import ManagedProcess, wait_listening, watch
+from tests.support.child_process import ManagedProcess, wait_listening
+from tests.support.polling import DEADLINE_SECONDS, until
 from tests.support.ports import free_port
 
 pytestmark = pytest.mark.long
 
 _CALLERS = 4
 _PAUSE_SECONDS = 0.01
-_KNOWN_SECONDS = 20.0
-_READY_SECONDS = 90.0  # also on a busy machine
 _SECRET, _OTHER = "PERDURE_CLUSTER__SECRET_FILE", "PERDURE_CLUSTER__OTHER_SECRET_FILE"
 
 
@@ -27,8 +26,8 @@ async def restart(cluster: ClusterServers, node: ClusterNode, settings: dict[str
     assert await asyncio.to_thread(node.terminate) == 0, node.log_tail()
     node.environment.update(settings)
     node.start()
-    await node.wait_healthy(_READY_SECONDS)
-    await cluster.wait_alive(_READY_SECONDS)
+    await node.wait_healthy()
+    await cluster.wait_alive(DEADLINE_SECONDS)
 
 
 async def replace_secret(cluster: ClusterServers, former: Path, new: Path) -> None:
@@ -74,11 +73,9 @@ def test_no_call_fails_while_the_secret_is_replaced(tmp_path: Path) -> None:
         await cluster.wait_healthy()
         await cluster.nodes[0].register(port)
         for node in cluster.nodes:
-            await watch(
+            await until(
                 partial(request, node.admin_port, "GET", f"/services/{SERVICE}"),
                 lambda response: response.status == 200,
-                _KNOWN_SECONDS,
-                str,
             )
         return await call_meanwhile(cluster, former, new)
 

@@ -6,14 +6,13 @@ import json
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from tests.process.calls import NoResponse, request
 from tests.process.driver import CrashRun, RunOptions
-from tests.process.processes import EXIT_CONFIGURATION, EXIT_START, ROOT, ServerProcess
+from tests.process.processes import EXIT_CONFIGURATION, EXIT_START
 from tests.process.programs import (
     RUNNER,
     Awakeable,
@@ -23,6 +22,9 @@ from tests.process.programs import (
     Step,
     awakeable_value,
 )
+from tests.support.child_process import ROOT
+from tests.support.polling import DEADLINE_SECONDS, wait_for
+from tests.support.server_process import ServerProcess
 
 from perdure.storage.wal_format import decode_frame_header
 
@@ -72,7 +74,7 @@ def contents(folder: Path) -> dict[str, str]:
 
 async def wait_line(run: CrashRun, kind: str, name: str) -> str:
     """Waits until the ledger has a line of this kind, and returns its value."""
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(DEADLINE_SECONDS):
         while True:
             run.ledger.read_new()
             for line in run.ledger.lines:
@@ -256,10 +258,7 @@ def test_sigterm_waits_for_running_requests(run: CrashRun) -> None:
 def test_sigterm_during_start(server: ServerProcess) -> None:
     """The lock is the first thing that a boot takes."""
     server.start()
-    deadline = time.monotonic() + 20
-    while not (server.data / "LOCK").exists():
-        server.check_alive()
-        assert time.monotonic() < deadline
+    wait_for(lambda: server.check_alive() and (server.data / "LOCK").exists(), interval=0.001)
     assert server.terminate() == 0, server.log_tail()
     make_directory(server)
 

@@ -21,8 +21,10 @@ from tests.process.cluster import ClusterRun, ClusterServers
 from tests.process.crash import load, run_round
 from tests.process.driver import CrashRun, RunOptions
 from tests.process.previous_release import previous
-from tests.process.processes import ROOT, ServerProcess, watch
 from tests.process.programs import CELL
+from tests.support.child_process import ROOT
+from tests.support.polling import DEADLINE_SECONDS, until
+from tests.support.server_process import ServerProcess
 
 __all__ = ["previous"]
 
@@ -31,7 +33,6 @@ pytestmark = pytest.mark.long
 _CURRENT = (sys.executable, "-m", "perdure")
 _OLD_KEY, _NEW_KEY = (b64encode(bytes([number]) * 32) for number in (1, 2))
 _ERASE = ("erase", "--label", "customer=1", "--compact", "--yes")
-_DEADLINE_SECONDS = 90.0
 
 
 def _settings(folder: Path) -> dict[str, str]:
@@ -72,7 +73,7 @@ class Operator:
             env=os.environ | self.settings | admin,
             capture_output=True,
             text=True,
-            timeout=_DEADLINE_SECONDS,
+            timeout=DEADLINE_SECONDS,
         )
         assert done.returncode == code, (arguments, done.stdout, done.stderr)
         return json.loads(done.stdout)
@@ -95,15 +96,13 @@ class Operator:
             assert await asyncio.to_thread(node.terminate) == 0
             _install(node, release)
             node.start()
-            await node.wait_healthy(_DEADLINE_SECONDS)
+            await node.wait_healthy()
             if len(self.nodes) > 1:
                 await self.command("cluster", "wait")
 
     async def wait_for_calls(self) -> None:
         count = len(self.load.submissions) + 5
-        async with asyncio.timeout(_DEADLINE_SECONDS):
-            while len(self.load.submissions) < count:
-                await self.load.wait_briefly()
+        await until(lambda: len(self.load.submissions) >= count)
 
 
 class Rotation(Operator):
@@ -140,17 +139,17 @@ class Rotation(Operator):
             return list(status.json()["pending"])
 
         assert (await self.command(*_ERASE, code=1))["files"]["pinned_sets"] == [kept]
-        await watch(self.pins, lambda pins: pins == {kept: "manual"}, _DEADLINE_SECONDS, str)
+        await until(self.pins, lambda pins: pins == {kept: "manual"})
         await self.command("snapshots", "verify", kept)
         assert (await self.command("erase", "--status", code=1))["pinned_sets"] == [kept]
         await self.command("snapshots", "unpin", kept)
-        await watch(pending, lambda places: not places, _DEADLINE_SECONDS, str)
+        await until(pending, lambda places: not places)
         await self.command("erase", "--status")
 
 
 async def _start_restored(run: CrashRun, server: ServerProcess, known: Sequence[str]) -> None:
     server.start()
-    await server.wait_healthy(_DEADLINE_SECONDS)
+    await server.wait_healthy()
     assert known
     for id in known:
         found = await run.request_until_done(

@@ -17,13 +17,13 @@ from tests.process.calls import request
 from tests.process.cluster import ClusterRun, ClusterServers
 from tests.process.crash import load, run_round
 from tests.process.driver import CrashRun, RunOptions
-from tests.process.processes import ServerProcess, watch
 from tests.process.programs import CELL
 from tests.process.stream_clients import Client, work, write
+from tests.support.polling import DEADLINE_SECONDS, until
+from tests.support.server_process import ServerProcess
 
 pytestmark = pytest.mark.long
 
-_DEADLINE_SECONDS = 90.0
 _PARTITIONS = 24
 _PROGRAMS = 30
 
@@ -40,7 +40,7 @@ class Migration:
         await self._wait_for_programs()
         await self._take_final_set()
         for node in self._nodes:
-            assert await asyncio.to_thread(node.terminate, _DEADLINE_SECONDS) == 0
+            assert await asyncio.to_thread(node.terminate, DEADLINE_SECONDS) == 0
             shutil.rmtree(node.base_dir)
             del node.environment["PERDURE_READ_ONLY"]
             node.environment["PERDURE_SNAPSHOTS__DESTINATION"] = f"file://{self._folder}/new"
@@ -67,11 +67,11 @@ class Migration:
             if node is self._nodes[-1]:
                 with pytest.raises(AssertionError, match=rf"Restart [n\d, ]*n{len(self._nodes)} "):
                     await self._snapshots(*create)
-            assert await asyncio.to_thread(node.terminate, _DEADLINE_SECONDS) == 0
+            assert await asyncio.to_thread(node.terminate, DEADLINE_SECONDS) == 0
             node.environment["PERDURE_READ_ONLY"] = "true"
             node.start()
-            await node.wait_healthy(_DEADLINE_SECONDS)
-        async with asyncio.timeout(_DEADLINE_SECONDS):
+            await node.wait_healthy()
+        async with asyncio.timeout(DEADLINE_SECONDS):
             while await self._writable_nodes():
                 await self._run.wait_briefly()
         assert json.loads(await self._snapshots(*create))["name"]
@@ -86,13 +86,13 @@ class Migration:
                 del node.environment["PERDURE_WORKER__PARTITION_COUNT"]
             self._run.cluster.partition_count = _PARTITIONS
             self._run.cluster.start()
-            await self._run.cluster.wait_healthy(_DEADLINE_SECONDS)
+            await self._run.cluster.wait_healthy()
             return
         (node,) = self._nodes
         folder = ("--base-dir", str(node.base_dir), "--node-name", "n1")
         await self._snapshots("restore", "--destination", source, *folder)
         node.start()
-        await node.wait_healthy(_DEADLINE_SECONDS)
+        await node.wait_healthy()
 
     async def _writable_nodes(self) -> list[str]:
         status = await request(self._nodes[0].admin_port, "GET", "/perdure/snapshots")
@@ -105,9 +105,7 @@ class Migration:
 
     async def _wait_for_programs(self) -> None:
         count = len(self._run.submissions) + _PROGRAMS
-        async with asyncio.timeout(_DEADLINE_SECONDS):
-            while len(self._run.submissions) < count:
-                await self._run.wait_briefly()
+        await until(lambda: len(self._run.submissions) >= count)
 
 
 def _settings(folder: Path) -> dict[str, str]:
@@ -158,7 +156,7 @@ def test_stream_subscription_from_a_node_into_a_cluster(tmp_path: Path) -> None:
     cluster.partition_count = _PARTITIONS  # the set decides, not the settings
 
     async def subscribe() -> None:
-        await server.wait_healthy(_DEADLINE_SECONDS)
+        await server.wait_healthy()
         client = Client(SimpleNamespace(nodes=[server]))
         await client.send("PUT", "/perdure/streams/wakes", [])
         wanted = {"type": "pull-wake", "pattern": "log/*", "wake_stream": "wakes"}
@@ -167,15 +165,15 @@ def test_stream_subscription_from_a_node_into_a_cluster(tmp_path: Path) -> None:
         await asyncio.gather(*(write(client, number) for number in range(3)))
 
     async def consume() -> None:
-        await cluster.wait_healthy(_DEADLINE_SECONDS)
+        await cluster.wait_healthy()
         client, seen = Client(cluster), set[str]()
 
         async def count() -> int:
             return len(seen)
 
-        async with asyncio.timeout(_DEADLINE_SECONDS), asyncio.TaskGroup() as group:
+        async with asyncio.timeout(DEADLINE_SECONDS), asyncio.TaskGroup() as group:
             group.create_task(work(client, seen))  # ends when it has read all six streams
-            await watch(count, lambda found: found == 90, _DEADLINE_SECONDS, str)
+            await until(count, lambda found: found == 90)
             for number in range(3, 6):
                 group.create_task(write(client, number))
 

@@ -21,8 +21,10 @@ from tests.process.cluster import ClusterRun, ClusterServers
 from tests.process.crash import load, run_round
 from tests.process.driver import CrashRun, RunOptions
 from tests.process.etcd_cluster import EtcdCluster
-from tests.process.processes import ROOT, ServerProcess, clean_environment, watch
 from tests.storage.s3_bucket import CREDENTIALS, make_bucket, moto_server
+from tests.support.child_process import ROOT, clean_environment
+from tests.support.polling import until
+from tests.support.server_process import ServerProcess
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
@@ -80,7 +82,7 @@ class Operator:
         async def create() -> int:
             return (await request(self.nodes[0].admin_port, "POST", "/perdure/snapshots")).status
 
-        await watch(create, (200).__eq__, _DEADLINE_SECONDS, str)
+        await until(create, (200).__eq__, timeout=_DEADLINE_SECONDS)
 
     async def count_partitions(self) -> int:
         response = await request(self.nodes[0].admin_port, "GET", "/perdure/partitions")
@@ -90,18 +92,13 @@ class Operator:
         return sum(node.log_path.read_text().count(text) for node in self.nodes)
 
     async def wait_logged(self, text: str, count: int = 1) -> None:
-        await watch(
-            lambda: self.count_logged(text),
-            lambda found: found >= count,
-            _DEADLINE_SECONDS,
-            lambda _: f"no {text}",
+        await until(
+            lambda: self.count_logged(text), lambda found: found >= count, timeout=_DEADLINE_SECONDS
         )
 
     async def wait_for_programs(self) -> None:
         count = len(self._run.submissions) + 10
-        async with asyncio.timeout(_DEADLINE_SECONDS):
-            while len(self._run.submissions) < count:
-                await self._run.wait_briefly()
+        await until(lambda: len(self._run.submissions) >= count)
 
     async def retire_node(self) -> None:
         """Takes a final set of a single node, and deletes its data."""

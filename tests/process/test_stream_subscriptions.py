@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 from tests.process.cluster import ClusterServers
-from tests.process.processes import watch
 from tests.process.stream_clients import (
     MESSAGES,
     OWN,
@@ -16,8 +15,7 @@ from tests.process.stream_clients import (
     work,
     write,
 )
-
-_DEADLINE_SECONDS = 120.0
+from tests.support.polling import DEADLINE_SECONDS, until
 
 
 @pytest.fixture
@@ -41,12 +39,12 @@ def test_worker_sees_all_messages(servers: ClusterServers) -> None:
         wanted = {"type": "pull-wake", "pattern": "log/*", "wake_stream": "wakes"}
         made = await client.send("PUT", OWN, wanted | {"lease_ttl_ms": 2_000})
         assert made.status in (200, 201), made
-        async with asyncio.timeout(_DEADLINE_SECONDS), asyncio.TaskGroup() as group:
+        async with asyncio.timeout(DEADLINE_SECONDS), asyncio.TaskGroup() as group:
             group.create_task(work(client, seen))
             for number in range(STREAMS):
                 group.create_task(write(client, number))
             for count in (STREAMS * MESSAGES // 4, STREAMS * MESSAGES // 2):
-                await watch(see, lambda found: found >= count, _DEADLINE_SECONDS, str)  # noqa: B023
+                await until(see, lambda found: found >= count)  # noqa: B023
                 node = await servers.find_busiest()
                 node.kill()
                 node.start()

@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 from tests.process.calls import NoResponse, request
 from tests.process.cluster import ClusterServers
-from tests.process.processes import ManagedProcess, wait_listening
 from tests.process.token_service import TOKENS
+from tests.support.child_process import ManagedProcess, wait_listening
+from tests.support.polling import DEADLINE_SECONDS
 from tests.support.ports import free_port
 
-_DEADLINE_SECONDS = 120.0
 _JSON = {"content-type": "application/json"}
 _PIECES = ["a", "b", "c"]
 _SERVICE = Path(__file__).with_name("token_service.py")
@@ -134,7 +134,7 @@ def test_all_readers_end_with_what_the_handler_has_said(
             (EventReader if number % 2 else PlainReader)(servers, path, number)
             for number in range(8)
         ]
-        async with asyncio.timeout(_DEADLINE_SECONDS), asyncio.TaskGroup() as group:
+        async with asyncio.timeout(DEADLINE_SECONDS), asyncio.TaskGroup() as group:
             for reader in readers:
                 group.create_task(reader.follow())
             for _ in range(2):

@@ -19,7 +19,7 @@ from tests.process.counters import (
     succeed,
     under_load,
 )
-from tests.process.processes import watch
+from tests.support.polling import until
 from tests.support.ports import free_ports
 from tests.support.table_damage import damage_branch_pages
 
@@ -37,11 +37,10 @@ async def _get(node: ClusterNode, path: str) -> Any:
 async def _grow_voters(node: ClusterNode) -> None:
     assert (await succeed(node, "cluster voters n1"))["voters"] == ["n1"]
     await succeed(node, "cluster voters --auto")
-    await watch(
+    await until(
         lambda: _get(node, "/perdure/metadata/voters"),
         lambda found: found.get("voters") == _NAMES and "following" not in found,
-        SECONDS,
-        str,
+        timeout=SECONDS,
     )
 
 
@@ -102,12 +101,12 @@ async def _trim_log(nodes: list[ClusterNode]) -> None:
         held = _HELD_RECORDS.search("".join(pages))
         return committed - float(held[1]) if held else 0
 
-    target = await watch(committed_lsn, bool, SECONDS, lambda _: "partition 0 has no leader")
+    target = await until(committed_lsn, timeout=SECONDS)
     assert await trimmed_lsn() < target
     await succeed(first, "snapshots list")
     for _ in range(2):  # the number of retained snapshots
         await succeed(first, "snapshots create")
-    await watch(trimmed_lsn, lambda lsn: lsn >= target, SECONDS, str)
+    await until(trimmed_lsn, lambda lsn: lsn >= target, timeout=SECONDS)
 
 
 async def _crash_on_damage(node: ClusterNode) -> None:
@@ -126,11 +125,10 @@ async def _crash_on_damage(node: ClusterNode) -> None:
 async def _replace_lost_key(node: ClusterNode, other: ClusterNode) -> None:
     async def wait_status(key: str, expected: int) -> None:
         headers = {"authorization": f"Bearer {key}"} if key else {}
-        await watch(
+        await until(
             lambda: request(other.admin_port, "GET", "/services", headers=headers),
             lambda response: response.status == expected,
-            SECONDS,
-            str,
+            timeout=SECONDS,
         )
 
     lost = (await succeed(node, "auth create admin --role admin"))["key"]

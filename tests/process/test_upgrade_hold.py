@@ -19,15 +19,16 @@ from tests.process.crash import load, run_round
 from tests.process.driver import CrashRun, RunOptions
 from tests.process.previous_release import CURRENT
 from tests.process.previous_release import previous as previous
-from tests.process.processes import EXIT_START, ServerProcess, watch
+from tests.process.processes import EXIT_START
 from tests.process.programs import CELL
+from tests.support.polling import until
+from tests.support.server_process import ServerProcess
 
 from perdure.storage.blocks import BLOCK_MAGIC
 
 pytestmark = pytest.mark.long
 
 _HOLD = "PERDURE_HOLD_UPGRADE"
-_DEADLINE_SECONDS = 90.0
 
 
 def _install(node: ServerProcess, release: Sequence[str], *, holds: bool = False) -> None:
@@ -80,7 +81,7 @@ class Trial:
             assert json.loads(await self._command("cluster", "finalize", "--yes"))["is_complete"]
         await self._check_final(self._nodes[-1])
         if len(self._nodes) > 1:
-            await watch(self._read_zone_quorum, "on".__eq__, _DEADLINE_SECONDS, str)
+            await until(self._read_zone_quorum, "on".__eq__)
 
     async def _read_zone_quorum(self) -> str:
         status = await request(self._nodes[0].admin_port, "GET", "/perdure/cluster")
@@ -95,7 +96,7 @@ class Trial:
             assert not _has_blocks(node)
 
     async def _check_final(self, node: ServerProcess) -> None:
-        await watch(lambda: _is_migrated(node), bool, _DEADLINE_SECONDS, str)
+        await until(lambda: _is_migrated(node))
         assert await asyncio.to_thread(node.terminate) == 0
         _install(node, self._old)
         node.start()
@@ -103,7 +104,7 @@ class Trial:
         assert "DIR0003" in node.log_tail()
         _install(node, CURRENT, holds=True)  # too late to hold anything
         node.start()
-        await node.wait_healthy(_DEADLINE_SECONDS)
+        await node.wait_healthy()
         upgrade = await request(node.admin_port, "GET", "/perdure/cluster/upgrade")
         assert not upgrade.json()["is_held"]
         assert (await self._run.get(f"/{CELL}/a/read")).status == 200
@@ -116,9 +117,7 @@ class Trial:
         node.start()
         await self._command("cluster", "wait", "--timeout", "50s", at=node)
         count = len(self._run.submissions) + 5
-        async with asyncio.timeout(_DEADLINE_SECONDS):
-            while len(self._run.submissions) < count:
-                await self._run.wait_briefly()
+        await until(lambda: len(self._run.submissions) >= count)
 
     async def _command(self, *arguments: str, at: ServerProcess | None = None) -> str:
         port = (at or self._nodes[0]).admin_port

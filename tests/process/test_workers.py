@@ -4,22 +4,22 @@ import asyncio
 import json
 import os
 import signal
-import time
 from pathlib import Path
 
 import pytest
 from tests.process.calls import request
 from tests.process.crash import load
 from tests.process.driver import RunOptions
-from tests.process.processes import EXIT_CONFIGURATION, ManagedProcess
+from tests.process.processes import EXIT_CONFIGURATION
 from tests.process.worker_processes import WorkersProcess, WorkersRun
+from tests.support.child_process import ManagedProcess
+from tests.support.polling import DEADLINE_SECONDS, until
 from tests.support.ports import free_ports
 
 from perdure.core.limits import PORTS_PER_ENGINE_PROCESS
 from perdure.server.engine_processes.config import MARKER
 
 _WORKERS = 2
-_DEADLINE_SECONDS = 120.0
 
 
 class _Killer:
@@ -40,9 +40,10 @@ class _Killer:
             await self._run.wait_busy(3)
         orphans = self._server.workers()
         self._server.kill()
-        deadline = time.monotonic() + _DEADLINE_SECONDS
-        while any(map(_is_running, orphans)):
-            assert time.monotonic() < deadline, "a worker has outlived its supervisor"
+        await until(
+            lambda: not any(map(_is_running, orphans)),
+            what="the workers exit with their supervisor",
+        )
         self._server.start()
         assert await self._server.wait_spread() == led
 
@@ -70,7 +71,7 @@ def test_workers_survive_kills_under_load(tmp_path: Path) -> None:
             await _check_admin(run)
             health = await request(server.admin_port, "GET", "/health")
             run.expect(health.status == 200, f"health is {health}")
-            code = await asyncio.to_thread(server.terminate, _DEADLINE_SECONDS)
+            code = await asyncio.to_thread(server.terminate, DEADLINE_SECONDS)
             run.expect(code == 0, f"it ended with {code}{server.log_tail()}")
         finally:
             run.close()
@@ -127,5 +128,5 @@ def _check_refusals(server: WorkersProcess, tmp_path: Path) -> None:
     for other in others:
         other.start()
     for other in others:
-        assert other.wait_exit(_DEADLINE_SECONDS) == EXIT_CONFIGURATION
+        assert other.wait_exit() == EXIT_CONFIGURATION
         assert "was created for 2 engine processes: start it with" in other.log_path.read_text()

@@ -14,8 +14,9 @@ import pytest
 from tests.process.calls import request
 from tests.process.cluster import ClusterNode
 from tests.process.commands import perdure, perdure_here
-from tests.process.processes import ManagedProcess, wait_listening, watch
 from tests.process.two_zones import COUNTER_PROGRAM, SECONDS, TwoZones
+from tests.support.child_process import ManagedProcess, wait_listening
+from tests.support.polling import until
 
 pytestmark = pytest.mark.long
 
@@ -27,11 +28,11 @@ async def _add_to_all(node: ClusterNode, round_number: int) -> None:
 
     async def add(key: int) -> None:
         headers = {"idempotency-key": f"{round_number}"}
-        response = await watch(
+        response = await until(
             lambda: request(node.ingress_port, "POST", f"/Counter/{key}/add", headers=headers),
             lambda response: response.status == 200,
-            SECONDS,
-            lambda response: f"{response}{node.log_tail()}",
+            details=node.log_tail,
+            timeout=SECONDS,
         )
         assert response.json() == round_number
 
@@ -67,11 +68,10 @@ async def _play(cluster: TwoZones, service: ManagedProcess, lost_zone: str, zone
         await left[0].wait_healthy(SECONDS)
         left[1].start()
     else:
-        await watch(
+        await until(
             lambda: asyncio.to_thread(perdure, left[0], *command),
             lambda result: result[0] == 0,
-            SECONDS,
-            str,
+            timeout=SECONDS,
         )
     await cluster.wait_led(left, SECONDS)
     await _add_to_all(left[1], 3)

@@ -5,7 +5,7 @@ from typing import Any
 
 from tests.process.calls import request
 from tests.process.cluster import PARTITIONS, ClusterNode, ClusterServers
-from tests.process.processes import watch
+from tests.support.polling import until
 from tests.support.ports import free_ports
 
 SECONDS = 120.0
@@ -48,10 +48,9 @@ class TwoZones(ClusterServers):
 
         for node in self.nodes:
             await node.wait_healthy(SECONDS)
-        await watch(
+        await until(
             read,
             lambda found: found == [(["n1", "n2", "n3", "n4"], 3)] * PARTITIONS,
-            SECONDS,
-            lambda found: f"the partitions are on {found}{self.nodes[0].log_tail()}",
+            details=self.nodes[0].log_tail,
         )
         await self.wait_led(self.nodes, SECONDS)

@@ -16,15 +16,10 @@ import tempfile
 from pathlib import Path
 
 from tests.process.calls import post_json, request
-from tests.process.processes import (
-    ROOT,
-    ManagedProcess,
-    ServerProcess,
-    clean_environment,
-    wait_listening,
-    watch,
-)
+from tests.process.processes import watch
+from tests.support.child_process import ROOT, ManagedProcess, clean_environment, wait_listening
 from tests.support.ports import free_port, free_ports
+from tests.support.server_process import ServerProcess
 
 # As long as a directory is to be of use: results must not expire.
 RETENTION = "36500d"

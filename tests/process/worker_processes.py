@@ -1,22 +1,22 @@
 """``perdure up --workers`` as a process: its workers, what they lead, and a crash run against
 it."""
 
-import asyncio
 import re
-import time
 from pathlib import Path
 
 from tests.process.calls import request
 from tests.process.driver import CrashRun, RunOptions
-from tests.process.processes import ServerProcess, led_partitions, wait_listening, watch
+from tests.process.processes import led_partitions
 from tests.process.programs import CELL
+from tests.support.child_process import wait_listening
+from tests.support.polling import DEADLINE_SECONDS, until
+from tests.support.server_process import ServerProcess
 
 from perdure.core.limits import PORTS_PER_ENGINE_PROCESS
 
 PARTITIONS = 8
 # So many connections are very unlikely to reach only one worker.
 _CONNECTIONS = 24
-_DEADLINE_SECONDS = 120.0
 
 
 class WorkersProcess(ServerProcess):
@@ -49,21 +49,19 @@ class WorkersProcess(ServerProcess):
         """Returns the complete log."""
         return self.log_path.read_text()
 
-    async def wait_ended(self, count: int, timeout_seconds: float = _DEADLINE_SECONDS) -> None:
+    async def wait_ended(self, count: int, timeout_seconds: float = DEADLINE_SECONDS) -> None:
         """Waits until the supervisor has noticed the end of ``count`` workers."""
 
         async def ended() -> int:
             return self.log().count("worker.ended")
 
-        await watch(
-            ended, lambda seen: seen >= count, timeout_seconds, lambda seen: f"only {seen} ended"
-        )
+        await until(ended, lambda seen: seen >= count, timeout=timeout_seconds)
 
     async def led(self, number: int) -> set[int]:
         """Returns the partitions that a worker leads, from its metrics."""
         return await led_partitions(self.own_ports[number - 1])
 
-    async def wait_spread(self, timeout_seconds: float = _DEADLINE_SECONDS) -> list[set[int]]:
+    async def wait_spread(self, timeout_seconds: float = DEADLINE_SECONDS) -> list[set[int]]:
         """Waits until all partitions are led, equally many by each worker. Returns them by
         worker."""
 
@@ -71,11 +69,11 @@ class WorkersProcess(ServerProcess):
             self.check_alive()
             return [await self.led(number) for number in range(1, self.count + 1)]
 
-        return await watch(
+        return await until(
             read,
             lambda led: [len(each) for each in led] == [PARTITIONS // self.count] * self.count,
-            timeout_seconds,
-            lambda led: f"led are {led}{self.log_tail()}",
+            details=self.log_tail,
+            timeout=timeout_seconds,
         )
 
 
@@ -91,19 +89,18 @@ class WorkersRun(CrashRun):
         self.workers.start()
         self.service.start()
         await wait_listening(self.service, self.service.port)
-        await self.workers.wait_healthy(_DEADLINE_SECONDS)
+        await self.workers.wait_healthy()
         await self.workers.register(self.service.port)
-        deadline = time.monotonic() + _DEADLINE_SECONDS
-        while not all([await self._is_known() for _ in range(_CONNECTIONS)]):
-            assert time.monotonic() < deadline, "a worker doesn't hear of the service"
+        await until(self._is_known_to_all)
 
     async def wait_busy(self, count: int) -> None:
         """Wait until so many programs more have been submitted."""
         expected = len(self.submissions) + count
-        async with asyncio.timeout(_DEADLINE_SECONDS):
-            while len(self.submissions) < expected:
-                await self.wait_briefly()
+        await until(lambda: len(self.submissions) >= expected)
 
-    async def _is_known(self) -> bool:
-        response = await request(self.workers.admin_port, "GET", f"/services/{CELL}")
-        return response.status == 200
+    async def _is_known_to_all(self) -> bool:
+        for _ in range(_CONNECTIONS):
+            response = await request(self.workers.admin_port, "GET", f"/services/{CELL}")
+            if response.status != 200:
+                return False
+        return True

@@ -34,7 +34,7 @@ def test_published_suite_passes(tmp_path: Path) -> None:
         )
         assert report.exists(), done.stderr.decode(errors="replace")
     finally:
-        server.stop()
+        server.kill()
     found = json.loads(report.read_text())
     results = [each for file in found["testResults"] for each in file["assertionResults"]]
     failures = [each["fullName"] for each in results if each["status"] == "failed"]

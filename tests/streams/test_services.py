@@ -6,14 +6,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.conformance.http_client import wait_until
-from tests.conformance.processes import ChildProcess, is_listening
 from tests.conformance.server import Server
 from tests.process.calls import post_json, request
-from tests.support.ports import free_port
+from tests.support.child_process import ChildProcess
+from tests.support.polling import wait_for
+from tests.support.ports import free_port, is_listening
 
 _FOLDER = Path(__file__).parent
-_DEADLINE_S = 30.0
 
 
 @pytest.fixture
@@ -21,7 +20,7 @@ def server(tmp_path: Path) -> Iterator[Server]:
     server = Server(tmp_path / "server")
     server.start()
     yield server
-    server.stop()
+    server.kill()
 
 
 @pytest.mark.slow
@@ -49,7 +48,7 @@ def test_failed_step_is_taken_back_and_calls_stay(server: Server, tmp_path: Path
 
     service.start()
     try:
-        wait_until(lambda: is_listening(port), "service listening", _DEADLINE_S)
+        wait_for(lambda: is_listening(port), what="service listening")
         asyncio.run(scenario())
     finally:
-        service.stop()
+        service.kill()

@@ -20,20 +20,27 @@ T = TypeVar("T")
 DEADLINE_SECONDS = 120.0
 
 
+class WaitTimeout(AssertionError):
+    """A condition was still false at the deadline."""
+
+
 def wait_for(
     read: Callable[[], T],
     is_expected: Callable[[T], object] = bool,
     *,
     what: str | Callable[[], str] | None = None,
+    details: Callable[[], str] = str,
     timeout: float = DEADLINE_SECONDS,
+    interval: float | None = None,
 ) -> T:
     """Calls ``read`` until its result is as expected (by default, true), and returns the result.
 
-    ``what`` completes the message "timed out waiting for". Pass a function to include details that
-    are only known by then, such as a log.
+    A failure reports the last result, ``what`` was expected, and the text that ``details`` returns,
+    such as the end of a log. Checks become rarer over time, unless ``interval`` fixes the seconds
+    between them.
 
     Raises:
-        AssertionError: ``timeout`` seconds have passed.
+        WaitTimeout: ``timeout`` seconds have passed.
     """
     __tracebackhide__ = True
     started = time.monotonic()
@@ -44,8 +51,8 @@ def wait_for(
         if is_expected(found):
             return found
         if elapsed >= timeout:
-            raise _timeout_error(what or _describe(read), timeout, found)
-        time.sleep(_pause(elapsed, shortest=0.02))
+            raise _timeout_error(what or _describe(read), timeout, found, details())
+        time.sleep(interval or _pause(elapsed, shortest=0.02))
 
 
 async def until(
@@ -53,9 +60,10 @@ async def until(
     is_expected: Callable[[T], object] = bool,
     *,
     what: str | Callable[[], str] | None = None,
+    details: Callable[[], str] = str,
     timeout: float = DEADLINE_SECONDS,  # noqa: ASYNC109 - the failure reports the last result
 ) -> T:
-    """Like ``wait_for``, but lets the event loop run. ``read`` may return a coroutine.
+    """Like ``wait_for``, but lets the event loop run. ``read`` may return an awaitable.
 
     It uses the clock of the event loop, so it also works in simulated time.
     """
@@ -65,12 +73,12 @@ async def until(
     while True:
         elapsed = loop.time() - started
         found = read()
-        if inspect.iscoroutine(found):
+        if inspect.isawaitable(found):
             found = await found
         if is_expected(found):
             return found
         if elapsed >= timeout:
-            raise _timeout_error(what or _describe(read), timeout, found)
+            raise _timeout_error(what or _describe(read), timeout, found, details())
         await asyncio.sleep(_pause(elapsed, shortest=0.002))
 
 
@@ -91,8 +99,10 @@ def _describe(read: Callable[[], object]) -> str:
     return f"{code.co_name} ({Path(code.co_filename).name}:{code.co_firstlineno})"
 
 
-def _timeout_error(what: str | Callable[[], str], timeout: float, found: object) -> AssertionError:
+def _timeout_error(
+    what: str | Callable[[], str], timeout: float, found: object, details: str
+) -> WaitTimeout:
     subject = what() if callable(what) else what
-    return AssertionError(
-        f"timed out after {timeout:g} s waiting for {subject}\nlast result: {found!r}"
+    return WaitTimeout(
+        f"timed out after {timeout:g} s waiting for: {subject}\nlast result: {found!r}\n{details}"
     )

@@ -1,7 +1,7 @@
 """Reserves ports on 127.0.0.1 for one test process.
 
 The ports are below the range that the kernel uses for outgoing connections, and each is locked
-against the user's other test processes until this one exits. So a port is still free when a server
+against other test processes until this one exits. So a port is still free when a server
 opens it much later, or reopens it after a restart.
 """
 
@@ -50,8 +50,9 @@ def is_listening(port: int) -> bool:
 
 def _lock(ports: range) -> bool:
     """Locks one byte of a shared file per port. The kernel unlocks them when the process exits."""
+    descriptor = _lock_file()
     try:
-        fcntl.lockf(_lock_file(), fcntl.LOCK_EX | fcntl.LOCK_NB, len(ports), ports.start)
+        fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB, len(ports), ports.start)
     except (BlockingIOError, PermissionError):
         return False
     return True
@@ -59,8 +60,13 @@ def _lock(ports: range) -> bool:
 
 @cache
 def _lock_file() -> int:
-    path = Path(tempfile.gettempdir()) / f"perdure-test-ports-{os.getuid()}.lock"
-    return os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+    path = Path(tempfile.gettempdir()) / "perdure-test-ports.lock"
+    try:
+        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o666)
+    except FileExistsError:
+        return os.open(path, os.O_RDWR | os.O_NOFOLLOW)
+    os.fchmod(descriptor, 0o666)  # all users share the ports, and the file stays empty
+    return descriptor
 
 
 def _is_free(port: int) -> bool:

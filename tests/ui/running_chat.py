@@ -4,7 +4,6 @@ import json
 import socket
 import sys
 import threading
-import time
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
@@ -13,7 +12,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
-from tests.conformance.processes import ChildProcess
+from tests.support.child_process import ChildProcess
+from tests.support.polling import wait_for
 from tests.support.ports import free_port
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples/python/chat_agent"
@@ -174,10 +174,7 @@ class RunningChat:
     def start(self) -> None:
         self.server.start()
         self.web.start()
-        deadline = time.monotonic() + _DEADLINE_S
-        while not self._is_ready():
-            assert time.monotonic() < deadline, self.server.log_tail() + self.web.log_tail()
-            time.sleep(0.1)
+        wait_for(self._is_ready, details=lambda: self.server.log_tail() + self.web.log_tail())
 
     def stop(self) -> None:
         self.web.kill()

@@ -15,6 +15,7 @@ from threading import Thread
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from tests.support.polling import wait_for
 from tests.ui.conftest import DEADLINE_MS, PICTURES
 from tests.ui.payload_decoder import Decoder
 
@@ -59,13 +60,11 @@ class Invoices:
             return str(json.load(response)["invocationId"])
 
     def wait_until(self, id: str, condition: Callable[[Any], object]) -> Any:
-        deadline = time.monotonic() + DEADLINE_MS / 1000
-        while True:
+        def describe() -> Any:
             with urllib.request.urlopen(f"{self.admin}/perdure/invocations/{id}") as response:
-                if condition(invocation := json.load(response)):
-                    return invocation
-            assert time.monotonic() < deadline, invocation
-            time.sleep(0.05)
+                return json.load(response)
+
+        return wait_for(describe, condition)
 
     def _start(self, *command: str, **variables: str) -> "subprocess.Popen[bytes]":
         return subprocess.Popen(

@@ -4,7 +4,6 @@ import json
 import os
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
@@ -12,6 +11,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 from tests.node.access.oidc_issuer import AUDIENCE, SigningKey, issuer_in_thread
+from tests.support.polling import wait_for
 from tests.ui.orders import Shop
 from tests.ui.running_shop import RunningShop
 
@@ -61,12 +61,10 @@ def test_signing_in_at_an_open_port_allows_inspection(
     browser: "Browser", open_node: OpenNode
 ) -> None:
     home = f"{open_node.url}/ui/"
-    deadline = time.monotonic() + 60
-    while not any(
-        each["name"] == "Trips" for each in open_node.admin("GET", "services")["services"]
-    ):
-        assert time.monotonic() < deadline, "the program's worker didn't connect"
-        time.sleep(0.1)
+    wait_for(
+        lambda: open_node.admin("GET", "services")["services"],
+        lambda services: any(each["name"] == "Trips" for each in services),
+    )
     invocation = f"{home}invocations/{open_node.shop.send('Trips/book/send', 'ada')}"
     context = browser.new_context()
     page = context.new_page()

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 from tests.conformance.http_client import wait_until
-from tests.conformance.processes import ChildProcess, is_listening
 from tests.conformance.server import Server
-from tests.support.ports import free_port
+from tests.support.child_process import ChildProcess
+from tests.support.ports import free_port, is_listening
 from tests.test_package import build, copy_checkout
 from tools.environments import install
 from tools.repository import ROOT

@@ -18,7 +18,8 @@ from tests.chaos.workers.history import Fault
 from tests.chaos.workers.run import NEW_RELEASE, PROGRAM, WorkersRun
 from tests.namespaces.links import both_ways
 from tests.namespaces.machine import Container, children
-from tests.process.processes import ProcessFailed, watch
+from tests.support.child_process import ProcessFailed
+from tests.support.polling import until
 
 _CALM_SECONDS = (4.0, 10.0)
 # The delay before a worker host is upgraded. The range is wide enough for that to happen before,
@@ -40,11 +41,8 @@ async def kill_supervisor(run: WorkersRun, dice: random.Random, host: Container)
 async def restart_worker(run: WorkersRun, dice: random.Random, host: Container) -> None:
     supervisor = await _supervisor(host)
     _signal([supervisor], signal.SIGTERM)
-    await watch(
-        partial(_supervisor, host),
-        lambda found: found != supervisor,
-        _START_SECONDS,
-        lambda _: f"{host.name} doesn't shut down: {tail(host)}",
+    await until(
+        partial(_supervisor, host), lambda found: found != supervisor, details=lambda: tail(host)
     )
 
 
@@ -212,7 +210,7 @@ async def _generation(host: Container, depth: int) -> list[int]:
             found = [child for pid in found for child in children(pid) if _is_perdure(child)]
         return found
 
-    return await watch(find, bool, _START_SECONDS, lambda _: f"no worker starts: {tail(host)}")
+    return await until(find, details=lambda: tail(host))
 
 
 def _is_perdure(pid: int) -> bool:

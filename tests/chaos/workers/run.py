@@ -22,7 +22,7 @@ from tests.namespaces.compose import Service, read_services
 from tests.namespaces.links import Link
 from tests.namespaces.machine import IMAGES, Container, Machine
 from tests.process.calls import NoResponse, Response, post_json, request
-from tests.process.processes import ProcessFailed
+from tests.support.child_process import ProcessFailed
 from tools.repository import ROOT
 
 NEW_RELEASE = str(ROOT / "src")

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 from tests.conformance.http_client import wait_until
-from tests.conformance.processes import ChildProcess, is_listening
 from tests.conformance.server import Server
 from tests.process.calls import Response, request
 from tests.process.processes import watch
-from tests.support.ports import free_port
+from tests.support.child_process import ChildProcess
+from tests.support.ports import free_port, is_listening
 
 from perdure import Service, TerminalError
 from perdure.core.errors import BadRequest

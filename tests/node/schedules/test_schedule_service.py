@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 from tests.conformance.http_client import wait_until
-from tests.conformance.processes import ChildProcess, is_listening
 from tests.conformance.server import Server
 from tests.process.calls import Response, post_json, request
-from tests.support.ports import free_port
+from tests.support.child_process import ChildProcess
+from tests.support.ports import free_port, is_listening
 
 from perdure import Object, Service, TerminalError, handler
 from perdure.core.hashing import key_partition_key
