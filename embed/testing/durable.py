@@ -464,7 +464,7 @@ class Durable:
     def cancel(self, invocation_id: str) -> None:
         self._act(self.send_cancel(invocation_id))
 
-    def rerun(self, run: Run[R], from_step: str | None, interrupt: bool) -> Run[R]:
+    def rerun(self, run: Run[R], from_step: str | None, interrupt: bool = False) -> Run[R]:
         query = urlencode({"from_entry": 0} if from_step is None else {"from_step": from_step})
         path = f"/invocations/{run.id}/restart-as-new?{query}"
         if interrupt:
@@ -488,6 +488,8 @@ class Durable:
         again = self._do(call())
         self.settle(again)
         return again
+
+    restart = rerun  # the name used before 0.7.0
 
     def __enter__(self) -> Self:
         return self
