@@ -1,17 +1,20 @@
-"""Golden files for what users build on: the OpenAPI document, help pages, metrics and log events.
+"""Golden files for what users build on: the Python and HTTP APIs, commands, metrics and log events.
 
 Many published names are derived from Python names, so a refactoring can change them by accident.
 After a deliberate change, run ``pytest tests/contracts --rewrite`` and review the diff. Lines may
-be added and descriptions reworded, but a released name must never disappear.
+be added, but a released name must never disappear.
 """
 
+import argparse
 import json
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
 import click
 import pytest
-from tests.test_logs import logged_events
+from tests.contracts.python_api import python_api_lines
+from tests.support.log_events import logged_events
 
 from perdure.admin.api.application import ROUTES
 from perdure.admin.api.openapi.admin_document import api_document
@@ -21,6 +24,9 @@ from perdure.sdk.serving import command_line
 
 _FOLDER = Path(__file__).parent
 _PROSE = ("description", "summary")
+_VARIABLE = re.compile(r"env var: (\w+)")
+# Many defaults are applied after parsing, so only the help text has them. Several words are prose.
+_STATED_DEFAULT = re.compile(r"default: (\S+)[\])]$")
 
 
 def openapi_lines() -> Iterator[str]:
@@ -34,12 +40,13 @@ def openapi_lines() -> Iterator[str]:
 
 
 def help_lines() -> Iterator[str]:
-    settings = {**cli.context_settings, "terminal_width": 100}
-    yield from _help_pages(click.Context(cli, info_name="perdure", **settings))
-    # The layout of argparse's help differs between Python versions, so list its contents instead.
-    yield "$ perdure run --help"
+    """Yields a line for each command, argument and option, with its default but without prose."""
+    yield from _command_lines(click.Context(cli, info_name="perdure"))
+    yield "perdure run"
     for action in command_line._parser()._actions:
-        yield f"{', '.join(action.option_strings) or action.metavar}: {action.help}"
+        names = action.option_strings or [action.metavar]
+        default = None if action.default == argparse.SUPPRESS else action.default
+        yield _parameter_line(names, default, action.choices, action.help)
 
 
 def metric_lines() -> Iterator[str]:
@@ -55,6 +62,7 @@ def log_event_lines() -> Iterator[str]:
     ("name", "render"),
     [
         ("openapi.txt", openapi_lines),
+        ("python_api.txt", python_api_lines),
         ("help.txt", help_lines),
         ("metrics.txt", metric_lines),
         ("log_events.txt", log_event_lines),
@@ -80,15 +88,34 @@ def _without_prose(value):
     }
 
 
-def _help_pages(context: click.Context) -> Iterator[str]:
+def _command_lines(context: click.Context) -> Iterator[str]:
     command = context.command
-    yield f"$ {context.command_path} --help"
-    yield from (line.rstrip() for line in command.get_help(context).splitlines())
-    yield ""
+    yield context.command_path
+    for parameter in command.params:
+        facts = parameter.to_info_dict()
+        is_option = isinstance(parameter, click.Option)
+        yield _parameter_line(
+            parameter.opts + parameter.secondary_opts
+            if is_option
+            else parameter.get_usage_pieces(context),
+            facts["default"],
+            facts["type"].get("choices"),
+            facts.get("help"),
+        )
     if isinstance(command, click.Group):
-        for name in command.list_commands(context):
+        for name in sorted(command.list_commands(context)):
             if context.parent or name != "run":
                 child = command.get_command(context, name)
-                yield from _help_pages(
-                    click.Context(child, context, name, **child.context_settings)
-                )
+                yield from _command_lines(click.Context(child, context, name))
+
+
+def _parameter_line(names, default, choices, help_text: str | None) -> str:
+    words = [*names]
+    if choices:
+        words.append(f"{{{','.join(choices)}}}")
+    words += (f"env={name}" for name in _VARIABLE.findall(help_text or ""))
+    if default is not False and default not in (None, "", (), []):
+        words.append(f"default={default}")
+    elif stated := _STATED_DEFAULT.search(help_text or ""):
+        words.append(f"default={stated[1]}")
+    return f"  {' '.join(words)}"
