@@ -9,6 +9,8 @@ from functools import partial
 from typing import Any
 
 import uvloop
+from tests.support.polling import until
+from tests.support.steady_loop import run_steadily
 
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
@@ -25,8 +27,12 @@ DEADLINE_SECONDS = 60.0  # only what is broken takes so long, also on a busy mac
 _writers: list[asyncio.StreamWriter] = []
 
 
-def run(work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """Runs a test on the event loop of production, with a time limit."""
+def run(work: Callable[[], Coroutine[Any, Any, None]], *, steady: bool = False) -> None:
+    """Runs a test with a time limit, by default on uvloop, as in production.
+
+    Pass ``steady`` if the test would fail when a short timeout fires early. It then runs on a
+    ``SteadyLoop``.
+    """
 
     async def bounded() -> None:
         try:
@@ -39,7 +45,7 @@ def run(work: Callable[[], Coroutine[Any, Any, None]]) -> None:
                 with suppress(OSError):
                     await writer.wait_closed()
 
-    uvloop.run(bounded())
+    (run_steadily if steady else uvloop.run)(bounded())
 
 
 async def connect(port: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
@@ -47,13 +53,6 @@ async def connect(port: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     _writers.append(writer)
     return reader, writer
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    """Waits until the condition holds, with a time limit."""
-    async with asyncio.timeout(DEADLINE_SECONDS / 2):
-        while not condition():  # noqa: ASYNC110 (sockets set no event)
-            await asyncio.sleep(0.002)
 
 
 class Echo:

@@ -5,6 +5,7 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 
 import pytest
+from tests.support.polling import until
 from tests.web.codec_pair import CODECS, VERSIONS
 from tests.web.loopback import (
     MIB,
@@ -15,7 +16,6 @@ from tests.web.loopback import (
     run,
     send_request,
     serving,
-    until,
 )
 
 from perdure.web import socket_options
@@ -229,7 +229,7 @@ def test_peer_silent_after_goaway_times_out(codec: str, unreachable: None) -> No
             assert listener.failure.kind == "lost"
             assert peers[0].received.endswith(b"perdure!")
 
-    run(work)
+    run(work, steady=True)
 
 
 @over_client_codecs
@@ -298,7 +298,8 @@ def test_blocked_peer_keeps_its_streams(codec: str) -> None:
     """Its machine acknowledges the pings, so new streams only use another connection."""
 
     async def work() -> None:
-        limits = ClientLimits(keep_alive_interval_ms=10, keep_alive_timeout_ms=10)
+        # The timeout must allow for a delayed TCP acknowledgement.
+        limits = ClientLimits(keep_alive_interval_ms=10, keep_alive_timeout_ms=100)
         async with scripted_server(SETTINGS) as (peers, port), http_client(codec, limits) as client:
             first = send_request(client, origin_at(port))
             await until(lambda: bool(peers) and peers[0].received.count(b"perdure!") >= 3)
@@ -314,7 +315,7 @@ def test_blocked_peer_keeps_its_streams(codec: str) -> None:
             assert len(peers) == 2, "a peer that responds again gets new streams"
             third.stream.reset()
 
-    run(work)
+    run(work, steady=True)
 
 
 @over_client_codecs
@@ -329,7 +330,7 @@ def test_ping_timeout(codec: str, unreachable: None) -> None:
             assert "ping" in listener.failure.message
             assert peers[0].received.endswith(b"perdure!")
 
-    run(work)
+    run(work, steady=True)
 
 
 @over_client_codecs
@@ -347,7 +348,7 @@ def test_peer_that_responds_to_pings_keeps_its_connection(codec: str) -> None:
             await listener.done.wait()
             assert listener.is_ended
 
-    run(work)
+    run(work, steady=True)
 
 
 @over_versions
@@ -360,7 +361,7 @@ def test_idle_connection_is_closed(version: str) -> None:
             await until(lambda: client.statistics().connections == 0)
             await until(lambda: not server.connections)
 
-    run(work)
+    run(work, steady=True)
 
 
 @over_client_codecs

@@ -7,6 +7,7 @@ from functools import partial
 from typing import NoReturn
 
 import pytest
+from tests.support.polling import DEADLINE_SECONDS
 from tests.web.loopback import Echo, Listener, http_client, origin_at, run, send_request, serving
 
 from perdure.web import happy_eyeballs
@@ -45,7 +46,7 @@ def test_request_soon_after_a_failure_is_tried(is_at_once: bool) -> None:
 
         async with http_client(resolve=resolve) as client:
             send_request(client, origin_at(1), listener=First())
-            async with asyncio.timeout(5):
+            async with asyncio.timeout(DEADLINE_SECONDS):
                 await second.done.wait()
             assert second.failure is not None and "no such host" in second.failure.message
 
@@ -73,7 +74,7 @@ def test_request_soon_after_a_lost_connection_is_tried(monkeypatch: pytest.Monke
 
         async with http_client() as client:
             send_request(client, origin_at(port), listener=First())
-            async with asyncio.timeout(5):
+            async with asyncio.timeout(DEADLINE_SECONDS):
                 await second.done.wait()
             assert second.failure is not None and second.failure.kind == "connect"
 

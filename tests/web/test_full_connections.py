@@ -3,8 +3,9 @@
 from functools import partial
 
 import pytest
+from tests.support.polling import until
 from tests.web.codec_pair import VERSIONS
-from tests.web.loopback import Echo, http_client, origin_at, run, send_request, serving, until
+from tests.web.loopback import Echo, http_client, origin_at, run, send_request, serving
 
 from perdure.core.clock import SystemClock
 from perdure.web.codec_selection import make_server_codec

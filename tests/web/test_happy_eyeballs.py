@@ -4,7 +4,8 @@ import socket
 from collections.abc import Iterator
 
 import pytest
-from tests.web.loopback import Echo, run, serving, silent_endpoint, until
+from tests.support.polling import until
+from tests.web.loopback import Echo, run, serving, silent_endpoint
 
 from perdure.web.happy_eyeballs import Endpoint, alternate, connect
 

@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 from hypercorn.asyncio import serve
 from hypercorn.config import Config
+from tests.support.polling import until
 from tests.web.codec_pair import CODECS
-from tests.web.loopback import MIB, Listener, http_client, origin_at, run, send_request, until
+from tests.web.loopback import MIB, Listener, http_client, origin_at, run, send_request
 
 over_client_codecs = pytest.mark.parametrize("codec", CODECS)
 Receive = Callable[[], Awaitable[Any]]

@@ -2,8 +2,9 @@
 
 import asyncio
 
+from tests.support.polling import until
 from tests.web.conversation import Conversation
-from tests.web.loopback import MIB, Echo, Listener, http_client, origin_at, run, send_request, until
+from tests.web.loopback import MIB, Echo, Listener, http_client, origin_at, run, send_request
 
 from perdure.core.limits import STREAM_PENDING_BYTES_HIGH
 from perdure.web.exchange import Exchange

@@ -8,6 +8,7 @@ from unittest.mock import Mock
 
 import hpack
 import pytest
+from tests.support.polling import until
 from tests.web.codec_pair import CODECS, VERSIONS
 from tests.web.loopback import (
     MIB,
@@ -19,7 +20,6 @@ from tests.web.loopback import (
     run,
     send_request,
     serving,
-    until,
 )
 
 from perdure.web.codec_interface import RequestHead
@@ -123,7 +123,7 @@ def test_pings_do_not_extend_the_timeout_of_unread_responses() -> None:
 
             await until(is_disconnected)
 
-    run(work)
+    run(work, steady=True)
 
 
 def test_small_chunks_of_a_body_take_little_memory() -> None:

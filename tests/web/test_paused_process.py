@@ -3,17 +3,9 @@
 from functools import partial
 
 import pytest
+from tests.support.polling import until
 from tests.web.codec_pair import CODECS, VERSIONS
-from tests.web.loopback import (
-    MIB,
-    Echo,
-    Listener,
-    origin_at,
-    run,
-    send_request,
-    serving,
-    until,
-)
+from tests.web.loopback import MIB, Echo, Listener, origin_at, run, send_request, serving
 from tests.web.pausable_clock import PausableClock
 
 from perdure.core.clock import SystemClock

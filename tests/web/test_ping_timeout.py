@@ -5,16 +5,8 @@ import time
 from types import SimpleNamespace
 
 import pytest
-from tests.web.loopback import (
-    Echo,
-    connect,
-    http_client,
-    origin_at,
-    run,
-    send_request,
-    serving,
-    until,
-)
+from tests.support.polling import until
+from tests.web.loopback import Echo, connect, http_client, origin_at, run, send_request, serving
 
 from perdure.core.limits import CONNECTED_RETURN_MS
 from perdure.sdk.serving.connecting import CONNECTED_SILENCE_MS

@@ -3,8 +3,9 @@
 import asyncio
 
 import pytest
+from tests.support.polling import until
 from tests.web.codec_pair import CODECS, VERSIONS
-from tests.web.loopback import Echo, http_client, origin_at, run, send_request, serving, until
+from tests.web.loopback import Echo, http_client, origin_at, run, send_request, serving
 
 from perdure.web.server import ServerLimits
 from perdure.web.server_connection import REJECTED_PER_CONNECTION_MAX

@@ -4,6 +4,7 @@ import asyncio
 import socket
 
 import pytest
+from tests.support.polling import until
 from tests.web.codec_pair import CODECS, VERSIONS
 from tests.web.loopback import (
     DEADLINE_SECONDS,
@@ -14,7 +15,6 @@ from tests.web.loopback import (
     run,
     send_request,
     serving,
-    until,
 )
 
 REQUEST = b"POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 2\r\n\r\nhi"
@@ -40,7 +40,7 @@ def test_each_connection_has_a_last_request(codec: str) -> None:
             await retiring
             assert not server.connections
 
-    run(work)
+    run(work, steady=True)
 
 
 @over_codecs

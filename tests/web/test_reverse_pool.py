@@ -6,8 +6,9 @@ from functools import partial
 from unittest.mock import patch
 
 import pytest
+from tests.support.polling import until
 from tests.support.worker_origin import ORIGIN
-from tests.web.loopback import Echo, http_client, run, send_request, until
+from tests.web.loopback import Echo, http_client, run, send_request
 from tests.web.tcp_pair import tcp_pair
 
 from perdure.core.clock import SystemClock
@@ -145,4 +146,4 @@ def test_silent_connection_is_dropped_once_its_worker_has_reconnected(
             await relay.is_lost.wait()
             await process.server.aclose(0)
 
-    run(work)
+    run(work, steady=True)

@@ -5,6 +5,7 @@ import re
 from contextlib import suppress
 
 import pytest
+from tests.support.polling import until
 from tests.web.codec_pair import CODECS, VERSIONS
 from tests.web.loopback import (
     MIB,
@@ -16,7 +17,6 @@ from tests.web.loopback import (
     run,
     send_request,
     serving,
-    until,
 )
 
 from perdure.web.server import ServerLimits
@@ -376,7 +376,7 @@ def test_timeout_of_stalled_request_bodies(codec: str) -> None:
             writer.close()
             assert server.receiving_bytes == 0
 
-    run(work)
+    run(work, steady=True)
 
 
 @over_versions
@@ -397,7 +397,7 @@ def test_timeout_of_unread_responses(version: str) -> None:
             assert listener.failure is not None
             assert listener.failure.kind == "lost"
 
-    run(work)
+    run(work, steady=True)
 
 
 @over_server_codecs

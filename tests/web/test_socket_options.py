@@ -6,17 +6,9 @@ import socket
 from typing import Any
 
 import pytest
+from tests.support.polling import until
 from tests.web.codec_pair import VERSIONS
-from tests.web.loopback import (
-    Echo,
-    connect,
-    http_client,
-    origin_at,
-    run,
-    send_request,
-    serving,
-    until,
-)
+from tests.web.loopback import Echo, connect, http_client, origin_at, run, send_request, serving
 
 from perdure.core.keep_alive import keep_alive_options
 from perdure.web import socket_options

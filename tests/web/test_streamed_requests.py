@@ -6,9 +6,10 @@ from contextlib import asynccontextmanager
 from functools import partial
 
 import pytest
+from tests.support.polling import until
 from tests.web.codec_pair import CODECS
 from tests.web.conversation import TRAILERS, Conversation
-from tests.web.loopback import Echo, Listener, http_client, origin_at, run, until
+from tests.web.loopback import Echo, Listener, http_client, origin_at, run
 
 from perdure.core.clock import SystemClock
 from perdure.core.limits import RECEIVE_PENDING_BYTES_HIGH

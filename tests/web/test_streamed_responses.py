@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from tests.support.polling import until
 from tests.web.codec_pair import CODECS, VERSIONS
 from tests.web.loopback import (
     MIB,
@@ -14,7 +15,6 @@ from tests.web.loopback import (
     run,
     send_request,
     serving,
-    until,
 )
 
 from perdure.core.limits import RESPONSE_PENDING_BYTES_HIGH
@@ -186,7 +186,7 @@ def test_client_that_does_not_read_is_disconnected(codec: str, version: str) -> 
             await until(lambda: app.disconnected == app.exchanges)
             assert _unsent(server) == 0
 
-    run(work)
+    run(work, steady=True)
 
 
 @over_server_codecs

@@ -8,8 +8,9 @@ from functools import partial
 
 import pytest
 from tests.cluster.transport.certificates import Authority
+from tests.support.polling import until
 from tests.web.codec_pair import CODECS
-from tests.web.loopback import Echo, connect, run, send_request, until
+from tests.web.loopback import Echo, connect, run, send_request
 
 from perdure.cluster.transport.authentication import TlsFiles
 from perdure.core.clock import SystemClock

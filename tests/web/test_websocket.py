@@ -7,7 +7,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 import pytest
-from tests.web.loopback import run, until
+from tests.support.polling import until
+from tests.web.loopback import run
 
 from perdure.core.limits import MIB
 from perdure.web import websocket
