@@ -122,9 +122,7 @@ release: install $(GROUP)-release  ## Build the wheel and the source archive in 
 site: install $(GROUP)-site  ## Build the documentation as a searchable website in build/site/html.
 	$(BIN)/python -m tools.website
 
-proto: install $(GROUP)-proto  ## Regenerate the protobuf bindings.
-	$(BIN)/python -m grpc_tools.protoc -I perdure/proto=proto --python_out=src --pyi_out=src \
-		$(patsubst proto/%,perdure/proto/%,$(wildcard proto/*.proto proto/*/*.proto))
+proto: generate
 
 ui-vendor: install  ## Update the vendored libraries of the web UI.
 	$(BIN)/python -m tools.ui_vendoring

@@ -22,6 +22,9 @@ from perdure.core.limits import GC_THRESHOLDS
 # At import time, because other conftest files and test modules read the environment as they load.
 isolation.reset_inherited_state()
 
+# The helpers in these folders make assertions too, whose failures should show their values.
+pytest.register_assert_rewrite("tests.engine", "tests.node", "tests.process")
+
 # Without deadlines: a busy machine makes any example slow.
 settings.register_profile("local", deadline=None)
 settings.register_profile("ci", deadline=None, derandomize=True, print_blob=True)

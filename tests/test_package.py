@@ -1,4 +1,4 @@
-"""The wheel that is built from the source distribution contains all modules."""
+"""Wheels and source archives are complete, even if the checkout has no symlinks."""
 
 import os
 import subprocess
@@ -7,54 +7,16 @@ import zipfile
 from pathlib import Path
 
 import pytest
+from tools.distributions import build, copy_checkout
 from tools.repository import PACKAGES, ROOT
-
-_BUILD = """
-import sys
-from setuptools import build_meta
-print(getattr(build_meta, sys.argv[1])(sys.argv[2]))
-"""
-
-
-def build(hook: str, source: Path, target: Path) -> Path:
-    """Calls a hook of setuptools, such as ``build_wheel``, and returns the file that it made."""
-    target.mkdir(exist_ok=True)
-    result = subprocess.run(
-        [sys.executable, "-c", _BUILD, hook, str(target)],
-        cwd=source,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert result.returncode == 0, result.stderr
-    return target / result.stdout.splitlines()[-1]
-
-
-def copy_checkout(target: Path) -> None:
-    """Copies the files that git knows, because a build writes into its source folder."""
-    files = subprocess.run(
-        ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"],
-        cwd=ROOT,
-        capture_output=True,
-        check=True,
-    ).stdout.split(b"\0")
-    for raw in filter(None, files):
-        source, copy = ROOT / raw.decode(), target / raw.decode()
-        if not source.is_symlink() and not source.exists():
-            continue
-        copy.parent.mkdir(parents=True, exist_ok=True)
-        if source.is_symlink():
-            copy.symlink_to(source.readlink())
-        else:
-            copy.write_bytes(source.read_bytes())
 
 
 def _expected(checkout: Path) -> set[str]:
     names = {
         f"perdure/{path.relative_to(checkout).as_posix()}"
-        for room in PACKAGES
+        for package in PACKAGES
         for pattern in ("*.py", "*.pyi", "*.proto")
-        for path in (checkout / room).rglob(pattern)
+        for path in (checkout / package).rglob(pattern)
     }
     names |= {
         f"perdure/{path.relative_to(checkout).as_posix()}"
@@ -62,7 +24,7 @@ def _expected(checkout: Path) -> set[str]:
     }
     names |= {
         f"perdure/admin/ui/manual/{path.relative_to(checkout / 'docs').as_posix()}"
-        for pattern in ("*.md", "errors/*.md", "python/*.md")
+        for pattern in ("*.md", "llms.txt", "errors/*.md", "python/*.md")
         for path in (checkout / "docs").glob(pattern)
     }
     names |= {
@@ -72,16 +34,34 @@ def _expected(checkout: Path) -> set[str]:
     return names | {"perdure/__init__.py", "perdure/__main__.py", "perdure/py.typed"}
 
 
-@pytest.mark.slow
-def test_wheel_from_source_distribution_holds_every_module(tmp_path: Path) -> None:
-    checkout = tmp_path / "checkout"
-    copy_checkout(checkout)
-    archive = build("build_sdist", checkout, tmp_path / "sdist")
-    unpacked = tmp_path / "unpacked"
-    unpacked.mkdir()
+def _replace_symlinks_with_files(checkout: Path) -> None:
+    """Does what Git does with ``core.symlinks=false``."""
+    for link in [path for path in checkout.rglob("*") if path.is_symlink()]:
+        target = link.readlink()
+        link.unlink()
+        link.write_text(str(target))
+
+
+def _unpack(archive: Path) -> Path:
     # The module ``tarfile`` has no safe extraction in the first releases of Python 3.11.
-    subprocess.run(["tar", "-xf", archive, "-C", unpacked], check=True)
-    (source,) = unpacked.iterdir()
+    subprocess.run(["tar", "-xf", archive, "-C", archive.parent], check=True)
+    return archive.with_name(archive.name.removesuffix(".tar.gz"))
+
+
+# tests/wheel covers the fourth combination.
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("has_symlinks", "is_from_archive"), [(True, True), (False, True), (False, False)]
+)
+def test_wheel_contains_every_module(
+    has_symlinks: bool, is_from_archive: bool, tmp_path: Path
+) -> None:
+    source = checkout = tmp_path / "checkout"
+    copy_checkout(checkout)
+    if not has_symlinks:
+        _replace_symlinks_with_files(checkout)
+    if is_from_archive:
+        source = _unpack(build("build_sdist", checkout, tmp_path / "sdist"))
     wheel = build("build_wheel", source, tmp_path / "wheel")
     with zipfile.ZipFile(wheel) as content:
         names = set(content.namelist())

@@ -16,7 +16,7 @@ from tests.conformance.http_client import wait_until
 from tests.conformance.server import Server
 from tests.support.child_process import ChildProcess
 from tests.support.ports import free_port, is_listening
-from tests.test_package import build, copy_checkout
+from tools.distributions import build, copy_checkout
 from tools.environments import install
 from tools.repository import ROOT
 
