@@ -22,7 +22,7 @@ from tests.process.driver import CrashRun, RunOptions, Submission
 from tests.process.processes import EXIT_START
 from tests.process.programs import RUNNER, Program, Step, encode
 from tests.support.child_process import ProcessFailed
-from tests.support.polling import DEADLINE_SECONDS
+from tests.support.polling import until
 from tests.support.server_process import ServerProcess
 
 _DISK_BYTES = 320 * 1024 * 1024
@@ -90,9 +90,7 @@ class Sender:
         raise AssertionError("no request is refused with a full disk")
 
     async def send_until_accepted(self) -> None:
-        async with asyncio.timeout(DEADLINE_SECONDS):
-            while (await self.send()).status != 202:
-                await self._run.wait_briefly()
+        await until(self.send, lambda response: response.status == 202)
 
 
 async def scenario(folder: Path) -> None:
@@ -119,8 +117,7 @@ async def _fill_and_free(run: CrashRun, filler: Filler) -> None:
     await sender.send_until_refused()
     await run.attach(run.submissions[0])
     await run.server.wait_healthy(admin_statuses=(503,))
-    while "disk.reserve.reached" not in run.server.log_path.read_text():
-        await run.wait_briefly()
+    await until(lambda: "disk.reserve.reached" in run.server.log_path.read_text())
     filling.cancel()
     filler.remove()
     await sender.send_until_accepted()

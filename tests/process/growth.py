@@ -22,7 +22,7 @@ from tests.process.driver import RunOptions
 from tests.process.dying_server import VARIABLE
 from tests.process.programs import cell_key
 from tests.support.child_process import ROOT, ProcessFailed, clean_environment, wait_listening
-from tests.support.polling import DEADLINE_SECONDS, until
+from tests.support.polling import until
 from tests.support.ports import free_ports
 
 _MEMBERS = "PERDURE_CLUSTER__MEMBERS"
@@ -124,7 +124,7 @@ class Growth:
         for operation_id in PROMOTION_KILLS:
             first.environment[VARIABLE] = operation_id
             first.start()
-            code = await asyncio.to_thread(first.wait_exit, DEADLINE_SECONDS)
+            code = await asyncio.to_thread(first.wait_exit)
             self._run.expect(
                 code == _KILLED, f"at {operation_id} it ended with {code}{first.log_tail()}"
             )
@@ -174,7 +174,7 @@ class Growth:
         await self._wait_until_up(node)
         await self._wait("it is back", lambda seen: _has_joined(seen, node, before))
         voting = asyncio.create_task(self._run_on_cluster("cluster", "voters", *names))
-        code = await asyncio.to_thread(node.wait_exit, DEADLINE_SECONDS)
+        code = await asyncio.to_thread(node.wait_exit)
         self._run.expect(
             code == _KILLED, f"at {operation_id} it ended with {code}{node.log_tail()}"
         )
@@ -204,7 +204,7 @@ class Growth:
         self._servers.nodes = self._servers.all_nodes[:3]
         for node in leaving:
             await self._run_on_cluster("nodes", "remove", node.node_name, "--drain", "--yes")
-            code = await asyncio.to_thread(node.wait_exit, DEADLINE_SECONDS)
+            code = await asyncio.to_thread(node.wait_exit)
             self._run.expect(code == 0, f"{node.node_name} ended with {code}{node.log_tail()}")
             shutil.rmtree(node.data)
         await self._wait("three are left", lambda seen: len(seen["nodes"]) == 3)

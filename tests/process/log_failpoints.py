@@ -5,7 +5,6 @@ between its write and its sync, or between its sync and its acknowledgements. Th
 from the remaining files.
 """
 
-import asyncio
 import signal
 from collections.abc import Iterable
 
@@ -21,7 +20,6 @@ class LogFailpoints:
     def __init__(self, run: CrashRun, passes: Iterable[int]) -> None:
         self._run = run
         self._kills = [(name, count) for count in passes for name in LOG_FAILPOINTS]
-        self._never = asyncio.Event()
 
     async def run(self) -> None:
         """Runs the server once per kill, and leaves one running at the end."""

@@ -20,7 +20,7 @@ from tests.process.driver import RunOptions, pause
 from tests.process.processes import EXIT_CONFIGURATION, InterpreterProcess
 from tests.process.programs import CELL, cell_key
 from tests.support.child_process import wait_listening
-from tests.support.polling import DEADLINE_SECONDS, until
+from tests.support.polling import until
 
 _WHILE_SECONDS = 1.0
 _JSON = {"content-type": "application/json"}
@@ -181,9 +181,7 @@ def test_voter_with_unmounted_disk_waits_and_can_return_with_it(tmp_path: Path) 
                 kept = tmp_path / f"kept-{node.node_name}"
                 shutil.move(node.data, kept)
                 node.start()
-                await node.wait_logged(
-                    f"`perdure nodes replace {node.node_name}`", DEADLINE_SECONDS
-                )
+                await node.wait_logged(f"`perdure nodes replace {node.node_name}`")
                 assert "DIR0004" in node.log_tail()
                 assert await asyncio.to_thread(node.terminate) == 0
                 await cluster.wait_led([other for other in cluster.nodes if other is not node])

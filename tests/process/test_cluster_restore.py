@@ -65,7 +65,7 @@ async def replace_first_disk(run: ClusterRun) -> None:
     first.kill()
     shutil.rmtree(first.base_dir)
     first.start()
-    await first.wait_logged("`perdure nodes replace n1`", DEADLINE_SECONDS)
+    await first.wait_logged("`perdure nodes replace n1`")
     admin = ("--admin-url", f"http://127.0.0.1:{second.admin_port}")
     await asyncio.to_thread(perdure, "nodes", "replace", "n1", "--yes", *admin)
     await first.wait_healthy()
@@ -84,11 +84,11 @@ async def restore(
     ).json()
     for node in run.cluster.nodes:
         # Each node copies its own replicas. The last node may get some only later.
-        await node.wait_logged("source=snapshot", DEADLINE_SECONDS)
+        await node.wait_logged("source=snapshot")
     await replace_first_disk(run)
     await check_kept(run, acknowledged, known)
     for node in run.cluster.nodes:
-        assert await asyncio.to_thread(node.terminate, DEADLINE_SECONDS) == 0, node.log_tail()
+        assert await asyncio.to_thread(node.terminate) == 0, node.log_tail()
     return status
 
 

@@ -18,7 +18,7 @@ from tests.process.commands import perdure, perdure_here
 from tests.process.crash import load
 from tests.process.driver import RunOptions
 from tests.process.programs import RUNNER, Program, Sleep, Step
-from tests.support.polling import DEADLINE_SECONDS, until
+from tests.support.polling import until
 
 from perdure.cluster.metadata.raft.member_storage import decode_backup
 
@@ -55,7 +55,7 @@ class Disaster:
             node.log_path.write_text("")
             node.start()
         # One node has the old metadata alone, one has none. Neither may form a quorum.
-        await three.wait_logged("metadata.member.started", DEADLINE_SECONDS)
+        await three.wait_logged("metadata.member.started")
         two.start()
         await cluster.wait_healthy()
         await self._run.attach(sleeper)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from tests.process.calls import post_json, request
-from tests.support.polling import DEADLINE_SECONDS, until
+from tests.support.polling import until
 from tests.support.server_process import ServerProcess
 
 pytestmark = pytest.mark.slow
@@ -77,7 +77,7 @@ def test_restored_node_has_no_effects_until_it_is_resumed(
         found = await request(new.admin_port, "GET", f"/perdure/invocations/{id}")
         assert found.json()["status"] == "scheduled"
         assert (await request(new.ingress_port, "POST", "/Effects/delayed")).status == 503
-        assert await asyncio.to_thread(new.terminate, DEADLINE_SECONDS) == 0
+        assert await asyncio.to_thread(new.terminate) == 0
         assert await effects() == set()
         assert not (tmp_path / "bucket" / "generations").exists()
 

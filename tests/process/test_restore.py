@@ -17,7 +17,7 @@ from tests.process.backups import check_kept, create_snapshots, perdure
 from tests.process.calls import post_json, request
 from tests.process.driver import CrashRun, RunOptions, Submission
 from tests.storage.s3_bucket import CREDENTIALS, make_bucket, moto_server
-from tests.support.polling import DEADLINE_SECONDS, until
+from tests.support.polling import until
 from tests.support.server_process import ServerProcess
 
 pytestmark = pytest.mark.slow
@@ -141,10 +141,8 @@ def _restore_from_s3(run: CrashRun, flags: list[str]) -> None:
         generator = asyncio.ensure_future(run.client(1))
         over = asyncio.Event()
         waking = asyncio.ensure_future(run.resolve_awakeables(over))
-        async with asyncio.timeout(DEADLINE_SECONDS):
-            # Snapshots are created automatically because of the number of records.
-            while len((await status())["sets"]) < 2:
-                await run.wait_briefly()
+        # Snapshots are created automatically because of the number of records.
+        await until(status, lambda found: len(found["sets"]) >= 2)
         run.is_stopping.set()
         await generator
         await run.wait_quiet()

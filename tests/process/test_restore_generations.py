@@ -16,7 +16,7 @@ from tests.process.backups import perdure
 from tests.process.calls import post_json, request
 from tests.process.crash import run_round
 from tests.process.driver import CrashRun, RunOptions
-from tests.support.polling import DEADLINE_SECONDS, until
+from tests.support.polling import until
 from tests.support.server_process import ServerProcess
 
 from perdure.cli import exit_codes
@@ -156,13 +156,13 @@ async def _start(server: ServerProcess, settings: dict[str, str]) -> None:
 
 
 async def _stop(server: ServerProcess) -> None:
-    assert await asyncio.to_thread(server.terminate, DEADLINE_SECONDS) == 0, server.log_tail()
+    assert await asyncio.to_thread(server.terminate) == 0, server.log_tail()
 
 
 async def _refusal(server: ServerProcess, settings: dict[str, str]) -> str:
     """Returns the message with which a server refuses to start."""
     _launch(server, settings)
-    code = await asyncio.to_thread(server.wait_exit, DEADLINE_SECONDS)
+    code = await asyncio.to_thread(server.wait_exit)
     assert code in (exit_codes.START, exit_codes.FAILED), server.log_tail()
     return server.log_tail(4)
 

@@ -11,7 +11,7 @@ from tests.process.cluster import ClusterNode, ClusterServers
 from tests.process.echo_service import HANDLER, SERVICE
 from tests.process.load_balancer import LoadBalancer
 from tests.support.child_process import ManagedProcess, wait_listening
-from tests.support.polling import DEADLINE_SECONDS, until
+from tests.support.polling import until
 from tests.support.ports import free_port
 
 pytestmark = pytest.mark.long
@@ -27,7 +27,7 @@ async def restart(cluster: ClusterServers, node: ClusterNode, settings: dict[str
     node.environment.update(settings)
     node.start()
     await node.wait_healthy()
-    await cluster.wait_alive(DEADLINE_SECONDS)
+    await cluster.wait_alive()
 
 
 async def replace_secret(cluster: ClusterServers, former: Path, new: Path) -> None:

@@ -23,7 +23,7 @@ from tests.process.programs import (
     awakeable_value,
 )
 from tests.support.child_process import ROOT
-from tests.support.polling import DEADLINE_SECONDS, wait_for
+from tests.support.polling import until, wait_for
 from tests.support.server_process import ServerProcess
 
 from perdure.storage.wal_format import decode_frame_header
@@ -74,13 +74,12 @@ def contents(folder: Path) -> dict[str, str]:
 
 async def wait_line(run: CrashRun, kind: str, name: str) -> str:
     """Waits until the ledger has a line of this kind, and returns its value."""
-    async with asyncio.timeout(DEADLINE_SECONDS):
-        while True:
-            run.ledger.read_new()
-            for line in run.ledger.lines:
-                if (line.kind, line.name) == (kind, name):
-                    return line.value
-            await run.wait_briefly()
+
+    def read() -> list[str]:
+        run.ledger.read_new()
+        return [line.value for line in run.ledger.lines if (line.kind, line.name) == (kind, name)]
+
+    return (await until(read, what=f"{kind} of {name} in the ledger"))[0]
 
 
 def test_connections_leave_file_descriptors_for_the_log(run: CrashRun) -> None:

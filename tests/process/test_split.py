@@ -40,7 +40,7 @@ class Migration:
         await self._wait_for_programs()
         await self._take_final_set()
         for node in self._nodes:
-            assert await asyncio.to_thread(node.terminate, DEADLINE_SECONDS) == 0
+            assert await asyncio.to_thread(node.terminate) == 0
             shutil.rmtree(node.base_dir)
             del node.environment["PERDURE_READ_ONLY"]
             node.environment["PERDURE_SNAPSHOTS__DESTINATION"] = f"file://{self._folder}/new"
@@ -67,13 +67,11 @@ class Migration:
             if node is self._nodes[-1]:
                 with pytest.raises(AssertionError, match=rf"Restart [n\d, ]*n{len(self._nodes)} "):
                     await self._snapshots(*create)
-            assert await asyncio.to_thread(node.terminate, DEADLINE_SECONDS) == 0
+            assert await asyncio.to_thread(node.terminate) == 0
             node.environment["PERDURE_READ_ONLY"] = "true"
             node.start()
             await node.wait_healthy()
-        async with asyncio.timeout(DEADLINE_SECONDS):
-            while await self._writable_nodes():
-                await self._run.wait_briefly()
+        await until(self._writable_nodes, lambda nodes: not nodes)
         assert json.loads(await self._snapshots(*create))["name"]
         for key in "abcdef":
             refused = await request(first.ingress_port, "GET", f"/{CELL}/{key}/read")

@@ -98,7 +98,7 @@ class Operator:
 
     async def wait_for_programs(self) -> None:
         count = len(self._run.submissions) + 10
-        await until(lambda: len(self._run.submissions) >= count)
+        await until(lambda: len(self._run.submissions) >= count, timeout=_DEADLINE_SECONDS)
 
     async def retire_node(self) -> None:
         """Takes a final set of a single node, and deletes its data."""

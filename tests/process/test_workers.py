@@ -13,7 +13,7 @@ from tests.process.driver import RunOptions
 from tests.process.processes import EXIT_CONFIGURATION
 from tests.process.worker_processes import WorkersProcess, WorkersRun
 from tests.support.child_process import ManagedProcess
-from tests.support.polling import DEADLINE_SECONDS, until
+from tests.support.polling import until
 from tests.support.ports import free_ports
 
 from perdure.core.limits import PORTS_PER_ENGINE_PROCESS
@@ -71,7 +71,7 @@ def test_workers_survive_kills_under_load(tmp_path: Path) -> None:
             await _check_admin(run)
             health = await request(server.admin_port, "GET", "/health")
             run.expect(health.status == 200, f"health is {health}")
-            code = await asyncio.to_thread(server.terminate, DEADLINE_SECONDS)
+            code = await asyncio.to_thread(server.terminate)
             run.expect(code == 0, f"it ended with {code}{server.log_tail()}")
         finally:
             run.close()
