@@ -13,10 +13,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.budgets import probe
-from tests.budgets.workloads import WORKLOADS
+from tests.budgets.workloads import Workload
 from tests.process.calls import request
-from tests.process.processes import ProcessFailed, ServerProcess, clean_environment, watch
-from tests.support.polling import next_pause
+from tests.support.child_process import ProcessFailed, clean_environment
+from tests.support.polling import until, wait_for
+from tests.support.server_process import ServerProcess
 from tools.repository import ROOT
 
 _TIMEOUT_SECONDS = 120
@@ -33,10 +34,9 @@ class Sample(NamedTuple):
 
 
 class CountedNode:
-    """A server, its worker, and a client that sends the requests of one workload."""
+    """A server, its worker, and a client that sends requests on demand."""
 
     def __init__(self, server: ServerProcess, client: subprocess.Popen[str], folder: Path) -> None:
-        self.request_count = 0
         self._server = server
         self._client = client
         self._folder = folder
@@ -45,40 +45,38 @@ class CountedNode:
         self._pids = {"server": server_pid, "worker": worker_pid}
         self._counters: dict[str, memoryview] = {}
 
-    def send(self) -> None:
+    def send(self, workload: str) -> None:
         """Sends one request, and waits until the server and the worker are idle again."""
-        print(file=self._client.stdin, flush=True)
+        print(workload, file=self._client.stdin, flush=True)
         self._finish_request()
 
-    def start_counting(self) -> dict[str, list[str]]:
-        """Starts the probes, and returns the modules that each process has imported so far."""
-        modules = {}
+    def start_counting(self) -> None:
+        """Starts the probes. Call this before any request, or they miss the threads of steps."""
         for role, pid in self._pids.items():
             with (self._folder / f"{pid}.counters").open("w+b") as file:
                 file.truncate(probe.COUNTERS_BYTES)
                 self._counters[role] = memoryview(mmap.mmap(file.fileno(), 0)).cast("q")
             self._counters[role][probe.IS_SAMPLING] = True
-            os.kill(pid, probe.START_SIGNAL)
-            path, started = self._folder / f"{pid}.json", time.monotonic()
-            while not path.exists():
-                self._check_deadline(started, f"the probe in the {role} doesn't respond")
-                time.sleep(next_pause(started))
-            report = json.loads(path.read_text())
-            if "error" in report:
-                raise ProcessFailed(f"update tests/budgets/probe.py:\n{report['error']}")
-            modules[role] = report["modules"]
-        return modules
+            self._query_probe(role, probe.START_SIGNAL)
 
-    def sample(self) -> Sample:
+    def imported_modules(self) -> dict[str, dict[str, str]]:
+        """Returns the names of the modules that each process has imported so far, by path."""
+        return {role: self._query_probe(role, probe.MODULES_SIGNAL) for role in self._pids}
+
+    def table_sizes(self) -> dict[str, list[int]]:
+        """Returns the number of rows and bytes in each of the server's tables."""
+        return self._query_probe("server", probe.TABLES_SIGNAL)
+
+    def sample(self, workload: str) -> Sample:
         """Sends one request, while the server and the worker take turns.
 
         If they ran concurrently, the scheduler would decide whether two messages arrive in one
-        read or in two, which changes the counts by more than the tolerance.
+        read or in two, which changes the counts by more than a few percent.
         """
         before = self._read_counters()
         try:
             self._signal_all(signal.SIGSTOP)
-            print(file=self._client.stdin, flush=True)
+            print(workload, file=self._client.stdin, flush=True)
             self._wait_until_blocked([self._client.pid])
             self._take_turns()
         finally:
@@ -86,14 +84,24 @@ class CountedNode:
         self._finish_request()
         return Sample(*(new - old for new, old in zip(self._read_counters(), before, strict=True)))
 
-    def stop(self) -> Path:
-        """Stops the server, which flushes its tables, and returns their folder."""
+    def stop(self) -> None:
         for counters in self._counters.values():
             counters[probe.IS_SAMPLING] = False
         self._client.communicate()  # the server would wait for an open connection
         assert self._server.terminate() == 0, self._server.log_tail()
-        (tables,) = self._server.base_dir.glob("**/partitions/*/data.mdb")
-        return tables.parent
+
+    def _query_probe(self, role: str, signal_number: int):
+        path = self._folder / f"{self._pids[role]}.json"
+        path.unlink(missing_ok=True)
+        os.kill(self._pids[role], signal_number)
+        wait_for(
+            lambda: self._server.check_alive() and path.exists(),
+            what=lambda: f"the probe in the {role}{self._server.log_tail()}",
+        )
+        report = json.loads(path.read_text())
+        if "error" in report:
+            raise ProcessFailed(f"update tests/budgets/probe.py:\n{report['error']}")
+        return report["result"]
 
     def _read_counters(self) -> Sample:
         server, worker = self._counters["server"], self._counters["worker"]
@@ -119,7 +127,6 @@ class CountedNode:
     def _finish_request(self) -> None:
         if not self._client.stdout.readline():
             raise ProcessFailed(f"the client failed: see its stderr{self._server.log_tail()}")
-        self.request_count += 1
         self._wait_until_blocked(self._pids.values(), 2 * probe.SHORT_TIMER_SECONDS)
 
     def _wait_until_blocked(self, pids: Collection[int], quiet_seconds: float = 0) -> None:
@@ -141,13 +148,13 @@ class CountedNode:
 
 
 @contextmanager
-def counted_node(python: Path, workload: str, folder: Path) -> Iterator[CountedNode]:
-    """Starts a node for a workload, with the interpreter from ``create_environment``."""
+def counted_node(python: Path, workload: Workload, folder: Path) -> Iterator[CountedNode]:
+    """Starts a node for a workload's program, with the interpreter from ``create_environment``."""
     server = ServerProcess(folder)
-    server.command = [str(python), "-m", "perdure", "up", WORKLOADS[workload].program]
+    server.command = [str(python), "-m", "perdure", "up", workload.program]
     server.command += ["--processes", "1", "--base-dir", str(server.base_dir), "--node-name", "n1"]
     variables = {"INGRESS_URL": f"http://127.0.0.1:{server.ingress_port}", "PYTHONPATH": ""}
-    variables |= WORKLOADS[workload].variables
+    variables |= workload.variables
     server.environment |= {**variables, "PROBE_FOLDER": str(folder)}
     # With more partitions, the cost of a request would depend on its random id.
     server.environment["PERDURE_WORKER__PARTITION_COUNT"] = "1"
@@ -155,7 +162,7 @@ def counted_node(python: Path, workload: str, folder: Path) -> Iterator[CountedN
         stack.callback(server.close)
         server.start()
         client = subprocess.Popen(
-            [python, "-m", "tests.budgets.workloads", workload],
+            [python, "-m", "tests.budgets.workloads"],
             cwd=ROOT,
             env=clean_environment() | variables,
             stdin=subprocess.PIPE,
@@ -174,7 +181,7 @@ async def _wait_for_worker(server: ServerProcess) -> None:
         return (await request(server.admin_port, "GET", "/services")).json()["services"]
 
     await server.wait_healthy(_TIMEOUT_SECONDS)
-    await watch(list_services, bool, _TIMEOUT_SECONDS, lambda _: f"no worker{server.log_tail()}")
+    await until(list_services, what=lambda: f"a worker{server.log_tail()}")
 
 
 def _children(pid: int) -> list[int]:

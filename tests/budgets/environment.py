@@ -5,11 +5,9 @@ program starts. Both would make the counts depend on what else is installed. Thi
 borrows its libraries from the current one, so creating it installs nothing.
 """
 
-import platform
 import sysconfig
 import tomllib
 import venv
-from functools import cache
 from importlib.metadata import Distribution, distribution
 from pathlib import Path
 
@@ -34,13 +32,6 @@ def create_environment(folder: Path) -> Path:
     return folder / "bin" / "python"
 
 
-def installed_versions() -> dict[str, str]:
-    """Returns the versions of Python and of every library that the environment can import."""
-    libraries = {name: library.version for name, library in sorted(_find_libraries().items())}
-    return {"python": platform.python_version(), **libraries}
-
-
-@cache
 def _find_libraries() -> dict[str, Distribution]:
     """Resolves the requirements transitively, among the installed distributions."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]

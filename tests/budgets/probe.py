@@ -4,8 +4,8 @@ A ``.pth`` file calls ``install`` when the interpreter starts. Counting starts o
 profiling the imports would make the start several times slower. The counters live in a
 memory-mapped file, so that the test can read them without running code in the process.
 
-At the top level, import only what perdure needs anyway: anything else would be counted as one of
-its imports.
+Import only native modules and those that perdure needs anyway: anything else would be counted as
+one of its imports.
 """
 
 import os
@@ -24,14 +24,16 @@ CALLS, SYNCS, LOG_BYTES, IS_SAMPLING = range(4)
 COUNTERS_BYTES = 4 * 8
 # Timers up to this length are part of a request. Longer ones are background work.
 SHORT_TIMER_SECONDS = 0.002
-START_SIGNAL = 40  # a real-time signal, which perdure doesn't use
+# Real-time signals, which perdure doesn't use.
+START_SIGNAL, MODULES_SIGNAL, TABLES_SIGNAL = 40, 41, 42
 
 _counters = memoryview(b"")
+_stores = []
 _GLOBALS = globals()
 
 
 def install(library_folders: list[str], packages: list[str]) -> None:
-    """Makes only ``packages`` importable from ``library_folders``, and waits for the signal."""
+    """Makes only ``packages`` importable from ``library_folders``, and waits for signals."""
 
     class RestrictedFinder(FileFinder):
         def find_spec(self, name, target=None):
@@ -41,34 +43,82 @@ def install(library_folders: list[str], packages: list[str]) -> None:
     for folder in library_folders:
         sys.path.append(folder)
         sys.path_importer_cache[folder] = RestrictedFinder(folder, *loaders)
-    signal.signal(START_SIGNAL, _on_signal)
+    signal.signal(START_SIGNAL, lambda *_: _respond(_start_counting))
+    signal.signal(MODULES_SIGNAL, lambda *_: _respond(_list_modules))
+    signal.signal(TABLES_SIGNAL, _on_tables_signal)
 
 
-def _on_signal(*_: object) -> None:
-    """Starts counting, and reports the imported modules or the reason why it can't count."""
-    modules = sorted(sys.modules)
+def _respond(action) -> None:
+    """Saves the result of ``action``, or its traceback, in the file that the test waits for."""
     import json
     import traceback
 
-    prefix = f"{os.environ['PROBE_FOLDER']}/{os.getpid()}"
     try:
-        _start_counting(f"{prefix}.counters")
-        report = {"modules": modules}
+        report = {"result": action()}
     except Exception:
         report = {"error": traceback.format_exc()}
-    with open(f"{prefix}.partial", "w") as file:
+    with open(_own_file("partial"), "w") as file:
         json.dump(report, file)
-    os.rename(f"{prefix}.partial", f"{prefix}.json")
+    os.rename(_own_file("partial"), _own_file("json"))
 
 
-def _start_counting(path: str) -> None:
+def _own_file(extension: str) -> str:
+    return f"{os.environ['PROBE_FOLDER']}/{os.getpid()}.{extension}"
+
+
+def _list_modules() -> dict[str, str]:
+    """Returns the names of the imported Python modules by path."""
+    specs = [getattr(module, "__spec__", None) for module in list(sys.modules.values())]
+    return {spec.origin: spec.name for spec in specs if spec and str(spec.origin).endswith(".py")}
+
+
+def _on_tables_signal(*_: object) -> None:
+    """Responds from the event loop, because a signal can interrupt a change to the tables."""
+    import asyncio
+
+    def respond_between_flushes() -> None:
+        if any(store.frozen is not None for store in _stores):
+            loop.call_later(SHORT_TIMER_SECONDS, respond_between_flushes)
+        else:
+            _respond(_measure_tables)
+
+    loop = asyncio.get_running_loop()
+    loop.call_soon_threadsafe(respond_between_flushes)
+
+
+def _measure_tables() -> dict[int, tuple[int, int]]:
+    """Flushes the tables, and returns the number of rows and bytes in each."""
+    (store,) = _stores
+    if store.is_dirty():
+        flush = store.freeze()
+        flush.run()
+        store.finish(flush)
+    sizes = {}
+    for key, value in store.kv_store.scan(b"\x01", b"\xff"):
+        rows, size = sizes.get(key[0], (0, 0))
+        sizes[key[0]] = rows + 1, size + len(key) + len(value)
+    return sizes
+
+
+def _find_stores() -> None:
+    import gc
+
+    from perdure.engine.tables.partition_store import PartitionStore
+
+    gc.unfreeze()  # the search would miss frozen objects
+    _stores.extend(each for each in gc.get_objects() if type(each) is PartitionStore)
+    gc.freeze()
+
+
+def _start_counting() -> None:
     import mmap
     import threading
 
     global _counters
-    with open(path, "r+b") as file:
+    with open(_own_file("counters"), "r+b") as file:
         _counters = memoryview(mmap.mmap(file.fileno(), COUNTERS_BYTES)).cast("q")
     if "up" in sys.orig_argv:
+        _find_stores()
         _remove_clock_dependence()
         _intercept_disk_writes()
     elif "django" in sys.modules:

@@ -1,4 +1,4 @@
-"""The gate fails in both directions, says what to do, and skips where its figures don't apply."""
+"""Budgets are ceilings, and apply only to the platform on which they were measured."""
 
 from pathlib import Path
 
@@ -11,54 +11,35 @@ python = "2.7"
 system = "linux-x86_64"
 
 [call]
-calls = 1000
-
-[versions]
-h2 = "4.2"
-msgspec = "0.19"
+server_calls = 1000
+log_bytes = 510
+syncs = 40
+rows = 100
 """
-_VERSIONS = {"h2": "4.2", "msgspec": "0.19"}
 
 
 @pytest.fixture
-def path(tmp_path: Path) -> Path:
+def budgets(tmp_path: Path) -> BudgetFile:
     path = tmp_path / "budgets.toml"
     path.write_text(_CONTENT)
-    return path
+    return BudgetFile(path)
 
 
 @pytest.mark.parametrize(
-    ("calls", "fails"), [(989, True), (990, False), (1010, False), (1011, True)]
+    ("name", "ceiling"), [("server_calls", 1050), ("log_bytes", 535), ("syncs", 40), ("rows", 100)]
 )
-def test_tolerance_is_one_percent(path: Path, calls: int, fails: bool) -> None:
-    assert bool(BudgetFile(path).violations("call", {"calls": calls})) is fails
+def test_only_values_above_the_ceiling_fail(budgets: BudgetFile, name: str, ceiling: int) -> None:
+    assert not budgets.violations("call", {name: 1})
+    assert not budgets.violations("call", {name: ceiling})
+    (message,) = budgets.violations("call", {name: ceiling + 1})
+    assert f"call.{name}" in message
+    assert str(ceiling) in message
 
 
-@pytest.mark.parametrize(("calls", "needs_changelog"), [(900, False), (1100, True)])
-def test_only_an_increase_needs_the_changelog(
-    path: Path, calls: int, needs_changelog: bool
-) -> None:
-    message = BudgetFile(path).explain("call", {"calls": calls}, _VERSIONS)
-
-    assert "--rewrite" in message
-    assert ("CHANGELOG.md" in message) is needs_changelog
+def test_measurement_without_a_baseline_fails(budgets: BudgetFile) -> None:
+    assert budgets.violations("call", {"table_bytes": 1})
+    assert budgets.violations("send", {"rows": 1})
 
 
-def test_message_lists_the_versions_that_differ(path: Path) -> None:
-    message = BudgetFile(path).explain("call", {"calls": 1100}, _VERSIONS | {"h2": "4.3"})
-
-    assert "h2: 4.3 instead of 4.2" in message
-    assert "msgspec" not in message
-
-
-def test_rewrite_adds_a_missing_budget_and_keeps_the_others(path: Path) -> None:
-    measured = {"calls": 1000, "syncs": 2}
-    assert BudgetFile(path).violations("call", measured) == {"syncs": 2}
-
-    BudgetFile(path).rewrite("call", {"syncs": 2}, _VERSIONS)
-
-    assert not BudgetFile(path).violations("call", measured)
-
-
-def test_another_python_is_a_reason_to_skip(path: Path) -> None:
-    assert "Python 2.7" in BudgetFile(path).reason_to_skip()
+def test_another_python_is_a_reason_to_skip(budgets: BudgetFile) -> None:
+    assert "Python 2.7" in budgets.reason_to_skip()

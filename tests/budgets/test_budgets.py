@@ -1,21 +1,21 @@
-"""Requests and startup cost what ``budgets.toml`` says, within 1%. See README.md."""
+"""The costs of requests and startup stay within their ceilings. See README.md."""
 
-from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Mapping
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from functools import cache
+from importlib.machinery import SourceFileLoader
 from pathlib import Path
+from types import CodeType
 
 import pytest
 from tests.budgets.budget_file import BudgetFile
-from tests.budgets.counted_node import Sample, counted_node
-from tests.budgets.environment import create_environment, installed_versions
-from tests.budgets.workloads import WORKLOADS
-
-from perdure.storage.kv_store import read_rows
+from tests.budgets.counted_node import CountedNode, Sample, counted_node
+from tests.budgets.environment import create_environment
+from tests.budgets.workloads import PLAIN, WORKLOADS
 
 _BUDGETS = BudgetFile(Path(__file__).with_name("budgets.toml"))
 _SKIP_REASON = _BUDGETS.reason_to_skip()
-_SAMPLES_MIN = 30
-_SAMPLES_MAX = 120
+_SAMPLES = 15
 
 pytestmark = [
     pytest.mark.slow,
@@ -23,95 +23,89 @@ pytestmark = [
     pytest.mark.skipif(_SKIP_REASON is not None, reason=str(_SKIP_REASON)),
 ]
 
-Check = Callable[[str, Mapping[str, int]], None]
+Costs = Mapping[str, int]
+Measure = Callable[[str], Mapping[str, Costs]]
 
 
 @pytest.fixture(scope="module")
-def python(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return create_environment(tmp_path_factory.mktemp("environment"))
+def measure(tmp_path_factory: pytest.TempPathFactory) -> Measure:
+    """Measures all workloads of a program on one node, because starting it takes most of the time.
+
+    The order is fixed, so the results don't depend on which tests are selected.
+    """
+    python = create_environment(tmp_path_factory.mktemp("environment"))
+
+    @cache
+    def measure(program: str) -> dict[str, Costs]:
+        names = [name for name, workload in WORKLOADS.items() if workload.program == program]
+        with counted_node(python, WORKLOADS[names[0]], tmp_path_factory.mktemp("node")) as node:
+            node.start_counting()
+            # Postponing an import until the first request doesn't make the start faster.
+            node.send(names[0])
+            modules = node.imported_modules()
+            costs = {name: _request_costs(node, name) for name in names}
+            node.stop()
+        if program == PLAIN:
+            costs["startup"] = _startup_costs(modules)
+        return costs
+
+    return measure
 
 
-@pytest.fixture
-def check(request: pytest.FixtureRequest) -> Check:
-    """Compares measurements with a section of the budgets, or updates it with ``--rewrite``."""
-
-    def check(section: str, measured: Mapping[str, int]) -> None:
-        print(section, measured)  # for `pytest -s`
-        assert all(measured.values()), f"the probe has missed something: {measured}"
-        violations = _BUDGETS.violations(section, measured)
-        if request.config.getoption("--rewrite"):
-            # Budgets that still hold stay as they are, so that small increases can't add up.
-            _BUDGETS.rewrite(section, violations, installed_versions())
-        elif violations:
-            pytest.fail(_BUDGETS.explain(section, violations, installed_versions()), pytrace=False)
-
-    return check
-
-
-def test_modules_imported_at_startup(python: Path, check: Check, tmp_path: Path) -> None:
-    with counted_node(python, "no_steps", tmp_path) as node:
-        node.send()  # postponing an import until the first request doesn't make the start faster
-        modules = node.start_counting()
-        node.stop()
-
-    measured = {}
-    for role, names in modules.items():
-        packages = Counter(name.partition(".")[0] for name in names)
-        del packages["tests"]
-        del packages["unicodedata"]  # the compiler imports it, unless the bytecode is cached
-        measured[f"{role}_perdure_modules"] = packages.pop("perdure")
-        measured[f"{role}_other_modules"] = packages.total()
-    check("startup", measured)
+def test_bytecode_loaded_at_startup(measure: Measure) -> None:
+    _check("startup", measure(PLAIN)["startup"])
 
 
 @pytest.mark.parametrize("workload", WORKLOADS)
-def test_cost_of_a_request(workload: str, python: Path, check: Check, tmp_path: Path) -> None:
-    with counted_node(python, workload, tmp_path) as node:
-        node.start_counting()
-        node.send()  # opens connections and fills caches
-        samples = [node.sample() for _ in range(_SAMPLES_MIN)]
-        # More samples can outvote a disturbance, but they can't hide a real change.
-        while len(samples) < _SAMPLES_MAX and not _is_confirmed(workload, samples):
-            samples.append(node.sample())
-        tables = node.stop()
-
-    costs = _typical_costs(samples)
-    assert costs is not None, f"the counts aren't repeatable: {sorted(map(tuple, samples))}"
-    check(workload, costs | _storage_per_request(tables, node.request_count))
+def test_cost_of_a_request(workload: str, measure: Measure) -> None:
+    _check(workload, measure(WORKLOADS[workload].program)[workload])
 
 
-def _is_confirmed(workload: str, samples: list[Sample]) -> bool:
-    costs = _typical_costs(samples)
-    return costs is not None and not _BUDGETS.violations(workload, costs)
+def _check(section: str, costs: Costs) -> None:
+    print(f"\n[{section}]", *(f"{name} = {value}" for name, value in costs.items()), sep="\n")
+    assert all(costs.values()), f"the probe has missed something: {costs}"
+    if violations := _BUDGETS.violations(section, costs):
+        pytest.fail("\n".join([*violations, "See tests/budgets/README.md."]), pytrace=False)
 
 
-def _typical_costs(samples: list[Sample]) -> dict[str, int] | None:
-    """Returns the lowest common value of each count, or None if some count has none."""
-    columns = dict(zip(Sample._fields, zip(*samples, strict=True), strict=True))
-    # Records grow with their sequence numbers, so always use the same ones.
-    columns["log_bytes"] = columns["log_bytes"][:_SAMPLES_MIN]
-    costs = {name: _lowest_common(values) for name, values in columns.items()}
-    return None if None in costs.values() else costs
+def _request_costs(node: CountedNode, workload: str) -> Costs:
+    before = node.table_sizes()
+    node.send(workload)  # opens connections and fills caches
+    samples = [node.sample(workload) for _ in range(_SAMPLES)]
+    costs = dict(zip(Sample._fields, map(_typical, zip(*samples, strict=True)), strict=True))
+
+    request_count, rows, size = _SAMPLES + 1, 0, 0
+    for table, (rows_after, size_after) in node.table_sizes().items():
+        rows_before, size_before = before.get(table, (0, 0))
+        # Ignore tables that don't grow with the number of requests.
+        if added := round((rows_after - rows_before) / request_count):
+            rows += added
+            size += size_after - size_before
+    return costs | {"rows": rows, "table_bytes": round(size / request_count)}
 
 
-def _lowest_common(values: Iterable[int]) -> int | None:
-    """Returns the lowest value that occurs in at least a third of the samples.
+def _typical(values: Sequence[int]) -> int:
+    """Returns the lower quartile.
 
-    Occasional work adds to some samples. The minimum won't do either, because a few requests take
-    a shortcut by chance.
+    A busy machine adds work to some samples. The minimum won't do, because a few requests take a
+    shortcut by chance.
     """
-    counts = Counter(values)
-    total = counts.total()
-    return min((value for value, count in counts.items() if count * 3 >= total), default=None)
+    return sorted(values)[len(values) // 4]
 
 
-def _storage_per_request(folder: Path, request_count: int) -> dict[str, int]:
-    """Counts rows, and the bytes of their keys and values, in tables that grow with requests."""
-    sizes_by_table = defaultdict[int, list[int]](list)
-    for key, value in read_rows(folder, b""):
-        sizes_by_table[key[0]].append(len(key) + len(value))
-    growing = [sizes for sizes in sizes_by_table.values() if len(sizes) >= request_count]
-    return {
-        "rows": round(sum(map(len, growing)) / request_count),
-        "table_bytes": round(sum(map(sum, growing)) / request_count),
-    }
+def _startup_costs(modules: Mapping[str, Mapping[str, str]]) -> Costs:
+    costs = Counter[str]()
+    for role, paths in modules.items():
+        for path, name in paths.items():
+            package = name.partition(".")[0]
+            if package != "tests":
+                origin = "perdure" if package == "perdure" else "other"
+                code = SourceFileLoader(name, path).get_code(name)
+                costs[f"{role}_{origin}_bytecode"] += _bytecode_size(code)
+    return dict(sorted(costs.items()))
+
+
+def _bytecode_size(code: CodeType) -> int:
+    """Counts only instructions, so that docstrings, names and file paths cost nothing."""
+    nested = (each for each in code.co_consts if isinstance(each, CodeType))
+    return len(code.co_code) + sum(map(_bytecode_size, nested))

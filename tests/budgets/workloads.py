@@ -1,14 +1,15 @@
 """The requests that have a budget, and the client process that sends them.
 
-``python -m tests.budgets.workloads NAME`` sends one request for each line of its input, and prints
-a line when it has the response. It is a separate process because Django's settings are global.
+``python -m tests.budgets.workloads`` reads a workload's name from each line of its input, sends one
+request, and prints a line when it has the response. It is a separate process because Django's
+settings are global.
 """
 
 import json
 import os
 import sys
 from collections.abc import Callable, Mapping
-from functools import partial
+from functools import cache, partial
 from http.client import HTTPConnection
 from typing import NamedTuple
 from urllib.parse import urlsplit
@@ -24,7 +25,7 @@ class Workload(NamedTuple):
     connect: Callable[[str], Send]
     """Takes the ingress URL, and returns a function that sends one request."""
     variables: Mapping[str, str] = {}
-    """Environment variables for the node and the client."""
+    """Environment variables for the node and the client, the same for all uses of a program."""
 
 
 def _http(path: str, document: object, url: str) -> Send:
@@ -57,17 +58,17 @@ def _django(_url: str) -> Send:
     return partial(echo.enqueue, 1)
 
 
-_PLAIN = "tests.budgets.programs.plain"
+PLAIN = "tests.budgets.programs.plain"
 _ORDER = {"lines": [{"sku": "SKU-000001", "count": 1}] * 10}
 _MONTH_SECONDS = 30 * 86_400
 
 WORKLOADS = {
-    "no_steps": Workload(_PLAIN, partial(_http, "/Work/steps", 0)),
-    "three_steps": Workload(_PLAIN, partial(_http, "/Work/steps", 3)),
-    "async_step": Workload(_PLAIN, partial(_http, "/Work/task", 1)),
-    "object_call": Workload(_PLAIN, partial(_http, "/Counter/a/add", 1)),
-    "client_send": Workload(_PLAIN, _client),
-    "sleeper": Workload(_PLAIN, partial(_http, "/Work/nap/send", _MONTH_SECONDS)),
+    "no_steps": Workload(PLAIN, partial(_http, "/Work/steps", 0)),
+    "three_steps": Workload(PLAIN, partial(_http, "/Work/steps", 3)),
+    "async_step": Workload(PLAIN, partial(_http, "/Work/task", 1)),
+    "object_call": Workload(PLAIN, partial(_http, "/Counter/a/add", 1)),
+    "client_send": Workload(PLAIN, _client),
+    "sleeper": Workload(PLAIN, partial(_http, "/Work/nap/send", _MONTH_SECONDS)),
     "model_with_defaults": Workload(
         "tests.budgets.programs.models", partial(_http, "/Work/place", _ORDER)
     ),
@@ -80,8 +81,9 @@ WORKLOADS = {
 
 
 def main() -> None:
-    send = WORKLOADS[sys.argv[1]].connect(os.environ["INGRESS_URL"])
-    for _ in sys.stdin:
+    connect = cache(lambda name: WORKLOADS[name].connect(os.environ["INGRESS_URL"]))
+    for line in sys.stdin:
+        send = connect(line.strip())
         send()
         print("done", flush=True)
 
