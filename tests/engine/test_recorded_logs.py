@@ -4,18 +4,31 @@ If this fails, the present code applies records in another way than a release th
 it: docs/contributing.md explains how to change what ``apply`` does.
 """
 
+import subprocess
+import sys
+from pathlib import Path
+
 import pytest
 from tests.engine.engine_harness import Logged
-from tests.engine.recorded_logs import apply_again, names, read, record_tests
+from tests.engine.recorded_logs import RECORDINGS, apply_again, read
+from tools.repository import ROOT
 
 from perdure.engine.state_machine import Origin
 from perdure.engine.tables.table_rows import TableId
 from perdure.node.snapshots.table_digest import normalize_row
 
+_NEWEST = max(RECORDINGS, key=lambda path: [int(n) for n in path.name.split(".") if n.isdecimal()])
 
-@pytest.mark.parametrize("name", names())
-def test_log_of_earlier_release_gives_same_tables(name: str) -> None:
-    for number, log in enumerate(read(name)):
+
+@pytest.mark.parametrize(
+    "recording",
+    [
+        pytest.param(path, id=path.name, marks=() if path == _NEWEST else pytest.mark.slow)
+        for path in RECORDINGS
+    ],
+)
+def test_log_of_earlier_release_gives_same_tables(recording: Path) -> None:
+    for number, log in enumerate(read(recording)):
         records = [
             Logged(now_ms, payload, Origin(*origin) if origin else None)
             for now_ms, payload, origin in log.records
@@ -35,7 +48,10 @@ def test_log_of_earlier_release_gives_same_tables(name: str) -> None:
 
 
 @pytest.mark.slow
-def test_recording_covers_all_kinds_of_rows() -> None:
-    logs = record_tests()
+def test_recording_covers_all_kinds_of_rows(tmp_path: Path) -> None:
+    recording = tmp_path / "logs.msgpack.xz"
+    command = [sys.executable, "-m", "tests.engine.log_recorder", recording]
+    subprocess.run(command, cwd=ROOT, check=True)
+    logs = read(recording)
     tables = {key[0] for log in logs for key, _ in (*log.rows, *(log.deleted or ()))}
     assert tables == {*TableId} - {TableId.META, TableId.INVOKED}
