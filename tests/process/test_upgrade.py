@@ -11,10 +11,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.process.backups import perdure
 from tests.process.calls import post_json, request
-from tests.process.processes import ServerProcess, wait_listening
-from tests.process.test_restore import perdure
 from tests.process.upgrade_data import UpgradeServices, cluster_settings
+from tests.support.child_process import wait_listening
+from tests.support.server_process import ServerProcess
 
 pytestmark = pytest.mark.slow
 

@@ -16,8 +16,8 @@ import tempfile
 from pathlib import Path
 
 from tests.process.calls import post_json, request
-from tests.process.processes import watch
 from tests.support.child_process import ROOT, ManagedProcess, clean_environment, wait_listening
+from tests.support.polling import until
 from tests.support.ports import free_port, free_ports
 from tests.support.server_process import ServerProcess
 
@@ -82,9 +82,7 @@ async def fill(server: ServerProcess, services: UpgradeServices) -> None:
 
 
 async def _wait(port: int, target: str, status: str) -> None:
-    await watch(
-        lambda: statuses(port), lambda seen: seen.get(target) == status, 30, lambda seen: str(seen)
-    )
+    await until(lambda: statuses(port), lambda seen: seen.get(target) == status)
 
 
 def server_flags(bucket: Path) -> list[str]:
