@@ -12,6 +12,7 @@ from functools import cache
 from pathlib import Path
 
 import pytest
+from hypothesis import is_hypothesis_test
 
 
 class Suite(StrEnum):
@@ -29,13 +30,17 @@ _MODULES = {
     "tests/kafka/*": Suite.ALL,
     "tests/once/*": Suite.ALL,
     "tests/postgres/*": Suite.ALL,
-    # The agent frameworks take seconds to import, in every worker.
+    # These need large libraries that `make test` doesn't install.
+    "tests/admin/sql/*": Suite.ALL,
+    "tests/node/snapshots/test_store_self_test.py": Suite.ALL,
+    "tests/node/sources/test_aws_msk.py": Suite.ALL,
+    "tests/storage/test_object_store.py": Suite.ALL,
     "tests/ai/*": Suite.ALL,
     "examples/python/chat_agent/*": Suite.ALL,
     "examples/python/test_chat.py": Suite.ALL,
     "examples/python/test_spending.py": Suite.ALL,
 }
-# Markers that move a test to `make test-all`. Hypothesis adds its marker to every property test.
+# Markers that move a test to `make test-all`. The last one stands for every property test.
 _DEFERRED = frozenset(["slow", "long", "hypothesis"])
 # A module that is slow as a whole is recognized without importing it. That saves time, and lets it
 # import libraries that `make test` doesn't install.
@@ -67,11 +72,16 @@ class SuiteSelection:
         self._root = root
 
     def pytest_ignore_collect(self, collection_path: Path) -> bool | None:
+        if collection_path.is_dir():  # ignoring a folder avoids importing its conftest.py
+            is_deferred = _MODULES.get(f"{self._module(collection_path)}/*") is Suite.ALL
+            return True if is_deferred and self._suite is not Suite.ALL else None
         if not collection_path.match("test_*.py"):
             return None
         module, source = self._module(collection_path), collection_path.read_text()
         return None if may_contain(module, source, self._suite) else True
 
+    # Runs before the hook of Hypothesis, which parses the whole project if it sees a property test.
+    @pytest.hookimpl(tryfirst=True)
     def pytest_collection_modifyitems(
         self, config: pytest.Config, items: list[pytest.Item]
     ) -> None:
@@ -79,7 +89,7 @@ class SuiteSelection:
         sources = {path: path.read_text() for path in modules}
         selected, deselected = list[pytest.Item](), list[pytest.Item]()
         for item in items:
-            suite = suite_of(modules[item.path], {mark.name for mark in item.iter_markers()})
+            suite = suite_of(modules[item.path], _markers_of(item))
             if suite is not self._suite:
                 is_collected = may_contain(modules[item.path], sources[item.path], suite)
                 assert is_collected, f"`make {suite}` would never run {item.nodeid}"
@@ -89,6 +99,11 @@ class SuiteSelection:
 
     def _module(self, path: Path) -> str:
         return path.relative_to(self._root).as_posix()
+
+
+def _markers_of(item: pytest.Item) -> set[str]:
+    markers = {mark.name for mark in item.iter_markers()}
+    return markers | {"hypothesis"} if is_hypothesis_test(item.obj) else markers
 
 
 @cache

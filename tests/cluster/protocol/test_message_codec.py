@@ -78,7 +78,7 @@ def _decode(*frames: bytes) -> list[Received]:
     return [received for frame in frames for received in decoder.messages(frame)]
 
 
-@pytest.mark.parametrize("kind", CLASSES.values(), ids=lambda kind: kind.__name__)
+@pytest.mark.parametrize("kind", sorted(CLASSES.values(), key=repr), ids=lambda kind: kind.__name__)
 def test_every_message_round_trips(kind: type[Message]) -> None:
     dice = random.Random(1)
     for _ in range(20):
