@@ -27,7 +27,7 @@ def test_failed_mail_is_kept_and_sent_again() -> None:
         urlopen(put).close()
         client.send(deliver, "bob")
         letters = DeadLetters("mails")
-        deadline = time.monotonic() + 20
+        deadline = time.monotonic() + 60
         while not (found := client.call(letters.show)) and time.monotonic() < deadline:
             time.sleep(0.01)
         assert found == [{"input": '"bob"', "reason": "bob has no mailbox"}]

@@ -17,6 +17,7 @@ from functools import partial
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from tests.support.polling import DEADLINE_SECONDS
 
 from perdure.core import clock, failpoint, structured_logging
 from perdure.core.clock import SystemClock
@@ -148,7 +149,7 @@ async def _fail_in_task() -> BaseException:
 
     endless_task = supervisor.start("endless", endless())
     supervisor.start("broken", broken())
-    failure = await asyncio.wait_for(supervisor.wait_failed(), 5)
+    failure = await asyncio.wait_for(supervisor.wait_failed(), DEADLINE_SECONDS)
     await supervisor.aclose()
     assert endless_task.cancelled()
     return failure

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 from tests.support.planted_text import files_with
+from tests.support.polling import until
 
 from perdure import (
     AesGcmCodec,
@@ -104,9 +105,7 @@ class Billing:
         )
 
     async def wait_for(self, id: str, path: str, text: str) -> Any:
-        while text not in json.dumps(document := await self.get(id, path)):  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
-        return document
+        return await until(lambda: self.get(id, path), lambda found: text in json.dumps(found))
 
     async def finish(self, handler: Any, *args: Any) -> str:
         sent = await self.engine.send(handler, *args)

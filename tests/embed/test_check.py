@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.support.polling import until
 
 from perdure import App, Client, Embedded, Service, awakeable, step
 from perdure.admin.api.invocations import replay
@@ -352,8 +353,9 @@ async def _wait_for(url: str, count: int) -> None:
     """Waits until invocations have recorded all their commands."""
     async with Client(url) as client, asyncio.timeout(60):
         path = "/perdure/invocations?status=running,suspended"
-        while True:
+
+        async def count_ready() -> int:
             found = json.loads(await client.request("GET", path, b"", {}))["invocations"]
-            if len([each for each in found if each.get("command_count", 0) >= 3]) == count:
-                return
-            await asyncio.sleep(0.01)
+            return sum(each.get("command_count", 0) >= 3 for each in found)
+
+        await until(count_ready, lambda ready: ready == count)

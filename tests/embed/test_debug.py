@@ -10,12 +10,14 @@ import sys
 import urllib.request
 from collections.abc import Iterator
 from contextlib import closing
+from functools import partial
 from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
 from tests.cli.terminal import Terminal
+from tests.support.polling import until
 
 from perdure import App, Embedded, Service, create_step_table
 from perdure.cli import check_seeds, debug
@@ -190,8 +192,7 @@ def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shop]:
 
 async def _wait_until_ready(shop: Shop) -> None:
     for handler, text in _READY.items():
-        while text.encode() not in shop.get(handler, "/why"):  # noqa: ASYNC110
-            await asyncio.sleep(0.05)
+        await until(partial(shop.get, handler, "/why"), lambda why, text=text: text.encode() in why)
 
 
 def test_stops_at_the_failure_and_rejects_steps_and_calls(shop: Shop) -> None:

@@ -8,7 +8,6 @@ import socket
 import subprocess
 import sys
 import threading
-import time
 import urllib.error
 import urllib.request
 from importlib.util import cache_from_source
@@ -17,6 +16,7 @@ from pathlib import Path
 from types import ModuleType
 
 import pytest
+from tests.support.polling import wait_for
 from tests.support.ports import free_port
 
 from perdure import App, Service
@@ -44,10 +44,10 @@ async def tidy_up() -> None: ...
 
 def _call(port: int, name: str) -> str:
     """Calls the handler, also while the program is reloaded."""
-    deadline = time.monotonic() + _DEADLINE_S
     headers = {"content-type": "application/json", "idempotency-key": name}
     url = f"http://127.0.0.1:{port}/Texts/greet"
-    while True:
+
+    def attempt() -> str | OSError:
         try:
             request = urllib.request.Request(url, f'"{name}"'.encode(), headers)
             with urllib.request.urlopen(request, timeout=_DEADLINE_S) as response:
@@ -55,8 +55,9 @@ def _call(port: int, name: str) -> str:
         except (urllib.error.URLError, ConnectionError) as error:
             if isinstance(error, urllib.error.HTTPError):
                 error.close()
-            assert time.monotonic() < deadline
-            time.sleep(0.05)
+            return error
+
+    return wait_for(attempt, lambda found: isinstance(found, str))
 
 
 @pytest.mark.slow
@@ -280,14 +281,13 @@ async def greet(name: str) -> str:
 
 def _wait_for_commands(admin_url: str, count: int) -> None:
     """Waits until the only invocation has recorded its input and its steps."""
-    deadline = time.monotonic() + _DEADLINE_S
-    while True:
+
+    def describe() -> dict:
         with urllib.request.urlopen(f"{admin_url}/perdure/invocations") as response:
             (found,) = json.load(response)["invocations"]
-        if found.get("command_count", 0) >= count:
-            return
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
+        return found
+
+    wait_for(describe, lambda found: found.get("command_count", 0) >= count)
 
 
 @pytest.mark.slow

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 from tests.support.planted_text import read_unpacked
+from tests.support.polling import until
 
 from perdure import (
     AesGcmCodec,
@@ -232,9 +233,7 @@ async def expect_pause(engine: Embedded, result: Awaitable[Any], advice: str) ->
 
 
 async def wait_for(engine: Embedded, path: str, text: str) -> Any:
-    while text not in json.dumps(found := await ask(engine, "GET", path)):  # noqa: ASYNC110
-        await asyncio.sleep(0.02)
-    return found
+    return await until(lambda: ask(engine, "GET", path), lambda found: text in json.dumps(found))
 
 
 def read_all(folder: Path) -> bytes:
@@ -455,8 +454,7 @@ def test_hook_event_can_be_decoded_by_its_handler(tmp_path: Path) -> None:
         await ask(engine, "PUT", "/perdure/hooks/failures", json.dumps(hook).encode())
         with pytest.raises(TerminalError):
             await engine.call(Review("a").run)
-        while not events:  # noqa: ASYNC110
-            await asyncio.sleep(0.02)
+        await until(lambda: events)
 
     events.clear()
     run(tmp_path, CODEC, work)

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.support.polling import until
 from tests.support.sample_shop import (
     Stock,
     buy,
@@ -139,9 +140,7 @@ def test_ended_calls_leave_nothing_to_the_garbage_collector(tmp_path: Path) -> N
             gc.disable()
             try:
                 await engine.call(remember_loop)
-                async with asyncio.timeout(30):
-                    while loops[0]() is not None:  # noqa: ASYNC110
-                        await asyncio.sleep(0.001)
+                await until(lambda: loops[0]() is None)
             finally:
                 gc.enable()
 

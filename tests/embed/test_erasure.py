@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 from tests.support.planted_text import files_with
+from tests.support.polling import until
 
 from perdure import Embedded, Object, handler, state, step, stream
 from perdure.testing import Durable
@@ -65,8 +66,7 @@ def test_embedded_engine_scrubs_its_folder(tmp_path: Path) -> None:
             await engine.call(Resident("cust-4711").move, STREET)
             assert files_with(STREET, tmp_path)
             await engine.erase(objects=["ErasedResident/cust-4711"], compact=True)
-            while await engine.pending_erasure():  # noqa: ASYNC110
-                await asyncio.sleep(0.1)
+            await until(engine.pending_erasure, lambda pending: not pending)
             assert files_with(STREET, tmp_path) == files_with("cust-4711", tmp_path) == []
 
     asyncio.run(work())
@@ -80,8 +80,7 @@ def test_restarted_engine_scrubs_without_an_admin_request(tmp_path: Path) -> Non
             await engine.erase(objects=[Resident("c1")], compact=True)
         assert files_with(STREET, tmp_path)
         async with Embedded(tmp_path, Resident), asyncio.timeout(60):
-            while files_with(STREET, tmp_path):  # noqa: ASYNC110
-                await asyncio.sleep(0.1)
+            await until(lambda: not files_with(STREET, tmp_path))
 
     asyncio.run(work())
 

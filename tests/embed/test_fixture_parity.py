@@ -7,14 +7,13 @@ import json
 import re
 import subprocess
 import sys
-import time
 from contextlib import closing
 from functools import partial
 
 import pytest
 from tests.embed import parity_program
 from tests.embed.parity_program import ORDER, SERVICES, TOO_LARGE, Async, Log, Sync
-from tests.support.polling import next_pause
+from tests.support.polling import wait_for
 
 from perdure import Embedded, SyncClient, TerminalError
 from perdure.testing import Durable, Stuck
@@ -52,14 +51,6 @@ def observe(function, *args) -> str:
     except Exception as error:
         text = f"{type(error).__name__} {getattr(error, 'code', None)}: {error}"
     return re.sub(r"inv_\w+", "inv_", text)
-
-
-def wait_for(read):
-    started = time.monotonic()
-    while not (value := read()):
-        assert time.monotonic() - started < 30
-        time.sleep(next_pause(started))
-    return value
 
 
 def observe_pause(started) -> str:

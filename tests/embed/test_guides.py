@@ -17,6 +17,7 @@ import httpx
 import pytest
 from fastapi.responses import StreamingResponse
 from tests.sdk.connected_processes import server
+from tests.support.polling import until
 from tools.repository import ROOT
 
 import perdure
@@ -343,8 +344,7 @@ async def test_changed_is_false_only_past_the_change(
     async with Embedded(tmp_path, old_shop) as engine:
         order = await engine.send(fulfil, "order-1")
         await is_stopped.wait()
-        while (await order.describe()).status != "paused":  # noqa: ASYNC110
-            await asyncio.sleep(0.005)
+        await until(order.describe, lambda found: found.status == "paused")
     async with Embedded(tmp_path, guide.shop) as engine:
         resumed = engine.invocation(guide.fulfil, order.id)
         await resumed.resume()

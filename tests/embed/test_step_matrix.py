@@ -9,7 +9,6 @@ import logging
 import sqlite3
 import sys
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
 from pathlib import Path
@@ -17,6 +16,7 @@ from pathlib import Path
 import pytest
 from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
+from tests.support.polling import wait_for
 
 import perdure
 from perdure import Embedded, Object, Retry, TerminalError, current_step, sync
@@ -182,10 +182,7 @@ class Cell:
             return engine.call(self.handler)
 
     def wait_for(self, name):
-        deadline = time.monotonic() + _WAIT_S
-        while not (self.folder / name).exists():
-            assert time.monotonic() < deadline, f"the step never {name}"
-            time.sleep(0.01)
+        wait_for((self.folder / name).exists, what=f"the step to have {name}")
 
 
 @pytest.fixture(params=KINDS)

@@ -10,7 +10,9 @@ from typing import Any
 
 import pytest
 import uvloop
-from tests.admin.api.running_node import request, wait_for
+from tests.admin.api.running_node import request
+from tests.support.polling import wait_for
+from tests.support.step_timeouts import start_timeouts_when
 
 from perdure import (
     OutsideStep,
@@ -178,7 +180,7 @@ def test_timeout_excludes_the_wait_for_a_thread(service: Service, release: threa
         started.release()
         release.wait(_WAIT_S)
 
-    @step(timeout=0.25, retry=_ONCE)
+    @step(timeout=2, retry=_ONCE)
     def queued() -> bool:
         return release.is_set()
 
@@ -192,7 +194,7 @@ def test_timeout_excludes_the_wait_for_a_thread(service: Service, release: threa
     with Embedded(None, service) as engine:
         invocation = engine.send(run)
         assert all(started.acquire(timeout=_WAIT_S) for _ in range(STEP_THREADS_MAX))
-        threading.Timer(0.3, release.set).start()
+        threading.Timer(2.1, release.set).start()
         assert invocation.result() is True
 
 
@@ -281,9 +283,10 @@ def test_last_progress_of_a_stalled_step_reaches_the_server(service):
 
 
 def test_once_step_cannot_commit_after_its_timeout(
-    service: Service, release: threading.Event, tmp_path: Path
+    service: Service, release: threading.Event, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    closed = threading.Event()
+    inserted, closed = threading.Event(), threading.Event()
+    start_timeouts_when(monkeypatch, inserted.is_set)
 
     class Connection(sqlite3.Connection):
         def close(self) -> None:
@@ -296,6 +299,7 @@ def test_once_step_cannot_commit_after_its_timeout(
     @step(once=connect, timeout=0.05, stop_grace=0, retry=_ONCE)
     def book(db: sqlite3.Connection) -> None:
         db.execute("insert into orders values ('tea')")
+        inserted.set()
         release.wait(_WAIT_S)
 
     @service.handler

@@ -1,9 +1,5 @@
 """Connections that accept an attempt's output slowly or never answer it."""
 
-import asyncio
-import time
-from collections.abc import Callable
-
 from perdure.proto.frames import FrameReader, MessageType
 from perdure.sdk.protocol import wire
 from perdure.web.codec_interface import Headers
@@ -50,10 +46,3 @@ class Sink:
 
     def close(self) -> None:
         """Nothing is left to do."""
-
-
-async def wait_until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 30
-    while not condition():
-        assert time.monotonic() < deadline
-        await asyncio.sleep(0.001)

@@ -7,8 +7,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.admin.api.running_node import wait_for
 from tests.sdk.connected_processes import Server, connected, ledger
+from tests.support.polling import wait_for
 
 PROGRAM = """
 import multiprocessing, os, re, subprocess, time

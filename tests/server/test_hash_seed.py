@@ -7,9 +7,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.admin.api.running_node import wait_for
 from tests.sdk.connected_processes import Server, connected
 from tests.server.supervised import supervised
+from tests.support.polling import wait_for
 
 pytestmark = pytest.mark.slow
 

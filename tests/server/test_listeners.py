@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 from tests.cluster.transport.certificates import Authority
-from tests.web.loopback import Echo, Listener, run, until
+from tests.support.polling import until
+from tests.web.loopback import Echo, Listener, run
 
 from perdure.admin.metrics import listener_statistics
 from perdure.cluster.transport.authentication import TlsFiles, names_in_certificate

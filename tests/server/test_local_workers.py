@@ -12,8 +12,8 @@ from shutil import rmtree
 from urllib.error import HTTPError, URLError
 
 import pytest
-from tests.admin.api.running_node import wait_for
 from tests.sdk.connected_processes import Server, ledger, write_program
+from tests.support.polling import wait_for
 from tests.support.ports import free_ports
 
 pytestmark = pytest.mark.slow

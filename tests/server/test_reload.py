@@ -10,7 +10,6 @@ from urllib.error import HTTPError
 from urllib.request import urlopen
 
 import pytest
-from tests.admin.api.running_node import wait_for
 from tests.sdk.connected_processes import ledger, server
 from tests.server.supervised import (
     COMMANDS,
@@ -21,6 +20,7 @@ from tests.server.supervised import (
     write,
 )
 from tests.support.base_installation import BASE_INSTALLATION
+from tests.support.polling import wait_for
 
 pytestmark = pytest.mark.slow
 both = pytest.mark.parametrize("command", COMMANDS)

@@ -9,9 +9,9 @@ from pathlib import Path
 from urllib.request import urlopen
 
 import pytest
-from tests.admin.api.running_node import wait_for
 from tests.sdk.connected_processes import ledger
 from tests.server.supervised import COMMANDS, supervised, wait_until_gone
+from tests.support.polling import wait_for
 
 from perdure.cluster.metadata.raft.member_supervisor import MEMBER_COMMAND
 

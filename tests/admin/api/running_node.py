@@ -8,7 +8,6 @@ import socket
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cached_property
@@ -16,7 +15,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from msgspec.structs import replace
-from tests.support.polling import next_pause
+from tests.support.polling import wait_for
 
 from perdure.core.invariant import InvariantViolation
 from perdure.core.task_supervisor import Supervisor
@@ -209,18 +208,6 @@ def serve(
             stderr=subprocess.DEVNULL,
         )
         return f"http://127.0.0.1:{listening.getsockname()[1]}", process
-
-
-def wait_for(read: Callable[[], T], is_expected: Callable[[T], bool]) -> T:
-    """Repeats ``read`` until its result is as expected, and returns that."""
-    started = time.monotonic()
-    deadline = started + DEADLINE_SECONDS
-    while True:
-        found = read()
-        if is_expected(found):
-            return found
-        assert time.monotonic() < deadline, f"still {found}"
-        time.sleep(next_pause(started))
 
 
 def request(url: str, method: str, path: str, body: bytes, headers: dict[str, str]) -> HttpResponse:

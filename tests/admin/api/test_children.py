@@ -6,6 +6,7 @@ from collections.abc import AsyncGenerator
 import msgspec
 import pytest
 from tests.admin.api.remote_partitions import PARTITION_COUNT, node, row
+from tests.support.steady_loop import run_steadily
 
 from perdure.admin.api.http import background_scans
 from perdure.admin.api.http.background_scans import BackgroundScans, ScanResult
@@ -44,7 +45,7 @@ def test_requests_share_one_scan_and_do_not_wait_for_it(monkeypatch: pytest.Monk
         assert await scans.read_once("key", count()) == 2
         assert await scans.read("key", 0, count()) == ScanResult(2, False, False)
 
-    asyncio.run(main())
+    run_steadily(main())
     assert len(starts) == 1
 
 

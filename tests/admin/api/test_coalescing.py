@@ -4,7 +4,8 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from tests.admin.api.running_node import RunningNode, request, wait_for
+from tests.admin.api.running_node import RunningNode, request
+from tests.support.polling import wait_for
 
 PATH = "/perdure/gatherings/Probe/echo"
 

@@ -4,7 +4,6 @@ import urllib.request
 from pathlib import Path
 
 import pytest
-from tests.admin.api.running_node import wait_for
 from tests.cli.terminal import Terminal
 from tests.sdk.connected_processes import (
     Server,
@@ -14,6 +13,7 @@ from tests.sdk.connected_processes import (
     server,
     write_program,
 )
+from tests.support.polling import wait_for
 
 pytestmark = pytest.mark.slow
 

@@ -7,9 +7,10 @@ from pathlib import Path
 import msgspec
 import pytest
 from msgspec.structs import replace
-from tests.admin.api.running_node import RunningNode, wait_for
+from tests.admin.api.running_node import RunningNode
 from tests.cli.terminal import Terminal
 from tests.support.planted_text import files_with
+from tests.support.polling import wait_for
 
 from perdure.admin.api.erasure import erase as erasure
 from perdure.admin.maintenance import scrub_progress

@@ -3,7 +3,8 @@
 from typing import Any
 
 import pytest
-from tests.admin.api.running_node import RunningNode, wait_for
+from tests.admin.api.running_node import RunningNode
+from tests.support.polling import wait_for
 
 
 def why(server: RunningNode, invocation: str) -> dict[str, Any]:

@@ -7,7 +7,8 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
-from tests.admin.api.running_node import RunningNode, wait_for
+from tests.admin.api.running_node import RunningNode
+from tests.support.polling import wait_for
 
 from perdure.core.ids import parse_invocation_id, partition_key_of, partition_of
 

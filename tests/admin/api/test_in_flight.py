@@ -5,7 +5,8 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from tests.admin.api.running_node import RunningNode, wait_for
+from tests.admin.api.running_node import RunningNode
+from tests.support.polling import wait_for
 
 from perdure.admin.api.dashboard.in_flight import poll_forever
 from perdure.admin.api.http.json_types import format_time

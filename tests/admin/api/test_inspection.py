@@ -7,9 +7,10 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from tests.admin.api.running_node import request, wait_for
+from tests.admin.api.running_node import request
 from tests.cli.terminal import Terminal
 from tests.sdk.connected_processes import Server, connected, ledger, server, write_program
+from tests.support.polling import wait_for
 
 from perdure.node.invoker.request_identity import read_signing_key
 

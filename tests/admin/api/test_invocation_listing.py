@@ -4,7 +4,8 @@ import time
 from datetime import datetime
 
 import pytest
-from tests.admin.api.running_node import RunningNode, wait_for
+from tests.admin.api.running_node import RunningNode
+from tests.support.polling import wait_for
 
 from perdure.admin.api.invocations import reading
 from perdure.admin.api.invocations.filters import Filter

@@ -3,7 +3,8 @@
 import itertools
 
 import pytest
-from tests.admin.api.running_node import RunningNode, wait_for
+from tests.admin.api.running_node import RunningNode
+from tests.support.polling import wait_for
 
 _KEYS = itertools.count()
 _OK, _ACCEPTED = 200, 202

@@ -4,8 +4,9 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from tests.admin.api.running_node import HttpResponse, RunningNode, request, wait_for
+from tests.admin.api.running_node import HttpResponse, RunningNode, request
 from tests.node.sources.memory_source import MemoryBroker, Topic
+from tests.support.polling import wait_for
 
 from perdure.node.sources import connectors
 

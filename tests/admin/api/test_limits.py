@@ -3,7 +3,8 @@
 from typing import Any
 
 import pytest
-from tests.admin.api.running_node import RunningNode, request, wait_for
+from tests.admin.api.running_node import RunningNode, request
+from tests.support.polling import wait_for
 
 from perdure.admin.api.http.forwarding import LeaderForwarder
 from perdure.core.ids import partition_of

@@ -3,7 +3,8 @@
 import base64
 from urllib.parse import quote
 
-from tests.admin.api.running_node import RunningNode, wait_for
+from tests.admin.api.running_node import RunningNode
+from tests.support.polling import wait_for
 
 from perdure.cluster.metadata.raft.member_storage import decode_backup
 

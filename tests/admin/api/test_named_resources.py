@@ -6,7 +6,8 @@ from typing import get_args
 from urllib.parse import quote
 
 import pytest
-from tests.admin.api.running_node import RunningNode, wait_for
+from tests.admin.api.running_node import RunningNode
+from tests.support.polling import wait_for
 
 from perdure.admin.api.application import ROUTES
 from perdure.admin.api.dashboard.search import Hit

@@ -4,7 +4,8 @@ from typing import Any
 from urllib.parse import quote
 
 import pytest
-from tests.admin.api.running_node import RunningNode, wait_for
+from tests.admin.api.running_node import RunningNode
+from tests.support.polling import wait_for
 
 
 def objects(server: RunningNode, query: str) -> list[dict[str, Any]]:

@@ -4,7 +4,8 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 import pytest
-from tests.admin.api.running_node import RunningNode, wait_for
+from tests.admin.api.running_node import RunningNode
+from tests.support.polling import wait_for
 
 from perdure.admin.api.dashboard import overview
 from perdure.admin.api.dashboard.totals import (

@@ -6,6 +6,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from tests.support.steady_loop import run_steadily
 
 from perdure.admin.api.http.forwarding import OtherNode
 from perdure.admin.api.http.scatter import query_other_nodes, query_partitions
@@ -65,6 +66,6 @@ def test_request_for_one_partition_is_not_scattered_again() -> None:
 
 
 def test_nodes_that_fail_or_time_out_are_reported() -> None:
-    remote = asyncio.run(query_other_nodes(CONTEXT, "/", Reply, {}, timeout_s=0.01))
+    remote = run_steadily(query_other_nodes(CONTEXT, "/", Reply, {}, timeout_s=0.01))
     assert remote.results == {HEALTHY: Reply("remote")}
     assert (remote.failed, remote.missing) == ([DOWN, STALLED], [2])

@@ -6,7 +6,8 @@ import socket
 from pathlib import Path
 
 import pytest
-from tests.admin.api.running_node import RunningNode, wait_for
+from tests.admin.api.running_node import RunningNode
+from tests.support.polling import wait_for
 
 
 @pytest.mark.parametrize("prefix", ["", "/v2", "/v3", "/v4", "/v5"])

@@ -6,7 +6,8 @@ from typing import Any
 from urllib.parse import quote
 
 import pytest
-from tests.admin.api.running_node import RunningNode, wait_for
+from tests.admin.api.running_node import RunningNode
+from tests.support.polling import wait_for
 
 ECHO = {"call": "Probe/echo", "input": "hi"}
 
@@ -52,7 +53,7 @@ def test_calls_handler_at_planned_times(server: RunningNode) -> None:
 
 
 def test_moment_runs_once_and_schedule_is_done(server: RunningNode) -> None:
-    soon = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() + 1.5))
+    soon = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() + 4))
     put(server, "launch", at=soon)
     (run,) = ended(server, "launch")
     assert run["planned_at"] == soon.replace("Z", ".000Z")

@@ -1,6 +1,7 @@
 """Requests that only the web UI needs: calls, scheduled starts, former deployments, views."""
 
-from tests.admin.api.running_node import RunningNode, wait_for
+from tests.admin.api.running_node import RunningNode
+from tests.support.polling import wait_for
 
 from perdure.core.ids import format_awakeable_id, make_invocation_id
 

@@ -6,8 +6,9 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
-from tests.admin.api.running_node import RunningNode, wait_for
+from tests.admin.api.running_node import RunningNode
 from tests.sdk.connected_processes import connected, write_program
+from tests.support.polling import wait_for
 
 from perdure.admin.api.deployments import version_retirement
 from perdure.node.registry.model import Registry

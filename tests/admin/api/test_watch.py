@@ -8,8 +8,9 @@ from itertools import pairwise
 from typing import Any
 
 import pytest
-from tests.admin.api.running_node import RunningNode, wait_for
+from tests.admin.api.running_node import RunningNode
 from tests.simulator.environment.loop import SimLoop, run
+from tests.support.polling import wait_for
 
 from perdure.admin.api.dashboard.watch import events
 from perdure.core.ids import format_invocation_id, make_invocation_id

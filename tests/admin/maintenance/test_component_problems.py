@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 from msgspec.structs import force_setattr, replace
-from tests.admin.api.running_node import RunningNode, request, wait_for
+from tests.admin.api.running_node import RunningNode, request
 from tests.cli.terminal import Terminal
 from tests.node.sources.memory_source import MemoryBroker, Topic
+from tests.support.polling import wait_for
 from tests.support.worker_origin import ORIGIN
 from tests.web.tcp_pair import tcp_pair
 

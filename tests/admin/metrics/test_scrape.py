@@ -13,6 +13,7 @@ from tests.admin.metrics.metrics_harness import (
     Scrape,
     ask,
 )
+from tests.support.polling import until
 
 from perdure.admin.metrics import cluster_metrics, maintenance_metrics, source_metrics
 from perdure.admin.metrics.collector import HANDLERS, HOOKS, METRICS, POOLS
@@ -142,14 +143,12 @@ def test_full_disk_is_reported_if_only_tables_are_affected(
 
     async def wait_for(expected: int) -> None:
         names = ("perdure_wal_is_full", "restate_partition_blocked_flare")
-        async with asyncio.timeout(DEADLINE_SECONDS):
-            while True:
-                scrape = await runner.harness.scrape()
-                health = await ask(runner.harness.info.admin_url, "GET", "/health")
-                if {min(1, scrape.total(name)) for name in names} == {expected}:
-                    assert health.status == (503 if expected else 200)
-                    return
-                await asyncio.sleep(0.05)
+        await until(
+            runner.harness.scrape,
+            lambda scrape: {min(1, scrape.total(name)) for name in names} == {expected},
+        )
+        health = await ask(runner.harness.info.admin_url, "GET", "/health")
+        assert health.status == (503 if expected else 200)
 
     async def scenario() -> None:
         nonlocal is_full

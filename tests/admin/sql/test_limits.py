@@ -14,6 +14,7 @@ import pytest
 from tests.admin.sql.populated_node import PopulatedNode, QueryResult
 from tests.admin.sql.query_harness import run_sql
 from tests.engine.engine_harness import EngineHarness as Engine
+from tests.support.polling import wait_for
 
 import perdure.admin.sql
 from perdure.admin.sql import query_service as query_module
@@ -31,12 +32,6 @@ from perdure.node.registry.model import Registry
 pytestmark = pytest.mark.slow
 
 DEADLINE_SECONDS = 30.0
-
-
-def wait_for(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + DEADLINE_SECONDS
-    while not condition():
-        assert time.monotonic() < deadline, "timeout"
 
 
 @pytest.fixture(scope="module")
@@ -173,9 +168,10 @@ def test_scan_does_not_block_event_loop(engine: Engine) -> None:
             None, run_sql, engine, "select *, last_failure is null as f from sys_invocation"
         )
         while not work.done():
-            due = loop.time() + 0.001
+            due, used = loop.time() + 0.001, time.process_time()
             await asyncio.sleep(0.001)
-            late.append(loop.time() - due)
+            # Time in which this process didn't run isn't the scan's fault.
+            late.append(min(loop.time() - due, time.process_time() - used))
         await work
 
     asyncio.run(measure())

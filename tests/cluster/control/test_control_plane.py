@@ -1,7 +1,6 @@
 """Control planes over gRPC in real time, and in virtual time. tests/sim covers more cases."""
 
 import asyncio
-import socket
 from functools import partial
 
 import pytest
@@ -10,6 +9,7 @@ from msgspec.structs import replace
 from tests.cluster.transport.fabric_harness import SECRET
 from tests.simulator.leadership.leadership_scenarios import play
 from tests.simulator.leadership.simulated_leadership import SimulatedLeadership
+from tests.support.ports import free_port
 
 from perdure.cluster.protocol.membership import WorkerState
 from perdure.cluster.transport.certificates import make_certificates
@@ -20,12 +20,6 @@ from perdure.core.entropy import SystemEntropy
 _PARTITIONS = 6
 
 
-def _free_address() -> str:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return f"127.0.0.1:{probe.getsockname()[1]}"
-
-
 @pytest.mark.slow
 def test_takeover_and_hand_over_on_loopback() -> None:
     async def main() -> None:
@@ -34,7 +28,7 @@ def test_takeover_and_hand_over_on_loopback() -> None:
         certificates = make_certificates("test", SECRET)
         world.make_network = lambda host: GrpcNetwork(host, certificates, clock, entropy)
         for node in world.nodes:
-            node.host = _free_address()
+            node.host = f"127.0.0.1:{free_port()}"
         await world.begin()
         await world.until(world.is_led, 20)
         victim = world.nodes[0]

@@ -6,7 +6,6 @@ import json
 import os
 import random
 import subprocess
-import time
 import urllib.request
 from collections.abc import Awaitable, Callable, Coroutine
 from pathlib import Path
@@ -15,6 +14,7 @@ from typing import Any, Protocol
 from tests.cluster.metadata.simulated_quorum import SimQuorum
 from tests.simulator.environment.disk import SimDisk
 from tests.simulator.environment.loop import SimLoop, run
+from tests.support.polling import wait_for
 from tests.support.ports import free_port
 
 from perdure.cluster.metadata.etcd import EtcdMetadata, EtcdSettings
@@ -126,7 +126,7 @@ class EtcdServer:
 
     def start(self) -> None:
         """Starts etcd with free ports, and waits until it serves."""
-        ports = free_ports(2)
+        ports = [free_port(), free_port()]
         self.endpoint, self._peer = f"127.0.0.1:{ports[0]}", f"127.0.0.1:{ports[1]}"
         self.start_again()
 
@@ -147,11 +147,13 @@ class EtcdServer:
                 stderr=output,
                 env={**os.environ, "ETCD_UNSUPPORTED_ARCH": ""},
             )
-        deadline = time.monotonic() + 20
-        while b"serving client traffic" not in log.read_bytes():
-            assert self.process.poll() is None, log.read_text()
-            assert time.monotonic() < deadline, log.read_text()
-            time.sleep(0.02)
+        wait_for(
+            lambda: (
+                b"serving client traffic" in log.read_bytes() or self.process.poll() is not None
+            ),
+            what=lambda: f"etcd to start:\n{log.read_text()}",
+        )
+        assert self.process.poll() is None, log.read_text()
 
     def control(self, path: str, *, token: str = "", **document: Any) -> Any:
         """Calls etcd's JSON interface, for example ``auth/enable``."""
@@ -190,8 +192,3 @@ class EtcdServer:
         if self.process is not None:
             self.process.kill()
             self.process.wait()
-
-
-def free_ports(count: int) -> list[int]:
-    """Returns free ports, which need not be adjacent."""
-    return [free_port() for _ in range(count)]

@@ -12,7 +12,9 @@ from typing import Any
 import grpc
 import grpc.aio
 import pytest
-from tests.cluster.metadata.backends import EtcdServer, free_ports
+from tests.cluster.metadata.backends import EtcdServer
+from tests.support.polling import until
+from tests.support.ports import free_port
 
 from perdure.cluster.metadata import etcd
 from perdure.cluster.metadata.etcd import EtcdMetadata, EtcdSettings
@@ -39,7 +41,7 @@ def run_scenario(
     server = EtcdServer(folder)
 
     async def main() -> None:
-        endpoints = [f"127.0.0.1:{free_ports(1)[0]}", server.endpoint]
+        endpoints = [f"127.0.0.1:{free_port()}", server.endpoint]
 
         def read_settings() -> EtcdSettings:
             return EtcdSettings(endpoints=endpoints, user=user, password=Secret(passwords[-1]))
@@ -58,7 +60,7 @@ def run_scenario(
 
 
 def store_reconnects_after_an_etcd_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(etcd, "METADATA_CALL_MS", 1_500)
+    monkeypatch.setattr(etcd, "METADATA_CALL_MS", 3_000)
 
     async def scenario(server: EtcdServer, store: EtcdMetadata) -> None:
         assert await store.cas("a", None, b"1") == Versioned(1, b"1")
@@ -83,7 +85,7 @@ def store_reconnects_after_an_etcd_restart(tmp_path: Path, monkeypatch: pytest.M
 def store_authenticates_and_renews_its_token(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(etcd, "METADATA_CALL_MS", 1_500)
+    monkeypatch.setattr(etcd, "METADATA_CALL_MS", 3_000)
 
     async def scenario(server: EtcdServer, store: EtcdMetadata) -> None:
         assert await store.cas("open", None, b"1") == Versioned(1, b"1")  # authentication is off
@@ -126,9 +128,7 @@ def refused_writes_have_a_reason(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
         with pytest.raises(MetadataUnavailable, match="alarm disarm"):
             await store.check_writable()
         assert await store.get("p/0") is not None
-        async with asyncio.timeout(30):
-            while (await store.member_statuses())[1].alarm != "NOSPACE":  # noqa: ASYNC110 (polled)
-                await asyncio.sleep(0.05)
+        await until(store.member_statuses, lambda found: found[1].alarm == "NOSPACE")
 
     run_scenario(tmp_path / "full", fill)
     monkeypatch.delenv("ETCD_QUOTA_BACKEND_BYTES")

@@ -12,7 +12,8 @@ from typing import Any, TypeVar
 import pytest
 import uvloop
 from msgspec import structs
-from tests.cluster.metadata.backends import free_ports
+from tests.support.polling import until
+from tests.support.ports import free_port
 
 from perdure.cluster.metadata.raft.client import RaftMetadata
 from perdure.cluster.metadata.raft.member_api import (
@@ -45,7 +46,7 @@ class Processes:
     def __init__(self, root: Path) -> None:
         entropy, clock = SystemEntropy(), SystemClock()
         storages = draw_storages(self.nodes, entropy)
-        ports = free_ports(len(self.nodes))
+        ports = [free_port() for _ in self.nodes]
         members = {node: f"127.0.0.1:{port}" for node, port in zip(self.nodes, ports, strict=True)}
         self.folders = {node: root / str(node) for node in self.nodes}
         self.settings: dict[int, bytes] = {}
@@ -90,22 +91,25 @@ class Processes:
         return await _wait_available(read)
 
     async def leader(self) -> int:
-        async with asyncio.timeout(_START_SECONDS):
-            while True:
-                for node, client in self.clients.items():
-                    if (await client.member_statuses())[0].is_leader:
-                        return node
-                await asyncio.sleep(0.05)
+        async def find() -> int | None:
+            for node, client in self.clients.items():
+                if (await client.member_statuses())[0].is_leader:
+                    return node
+            return None
+
+        return await until(find, lambda node: node is not None)
 
 
 async def _wait_available(ask: Callable[[], Coroutine[Any, Any, T]]) -> T:
     """Repeats a question until a member answers: on a busy machine, starts take seconds."""
-    async with asyncio.timeout(_START_SECONDS):
-        while True:
-            try:
-                return await ask()
-            except MetadataUnavailable:
-                await asyncio.sleep(0.05)
+
+    async def attempt() -> T | MetadataUnavailable:
+        try:
+            return await ask()
+        except MetadataUnavailable as error:
+            return error
+
+    return await until(attempt, lambda found: not isinstance(found, MetadataUnavailable))
 
 
 Scenario = Callable[[Processes], Coroutine[Any, Any, None]]
@@ -197,7 +201,7 @@ def _run_once(settings: MemberSettings) -> tuple[int, str]:
 
 
 def _settings(folder: Path) -> MemberSettings:
-    (port,) = free_ports(1)
+    port = free_port()
     address = f"127.0.0.1:{port}"
     return MemberSettings(
         folder=str(folder), listen=address, members={1: address}, cluster_name="test"
@@ -241,11 +245,7 @@ def test_restart_delays_grow(
         task = asyncio.create_task(process.run())
         loop = asyncio.get_running_loop()
         began = loop.time()
-        for _ in range(3_000):
-            if process.starts >= 4:
-                break
-            await asyncio.sleep(0.01)
-        assert process.starts >= 4
+        await until(lambda: process.starts >= 4)
         assert loop.time() - began > 0.1 + 0.2 + 0.4
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
@@ -260,10 +260,8 @@ def test_process_that_ends_before_reading_settings_is_restarted() -> None:
         ]
         tasks = [asyncio.create_task(child.run()) for child in children]
         try:
-            async with asyncio.timeout(30):
-                while any(child.starts < 3 for child in children):
-                    assert not any(task.done() for task in tasks), "the others go on"
-                    await asyncio.sleep(0.01)
+            await until(lambda: all(child.starts >= 3 for child in children))
+            assert not any(task.done() for task in tasks), "the others go on"
         finally:
             for task in tasks:
                 task.cancel()
@@ -277,10 +275,7 @@ def test_no_signal_of_the_nodes_terminal_reaches_a_member() -> None:
     async def main() -> None:
         child = MemberProcess(b"{}", SystemClock(), SystemEntropy(), ("cat",))
         task = asyncio.create_task(child.run())
-        for _ in range(3_000):
-            if child.process_id is not None:
-                break
-            await asyncio.sleep(0.01)
+        await until(lambda: child.process_id)
         assert child.process_id is not None
         assert os.getpgid(child.process_id) != os.getpgid(0)
         task.cancel()

@@ -6,7 +6,7 @@ etcd is included where it is installed (``apt-get install etcd-server``).
 import asyncio
 import random
 import shutil
-from collections.abc import Callable, Generator
+from collections.abc import Generator
 from pathlib import Path
 
 import pytest
@@ -20,6 +20,7 @@ from tests.cluster.metadata.backends import (
     SimLocalBackend,
 )
 from tests.simulator.metadata.registers import Found, Lost, Operation, Wrote, find_violation
+from tests.support.polling import until
 
 from perdure.cluster.metadata.register_store import (
     METADATA_KEY_BYTES_MAX,
@@ -55,15 +56,6 @@ def backend(request: pytest.FixtureRequest, tmp_path: Path, etcd: EtcdServer) ->
             if etcd.process is None:
                 etcd.start()
             return EtcdBackend(etcd.endpoint)
-
-
-async def wait_for(condition: Callable[[], bool]) -> None:
-    """Waits until ``condition`` is true, for at most 10 seconds of the loop's time."""
-    for _ in range(1_000):
-        if condition():
-            return
-        await asyncio.sleep(0.01)
-    raise AssertionError("it never came true")
 
 
 def test_unwritten_register_is_absent(backend: Backend) -> None:
@@ -174,13 +166,13 @@ def test_watch_hints_at_keys_below_its_prefix(backend: Backend) -> None:
         await store.cas("nodes/1", None, b"a")
         await store.cas("p/2", None, b"a")
         await store.cas("p/2", 7, b"never")
-        await wait_for(lambda: set(hinted) == {"p/1", "p/2"})
+        await until(lambda: set(hinted) == {"p/1", "p/2"})
         unsubscribe()
         unsubscribe()
         hinted_later: list[str] = []
         store.watch("", hinted_later.append)
         await store.cas("p/3", None, b"a")
-        await wait_for(lambda: "p/3" in hinted_later)
+        await until(lambda: "p/3" in hinted_later)
         assert set(hinted) == {"p/1", "p/2"}
 
     backend.run(test)

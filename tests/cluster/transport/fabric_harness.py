@@ -10,6 +10,7 @@ from tests.cluster.transport.diagnostics import Blob, Echo, Text
 from tests.simulator.environment.loop import SimLoop, run
 from tests.simulator.environment.network import SimNetwork
 from tests.simulator.environment.ports import SimEntropy
+from tests.support import polling
 
 from perdure.cluster.protocol.handshake import ClusterIdentity
 from perdure.cluster.protocol.log_types import NodeId
@@ -195,13 +196,9 @@ def is_up(one: Member, other: Member) -> bool:
     return one.fabric.session(other.fabric.me.node) == other.fabric.me
 
 
-async def until(condition: Callable[[], object], deadline_s: float = DEADLINE_S) -> None:
-    """Waits until a condition is true, up to a deadline."""
-    loop = asyncio.get_running_loop()
-    deadline = loop.time() + deadline_s
-    while not condition():
-        assert loop.time() < deadline, "the condition never held"
-        await asyncio.sleep(0.005)
+async def until(condition: Callable[[], object]) -> None:
+    """Waits for a condition, with a deadline that also bounds recovery in simulated time."""
+    await polling.until(condition, timeout=DEADLINE_S)
 
 
 Check = Callable[[FabricHarness], Coroutine[Any, Any, None]]

@@ -13,7 +13,6 @@ import grpc
 import grpc.aio
 import pytest
 import uvloop
-from tests.cluster.metadata.backends import free_ports
 from tests.cluster.transport.fabric_harness import (
     SECRET,
     Check,
@@ -23,6 +22,7 @@ from tests.cluster.transport.fabric_harness import (
     on_tls,
     peer,
 )
+from tests.support.ports import free_port
 
 from perdure.cluster.control.membership import Identify
 from perdure.cluster.protocol.log_messages import GetSegmentStates
@@ -152,7 +152,7 @@ def test_port_is_closed_if_no_address_of_a_host_name_listens(
 
 def test_wildcard_address_listens_on_ipv4_and_ipv6() -> None:
     async def scenario() -> None:
-        (port,) = free_ports(1)
+        port = free_port()
         accepted: asyncio.Queue[FrameStream] = asyncio.Queue()
         network = network_at(f":{port}")
         assert await network.listen(StreamListener(accepted.put_nowait)) == f":{port}"

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.web.loopback import until
+from tests.support.polling import until
 
 from perdure.cluster.metadata.file_store import FileMetadata
 from perdure.core.clock import SystemClock
@@ -107,9 +107,7 @@ def test_lines_that_are_cut_off_after_a_crash_are_missed(tmp_path: Path) -> None
         following = asyncio.create_task(audit.run())
         for number in (1, 2):
             await audit.begin(audited())
-            async with asyncio.timeout(20):
-                while (await audit._register.read()).seq < number:  # noqa: ASYNC110 - it is a file
-                    await asyncio.sleep(0.01)
+            await until(audit._register.read, lambda found, number=number: found.seq >= number)
         following.cancel()  # and nothing is closed, as after SIGKILL
 
     async def read_again() -> list[str]:

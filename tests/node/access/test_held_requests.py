@@ -8,7 +8,8 @@ from functools import partial
 import pytest
 from tests.node.access.followed_issuer import Clock, followed, has_tried
 from tests.node.access.oidc_issuer import OidcIssuer, SigningKey
-from tests.web.loopback import Echo, connect, run, until
+from tests.support.polling import until
+from tests.web.loopback import Echo, connect, run
 
 from perdure.core.errors import CredentialsRefused, PerdureError
 from perdure.core.limits import HELD_BODY_BYTES_MAX

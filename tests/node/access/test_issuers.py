@@ -6,7 +6,8 @@ from typing import Any
 import pytest
 from tests.node.access.followed_issuer import Clock, followed, has_tried
 from tests.node.access.oidc_issuer import AUDIENCE, SigningKey
-from tests.web.loopback import run, until
+from tests.support.polling import until
+from tests.web.loopback import run
 
 from perdure.core.errors import CredentialsRefused, IssuerUnavailable, NoRuleFits, TooManyRequests
 from perdure.node.access.issuers import (

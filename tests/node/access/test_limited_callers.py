@@ -4,8 +4,9 @@ import json
 from collections.abc import Callable, Iterator
 
 import pytest
-from tests.admin.api.running_node import HttpResponse, RunningNode, request, wait_for
+from tests.admin.api.running_node import HttpResponse, RunningNode, request
 from tests.node.access.conftest import bearer
+from tests.support.polling import wait_for
 
 pytestmark = pytest.mark.slow
 

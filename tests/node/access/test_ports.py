@@ -9,8 +9,9 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
-from tests.admin.api.running_node import HttpResponse, RunningNode, request, wait_for
+from tests.admin.api.running_node import HttpResponse, RunningNode, request
 from tests.node.access.conftest import KEYS, bearer
+from tests.support.polling import wait_for
 
 from perdure.node.access.keys import has_valid_checksum
 from perdure.node.config.model import AuthConfig, Config

@@ -4,8 +4,9 @@ import json
 from typing import Any
 
 import pytest
-from tests.admin.api.running_node import HttpResponse, RunningNode, wait_for
+from tests.admin.api.running_node import HttpResponse, RunningNode
 from tests.node.access.conftest import KEYS, bearer
+from tests.support.polling import wait_for
 
 from perdure.admin.api.application import ROUTES
 from perdure.admin.api.http.request_recorder import CONFIDENTIAL, is_change, is_read

@@ -7,9 +7,10 @@ from urllib.parse import unquote
 
 import pytest
 from msgspec.structs import replace
-from tests.admin.api.running_node import HttpResponse, RunningNode, request, wait_for
+from tests.admin.api.running_node import HttpResponse, RunningNode, request
 from tests.cli.terminal import Terminal
 from tests.node.access.oidc_issuer import AUDIENCE, OidcIssuer, SigningKey, issuer_in_thread
+from tests.support.polling import wait_for
 
 from perdure.node.access.register import AuthMode
 from perdure.node.config.model import AuthConfig, Config

@@ -8,6 +8,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 from tests.node.bootstrap.bootstrap_harness import MEMBERS, make_bootstrap, make_config
+from tests.support.polling import DEADLINE_SECONDS
 
 from perdure.cli.checks.findings import Level
 from perdure.cli.checks.remote import check_members
@@ -56,7 +57,7 @@ def test_foreign_data_directory_ends_start_without_waiting(
             generation=3,
         )
         write_marker(OsDisk(tmp_path / "n1"), marker)
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(DEADLINE_SECONDS):
             with pytest.raises(DataDirectoryForeign, match="node 'n1' of cluster 'other'"):
                 await bootstrap.run()
 
@@ -68,7 +69,7 @@ def test_only_member_skips_check_for_lost_storage(tmp_path: Path) -> None:
     bootstrap = make_bootstrap(
         replace(config, cluster=replace(config.cluster, members=MEMBERS[:1]))
     )
-    asyncio.run(asyncio.wait_for(bootstrap._detect_lost_storage(), 5))
+    asyncio.run(asyncio.wait_for(bootstrap._detect_lost_storage(), DEADLINE_SECONDS))
 
 
 class _NotYetFilled(FileMetadata):
@@ -93,7 +94,7 @@ def test_joining_node_waits_for_first_node(tmp_path: Path) -> None:
     async def check() -> None:
         bootstrap = make_bootstrap(make_config(tmp_path, "n4"))
         registers = _NotYetFilled(OsDisk(tmp_path))
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(DEADLINE_SECONDS):
             await bootstrap._ensure_provisioned(registers)
         assert await read_cluster(registers) is not None
 
@@ -135,7 +136,7 @@ def test_missing_certificates_end_start(tmp_path: Path) -> None:
     )
     bootstrap = make_bootstrap(replace(config, cluster=cluster))
     with pytest.raises(InvalidConfiguration, match=r"can't read .*key.pem"):
-        asyncio.run(asyncio.wait_for(bootstrap.run(), 5))
+        asyncio.run(asyncio.wait_for(bootstrap.run(), DEADLINE_SECONDS))
 
 
 def test_allowed_names_need_certificates_and_reach_metadata_member(tmp_path: Path) -> None:

@@ -6,8 +6,9 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
-from tests.admin.api.running_node import HttpResponse, request, wait_for
+from tests.admin.api.running_node import HttpResponse, request
 from tests.support.node_config import loopback_config
+from tests.support.polling import wait_for
 
 from perdure.core.task_supervisor import Supervisor
 from perdure.node.builtin.call import Call, PauseInvocation, TerminalError

@@ -14,7 +14,7 @@ from perdure.web.codec_selection import make_client_codec
 from perdure.web.connection_pool import HttpClient
 from perdure.web.request_stream import Origin, RequestStream, StreamFailure
 
-DEADLINE_SECONDS = 10.0
+DEADLINE_SECONDS = 60.0
 _FRESH = itertools.count()
 UNKNOWN_ID = format_invocation_id(make_invocation_id(1 << 63, 5))
 

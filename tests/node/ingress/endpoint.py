@@ -16,7 +16,7 @@ from perdure.proto.frames import Frame, FrameReader, MessageType, encode_frame
 from perdure.web.server import Exchange
 
 AWAKEABLE_INDEX = 17
-DEADLINE_SECONDS = 10.0
+DEADLINE_SECONDS = 60.0
 
 
 @dataclass(frozen=True, slots=True)

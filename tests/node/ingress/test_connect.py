@@ -5,6 +5,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
+from tests.support.polling import DEADLINE_SECONDS
 
 from perdure.core.clock import SystemClock
 from perdure.node.access.authenticator import Authenticator
@@ -59,6 +60,6 @@ def test_each_announcement_is_answered(body: bytes, status: int) -> None:
             cast(Any, None),
         )
         endpoint.on_exchange(exchange, cast(Authenticator, None))
-        assert await asyncio.wait_for(answered, 2) == status
+        assert await asyncio.wait_for(answered, DEADLINE_SECONDS) == status
 
     asyncio.run(check())

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from tests.web.loopback import until
+from tests.support.polling import until
 
 from perdure.core.errors import OutcomeUnknown
 from perdure.engine.commands.stream_commands import StreamResult

@@ -9,6 +9,7 @@ import pytest
 from tests.node.ingress.client import Client, check_error
 from tests.node.ingress.endpoint import AWAKEABLE_INDEX
 from tests.node.ingress.ingress_harness import VERSIONS, ScenarioRunner
+from tests.support.polling import DEADLINE_SECONDS
 
 from perdure.core.ids import (
     InvocationId,
@@ -56,7 +57,7 @@ def test_declared_oversize_body_is_refused_at_once(small: ScenarioRunner) -> Non
         reader, writer = await asyncio.open_connection("127.0.0.1", small.harness.port)
         head = f"POST /Greeter/echo HTTP/1.1\r\nhost: a\r\ncontent-length: {BODY_MAX + 1}\r\n\r\n"
         writer.write(head.encode())
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(DEADLINE_SECONDS):
             line = await reader.readline()
         assert line.startswith(b"HTTP/1.1 413 ")
         writer.close()

@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 from tests.node.webhooks.receiver import JSON, SAMPLE, Scene, with_node
 from tests.support.planted_text import read_unpacked
-from tests.web.loopback import until
+from tests.support.polling import until
 
 from perdure.node.config.model import Config
 

@@ -15,9 +15,10 @@ from cryptography.hazmat.primitives.asymmetric.ec import SECP256R1
 from cryptography.hazmat.primitives.asymmetric.ec import generate_private_key as elliptic_key
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
-from tests.admin.api.running_node import RunningNode, serve, wait_for
+from tests.admin.api.running_node import RunningNode, serve
 from tests.conformance.processes import is_listening
 from tests.conformance.services import install_packages, nodejs_binary
+from tests.support.polling import wait_for
 from tests.support.ports import free_port
 
 from perdure.core.errors import InvalidConfiguration

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 from tests.cluster.transport.certificates import Authority
-from tests.web.loopback import Echo, run, send_request, until
+from tests.support.polling import until
+from tests.web.loopback import Echo, run, send_request
 
 from perdure.cluster.transport.authentication import names_in_certificate
 from perdure.core.clock import SystemClock

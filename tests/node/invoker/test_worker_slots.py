@@ -4,7 +4,8 @@ import asyncio
 from functools import partial
 from unittest.mock import patch
 
-from tests.web.loopback import run, until
+from tests.support.polling import until
+from tests.web.loopback import run
 
 from perdure.node.invoker.concurrency_limiter import ConcurrencyLimiter
 from perdure.node.invoker.worker_slots import DeploymentSlots, WorkerCredit

@@ -13,7 +13,7 @@ from tests.admin.api.remote_partitions import request as asked_for
 from tests.admin.api.running_node import request
 from tests.node.streams.subscription_requests import act, send
 from tests.node.webhooks.receiver import SAMPLE, Receiver, Scene, serving, with_node
-from tests.web.loopback import until
+from tests.support.polling import until
 
 from perdure.admin.api.http.forwarding import ForwardRequest
 from perdure.admin.api.triggers.stream_subscriptions import list_stream_subscriptions
@@ -32,12 +32,13 @@ NAME = f"{AT}/room%2Fs"
 
 async def until_shown(scene: Scene, path: str, **fields: object) -> Any:
     """Waits until a subscription has these fields, and returns all of them."""
-    async with asyncio.timeout(20):
-        while True:
-            found = (await scene.admin("GET", path)).json()
-            if all(found.get(name) == value for name, value in fields.items()):
-                return found
-            await asyncio.sleep(0.01)
+
+    async def read() -> Any:
+        return (await scene.admin("GET", path)).json()
+
+    return await until(
+        read, lambda found: all(found.get(name) == value for name, value in fields.items())
+    )
 
 
 async def gauge(scene: Scene, name: str) -> float:

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from tests.admin.api.running_node import HttpResponse, request
 from tests.node.streams.subscription_requests import NO_KEY, act, send
 from tests.node.webhooks.receiver import Receiver, Scene, serving, with_node
-from tests.web.loopback import until
+from tests.support.polling import until
 
 from perdure.core.errors import NotImplementedHere, PartitionUnavailable
 from perdure.engine.commands.apply_version import VERSIONS
@@ -31,12 +31,11 @@ async def subscribe(scene: Scene, key: dict[str, str] = NO_KEY, **fields: object
 
 async def until_sent(scene: Scene, path: str, is_right: Callable[[Any], bool]) -> Any:
     """Repeats a GET request until its answer is right, and returns that."""
-    async with asyncio.timeout(20):
-        while True:
-            found = (await send(scene, "GET", path)).json()
-            if is_right(found):
-                return found
-            await asyncio.sleep(0.01)
+
+    async def read() -> Any:
+        return (await send(scene, "GET", path)).json()
+
+    return await until(read, is_right)
 
 
 async def until_status(scene: Scene, status: str) -> Any:
@@ -227,11 +226,7 @@ def test_timers_are_listed_only_for_their_service(tmp_path: Path) -> None:
         await send(scene, "PUT", "log/a", ["one"])
         claimed = await send(scene, "POST", f"{SUBSCRIPTION}/claim", {"worker": "ada"})
         assert claimed.status == 200
-        async with asyncio.timeout(20):
-            while True:
-                if await scheduled("&service=perdure.Subscriptions"):
-                    break
-                await asyncio.sleep(0.01)
+        await until(lambda: scheduled("&service=perdure.Subscriptions"))
         assert await scheduled() == 0
         overview = (await scene.admin("GET", "/perdure/overview")).json()
         counts = {each["status"]: each["count"] for each in overview["statuses"]}

@@ -1,13 +1,13 @@
 """An OTLP collector that records the spans it gets."""
 
-import asyncio
 from pathlib import Path
 
 from msgspec.structs import replace
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 from opentelemetry.proto.trace.v1.trace_pb2 import Span as WireSpan
 from opentelemetry.proto.trace.v1.trace_pb2 import Status
-from tests.admin.metrics.metrics_harness import DEADLINE_SECONDS, MetricsHarness, ScenarioRunner
+from tests.admin.metrics.metrics_harness import MetricsHarness, ScenarioRunner
+from tests.support.polling import until
 
 from perdure.core.limits import MIB
 from perdure.core.secret import Secret
@@ -74,12 +74,10 @@ class Collector:
         def spans_of_trace() -> list[ReceivedSpan]:
             return [span for span in self.spans if span.trace_id == trace_id]
 
-        try:
-            async with asyncio.timeout(DEADLINE_SECONDS):
-                while len(spans_of_trace()) < count:  # noqa: ASYNC110 - the collector is on this very loop
-                    await asyncio.sleep(0.005)
-        except TimeoutError:
-            raise AssertionError(f"only {self.spans}") from None
+        await until(
+            lambda: len(spans_of_trace()) >= count,
+            what=lambda: f"{count} spans, but got {self.spans}",
+        )
         assert len(spans_of_trace()) == count, spans_of_trace()
         return spans_of_trace()
 

@@ -10,8 +10,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from tests.admin.api.running_node import HttpResponse, request, wait_for
+from tests.admin.api.running_node import HttpResponse, request
 from tests.support.node_config import loopback_config
+from tests.support.polling import wait_for
 
 from perdure.core.clock import SystemClock
 from perdure.core.task_supervisor import Supervisor

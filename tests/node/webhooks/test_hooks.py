@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from tests.node.webhooks.receiver import SAMPLE, Receiver, Scene, serving, with_node
-from tests.web.loopback import until
+from tests.support.polling import until
 
 from perdure.cli.main import run
 from perdure.node.webhooks import delivery
@@ -122,24 +122,38 @@ def test_operators_see_hooks(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_receiver_that_hangs_redirects_or_is_gone(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_receiver_that_hangs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(delivery, "HOOK_TIMEOUT_MS", 50)
 
     async def work(scene: Scene) -> None:
-        receiver = Receiver([0, 302, 410], [(b"location", b"/there")])
+        receiver = Receiver([0])
         async with serving(receiver) as url:
             await scene.put_hook("pager", to=url)
             await scene.send("fail")
-            await until(lambda: len(receiver.got) == 3)
+            (made,) = await until(lambda: scene.deliveries("pager"))
+            await until(
+                lambda: scene.admin("GET", f"/perdure/invocations/{made['id']}"),
+                lambda response: b"didn't answer within 50 ms" in response.body,
+            )
+            await until(lambda: len(receiver.got) >= 2, what="a retry")
+
+    with_node(tmp_path, work)
+
+
+@pytest.mark.slow
+def test_receiver_that_redirects_or_is_gone(tmp_path: Path) -> None:
+    async def work(scene: Scene) -> None:
+        receiver = Receiver([302, 410], [(b"location", b"/there")])
+        async with serving(receiver) as url:
+            await scene.put_hook("pager", to=url)
+            await scene.send("fail")
+            await until(lambda: len(receiver.got) == 2)
             (made,) = await scene.deliveries("pager")
             done = await scene.until(made["id"], "completed")
         messages = [event["failure"]["message"] for event in done["events"] if "failure" in event]
-        assert "didn't answer within 50 ms" in messages[0]
-        assert "Redirects aren't followed" in messages[1]
+        assert "Redirects aren't followed" in messages[0]
         assert (done["result"]["kind"], done["result"]["code"]) == ("failure", 410)
-        assert len(receiver.got) == 3
+        assert len(receiver.got) == 2
 
     with_node(tmp_path, work)
 

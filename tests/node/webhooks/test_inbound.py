@@ -10,7 +10,7 @@ from urllib.parse import urlencode
 
 import pytest
 from tests.node.webhooks.receiver import SAMPLE, Scene, with_node
-from tests.web.loopback import until
+from tests.support.polling import until
 
 from perdure.cli.main import run
 from perdure.core.ids import format_awakeable_id, parse_invocation_id

@@ -4,8 +4,9 @@ from functools import partial
 
 import pytest
 from msgspec.structs import replace
+from tests.support.polling import until
 from tests.support.worker_origin import ORIGIN
-from tests.web.loopback import Echo, http_client, run, until
+from tests.web.loopback import Echo, http_client, run
 from tests.web.tcp_pair import tcp_pair
 
 from perdure.core.clock import SystemClock

@@ -3,7 +3,8 @@
 import asyncio
 from unittest.mock import Mock
 
-from tests.web.loopback import run, until
+from tests.support.polling import until
+from tests.web.loopback import run
 
 from perdure.core.limits import CONNECTED_RETURN_MS
 from perdure.engine.tables.invocations import Worker

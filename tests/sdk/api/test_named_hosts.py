@@ -10,8 +10,8 @@ from urllib.error import HTTPError
 from urllib.request import urlopen
 
 import pytest
-from tests.admin.api.running_node import wait_for
 from tests.sdk.connected_processes import Server, server, worker_on_host
+from tests.support.polling import wait_for
 from tests.support.ports import free_port
 
 from perdure import Cancelled, Service, SyncClient, TerminalError

@@ -9,6 +9,8 @@ from importlib import import_module
 from pathlib import Path
 
 import pytest
+from tests.support.polling import until
+from tests.support.step_timeouts import start_timeouts_when
 
 from perdure import Embedded, Service, TerminalError, step
 from perdure.sdk.api import step_forks
@@ -137,13 +139,15 @@ def test_attempt_survives_the_prepared_process_and_the_next_gets_another(durable
     assert len(parents) == 2 or name == "SIGTERM"  # a request may overtake that signal
 
 
-def test_orphaned_attempt_is_still_killed_at_its_timeout(durable, load, tmp_path):
+def test_orphaned_attempt_is_still_killed_at_its_timeout(durable, load, tmp_path, monkeypatch):
+    start_timeouts_when(monkeypatch, (tmp_path / "ready").exists)
     source = """
         @step(process="fork", retry=Retry(tries=1), timeout=0.3, stop_grace=0.1)
         def work() -> list:
             signal.signal(signal.SIGTERM, signal.SIG_IGN)
             (HERE / "pid").write_text(str(os.getpid()))
             os.kill(os.getppid(), signal.SIGKILL)
+            (HERE / "ready").touch()
             signal.pause()
     """
     with pytest.raises(TerminalError, match="longer than"):
@@ -261,10 +265,8 @@ def test_embedded_engine_leaves_no_process_even_if_an_import_hangs(load, tmp_pat
         async with asyncio.timeout(60):
             async with Embedded(None, service) as engine:
                 await engine.send(call)
-                while not (files := [*tmp_path.glob("*.pid")]):  # noqa: ASYNC110
-                    await asyncio.sleep(0.01)
-            while exists(files[0].stem):  # noqa: ASYNC110
-                await asyncio.sleep(0.01)
+                files = await until(lambda: [*tmp_path.glob("*.pid")])
+            await until(lambda: not exists(files[0].stem))
 
     asyncio.run(main())
 

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
+from tests.support.step_timeouts import start_timeouts_when
 
 from perdure import Retry, Service, StepFailed, TerminalError, current_step, propagate, step
 from perdure.sdk.api import django_tests
@@ -90,6 +91,7 @@ def ignore_sigterm(folder: str) -> None:
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     child = subprocess.Popen(["sleep", "600"])
     Path(folder, "pids").write_text(f"{os.getpid()} {child.pid}")
+    Path(folder, "ready").touch()
     signal.pause()
 
 
@@ -262,7 +264,8 @@ def test_terminal_error_keeps_its_code(durable):
     assert caught.value.code == 404
 
 
-def test_process_group_is_killed_if_it_ignores_sigterm(durable, tmp_path):
+def test_process_group_is_killed_if_it_ignores_sigterm(durable, tmp_path, monkeypatch):
+    start_timeouts_when(monkeypatch, (tmp_path / "ready").exists)
     with pytest.raises(TerminalError, match=r"longer than 0\.3 s"):
         _ = run(durable, ignore_sigterm, str(tmp_path)).result
     assert not any(map(is_alive, (tmp_path / "pids").read_text().split()))

@@ -7,8 +7,8 @@ from pathlib import Path
 from urllib.error import HTTPError
 
 import pytest
-from tests.admin.api.running_node import wait_for
 from tests.sdk.connected_processes import Server, server, worker_on_host
+from tests.support.polling import wait_for
 from tests.support.ports import free_port
 
 pytestmark = pytest.mark.slow

@@ -5,7 +5,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import msgspec
 import pytest
-from tests.admin.api.running_node import request, wait_for
+from tests.admin.api.running_node import request
+from tests.support.polling import wait_for
 
 from perdure import (
     AesGcmCodec,
@@ -101,7 +102,7 @@ def test_fixture_can_inspect(durable):
 
 
 def test_endless_replay_is_stopped_and_concurrent_ones_are_limited(monkeypatch):
-    monkeypatch.setattr(limits, "INSPECTION_REPLAY_MS", 1000)
+    monkeypatch.setattr(limits, "INSPECTION_REPLAY_MS", 3000)  # all three must arrive by then
     with Embedded(None, desk) as engine, ThreadPoolExecutor(3) as threads:
         started = start_waiting(engine, "loop")
         errors = list(threads.map(refusal_of, [started] * 3))

@@ -10,7 +10,8 @@ from dataclasses import dataclass
 from functools import partial
 
 import pytest
-from tests.sdk.attempt_connections import SlowServer, wait_until
+from tests.sdk.attempt_connections import SlowServer
+from tests.support.polling import until
 
 from perdure import App, Object, Retry, StepFailed, TerminalError, handler, state, step
 from perdure.core.clock import SystemClock
@@ -168,9 +169,9 @@ async def _run_attempt(name: str, ending: str) -> None:
     try:
         stream = client.open(origin, "POST", f"/invoke/Endings/{name}", headers, server)
         stream.write(encode_frame(MessageType.START, start) + b"".join(entries))
-        await wait_until(lambda: server.kinds)
+        await until(lambda: server.kinds)
         if name in ("steps", "survives_step"):
-            await wait_until(lambda: MessageType.PROPOSE_RUN_COMPLETION in server.kinds)
+            await until(lambda: MessageType.PROPOSE_RUN_COMPLETION in server.kinds)
         if ending == "acknowledged":
             stream.write(encode_frame(MessageType.PROPOSE_RUN_COMPLETION_ACK, wire.number(1, 1)))
         elif ending == "cancelled":
@@ -180,9 +181,9 @@ async def _run_attempt(name: str, ending: str) -> None:
             stream.reset()
         else:
             stream.end()
-            await wait_until(lambda: stream.is_closed)
+            await until(lambda: stream.is_closed)
         assert _alive
-        await wait_until(lambda: all(each() is None for each in _alive))
+        await until(lambda: all(each() is None for each in _alive))
     finally:
         client.close()
         await endpoint.aclose(0)

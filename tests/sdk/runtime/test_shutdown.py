@@ -5,8 +5,9 @@ import signal
 import subprocess
 
 import pytest
-from tests.sdk.attempt_connections import Sink, wait_until
+from tests.sdk.attempt_connections import Sink
 from tests.sdk.handler_runs import make
+from tests.support.polling import until
 
 from perdure import Retry, step
 from perdure.core.clock import SystemClock
@@ -54,7 +55,7 @@ def test_failure_just_before_the_signal_is_not_recorded(number, options):
         start = wire.data(1, bytes(24)) + wire.text(2, "inv_1") + wire.number(3, 1)
         frames = encode_frame(MessageType.START, start) + encode_frame(0x400, wire.value(14, b""))
         asyncio.get_running_loop().call_soon(invocation.feed, frames)
-        await wait_until(lambda: invocation.is_over)
+        await until(lambda: invocation.is_over)
         return sink.results
 
     assert asyncio.run(attempt()) == {2: b"1"}  # the other step has had time to finish

@@ -4,7 +4,8 @@ import asyncio
 from typing import Any
 
 import pytest
-from tests.sdk.attempt_connections import Sink, wait_until
+from tests.sdk.attempt_connections import Sink
+from tests.support.polling import until
 
 from perdure import Service, now, step
 from perdure.core.clock import SystemClock
@@ -30,9 +31,9 @@ async def _attempt(handler: Handler[..., Any], moment_ms: int, surviving: dict[A
     recorded = encode_frame(MessageType.START, start) + encode_frame(0x400, wire.value(14, b""))
     loop = asyncio.get_running_loop()
     loop.call_soon(invocation.feed, recorded)
-    await wait_until(lambda: 2 in sink.results)
+    await until(lambda: 2 in sink.results)
     loop.call_soon(invocation.on_connection_lost)
-    await wait_until(lambda: invocation.is_over)
+    await until(lambda: invocation.is_over)
     return sink.results[2]
 
 
@@ -79,7 +80,7 @@ def test_running_step_is_taken_over() -> None:
     async def run() -> None:
         surviving = dict[Any, Any]()
         first = asyncio.create_task(_attempt(main, 1, surviving))
-        await wait_until(lambda: done)
+        await until(lambda: done)
         second = asyncio.create_task(_attempt(main, 1, surviving))
         await asyncio.sleep(0)
         gate.set()
@@ -115,11 +116,11 @@ def test_step_that_outlives_its_handler_can_be_stopped_until_it_ends(is_killed: 
         await began.wait()
         timer = wire.number(1, 2) + wire.data(4, b"")
         loop.call_soon(invocation.feed, encode_frame(MessageType.SLEEP_COMPLETION, timer))
-        await wait_until(lambda: invocation.has_ended)
+        await until(lambda: invocation.has_ended)
         if is_killed:
             registry[bytes(24)].stop_all(lambda: None)
         may_end.set()
-        await wait_until(lambda: not registry)
+        await until(lambda: not registry)
 
     asyncio.run(run())
     assert finished == ([] if is_killed else [True])

@@ -5,9 +5,9 @@ import threading
 from pathlib import Path
 
 import pytest
-from tests.sdk.attempt_connections import wait_until
 from tests.sdk.handler_runs import make, run
 from tests.sdk.simulated_server import SimulatedServer
+from tests.support.polling import until
 
 import perdure
 from perdure import Embedded, sync
@@ -158,14 +158,14 @@ def test_thread_ends_with_its_attempt(is_lost: bool) -> None:
         server = SimulatedServer(wait_long.run, 1, cut=0, close=0)
         loop = asyncio.get_running_loop()
         loop.call_soon(server.advance)
-        await wait_until(lambda: len(server.journal) == 2)  # with the timer
+        await until(lambda: len(server.journal) == 2)  # with the timer
         assert server.invocation is not None and server.invocation.threads == 1
         if is_lost:
             loop.call_soon(server.invocation.on_connection_lost)
         else:
             loop.call_soon(server.invocation.note_waiting, THREAD_WAIT_MS)
-        await wait_until(lambda: ended)
-        await wait_until(lambda: not threads.are_computing())
+        await until(lambda: ended)
+        await until(lambda: not threads.are_computing())
         assert server.is_paused is not is_lost
 
     asyncio.run(work())
@@ -209,7 +209,7 @@ def test_objects_without_await(tmp_path: Path) -> None:
     async def work() -> None:
         async with Embedded(tmp_path, Basket, Order) as engine:
             running = asyncio.create_task(engine.call(Order("1").run, "tea"))
-            await wait_until(lambda: hooks)
+            await until(lambda: hooks)
             await engine.resolve(hooks[0], "yes")
             await engine.call(Order("1").approve)
             assert await running == "yes True 3 3"

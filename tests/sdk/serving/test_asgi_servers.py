@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from tests.conformance.http_client import wait_until
 from tests.conformance.processes import is_listening
+from tests.support.polling import until
 from tests.support.ports import free_port
 
 from perdure import Client, Embedded, Service
@@ -82,9 +83,7 @@ def test_asgi_server(tmp_path: Path, server: str, app: str, path: str) -> None:
                 calls = (engine.call(greet, name) for name in ("Ada", "Bob"))
                 assert await asyncio.gather(*calls) == ["hello Ada", "hello Bob"]
                 slow = asyncio.create_task(engine.call(greet, "slow"))
-                async with asyncio.timeout(60):
-                    while (tmp_path / "ledger").read_text().count("begun") < 3:  # noqa: ASYNC110
-                        await asyncio.sleep(0.01)
+                await until(lambda: (tmp_path / "ledger").read_text().count("begun") >= 3)
                 process.terminate()
                 (tmp_path / "release").touch()
                 # uvicorn ends by the signal.

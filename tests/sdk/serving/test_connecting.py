@@ -4,8 +4,9 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from tests.admin.api.running_node import RunningNode, wait_for
+from tests.admin.api.running_node import RunningNode
 from tests.sdk.connected_processes import connected, ledger, server, write_program
+from tests.support.polling import wait_for
 
 from perdure.node.workers import connections
 

@@ -6,7 +6,8 @@ from functools import partial
 
 import pytest
 from pydantic import BaseModel
-from tests.sdk.attempt_connections import SlowServer, wait_until
+from tests.sdk.attempt_connections import SlowServer
+from tests.support.polling import until
 
 from perdure import App, Service, awakeable, step
 from perdure.proto.frames import MessageType, encode_frame
@@ -86,12 +87,12 @@ def test_wait_after_a_recorded_step_is_announced() -> None:
         stream = server.open("POST", "/invoke/Waiting/main", headers, listener)
         start = wire.data(1, bytes(24)) + wire.text(2, "inv_1") + wire.number(3, 1)
         stream.write(encode_frame(MessageType.START, start) + encode_frame(0x400, b""))
-        await wait_until(lambda: MessageType.PROPOSE_RUN_COMPLETION in listener.kinds)
-        await wait_until(lambda: not endpoint._watched)
+        await until(lambda: MessageType.PROPOSE_RUN_COMPLETION in listener.kinds)
+        await until(lambda: not endpoint._watched)
         assert MessageType.AWAITING_ON not in listener.kinds
         acknowledged = encode_frame(MessageType.PROPOSE_RUN_COMPLETION_ACK, wire.number(1, 1))
         stream.write(acknowledged)
-        await wait_until(lambda: MessageType.AWAITING_ON in listener.kinds)
+        await until(lambda: MessageType.AWAITING_ON in listener.kinds)
         stream.reset()
 
     asyncio.run(run())

@@ -8,7 +8,7 @@ import subprocess
 import sys
 
 import pytest
-from tests.web.loopback import until
+from tests.support.polling import until
 from tests.web.proxies import clear_proxy_variables
 
 from perdure.sdk.serving import heartbeat, heartbeat_child

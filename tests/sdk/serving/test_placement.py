@@ -3,8 +3,8 @@
 from pathlib import Path
 
 import pytest
-from tests.admin.api.running_node import wait_for
 from tests.sdk.connected_processes import Server, connected, server
+from tests.support.polling import wait_for
 
 from perdure import App, Service
 from perdure.sdk.serving.placement import select_services, version_with

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from tests.sdk.connected_processes import Server, connected, server, write_program
-from tests.web.loopback import until
+from tests.support.polling import until
 from tests.web.proxies import ForwardProxy, ReverseProxy, clear_proxy_variables
 
 from perdure import App, Service, step
@@ -102,8 +102,16 @@ async def _call(node: Server, handler: str, text: str) -> str:
 def test_websocket_is_used_only_if_the_plain_upgrade_fails(
     node: Server, others: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    upgrade = server_route.ServerRoute._upgrade
+
+    async def hurry_plain_upgrade(route, kind, target):
+        with monkeypatch.context() as patch:
+            if kind != server_route._WEBSOCKET:
+                patch.setattr(server_route, "_TIMEOUT_S", 2)
+            return await upgrade(route, kind, target)
+
     if others == "ignore":
-        monkeypatch.setattr(server_route, "_TIMEOUT_S", 2)
+        monkeypatch.setattr(server_route.ServerRoute, "_upgrade", hurry_plain_upgrade)
 
     async def check() -> None:
         async with (

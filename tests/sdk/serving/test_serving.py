@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 from tests.support.base_installation import BASE_INSTALLATION
+from tests.support.polling import until
 from tests.support.ports import free_port
 
 from perdure import Client, Embedded, Service
@@ -95,9 +96,7 @@ def _ledger(program: Path) -> list[str]:
 
 
 async def _until_steps_run(program: Path, count: int) -> None:
-    async with asyncio.timeout(60):
-        while len(_ledger(program)) < count:  # noqa: ASYNC110 (another process writes it)
-            await asyncio.sleep(0.01)
+    await until(lambda: len(_ledger(program)) >= count)
 
 
 @pytest.mark.slow

@@ -16,10 +16,10 @@ from types import SimpleNamespace
 import pytest
 from starlette.applications import Starlette
 from starlette.testclient import TestClient
-from tests.admin.api.running_node import wait_for
 from tests.conformance.http_client import wait_until
 from tests.conformance.processes import is_listening
 from tests.sdk.connected_processes import Server, server
+from tests.support.polling import wait_for
 from tests.support.ports import free_port
 
 import perdure

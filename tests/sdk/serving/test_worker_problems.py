@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.admin.api.running_node import wait_for
 from tests.sdk.connected_processes import Server
+from tests.support.polling import wait_for
 
 pytestmark = pytest.mark.slow
 

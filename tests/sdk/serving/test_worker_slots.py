@@ -8,9 +8,9 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
-from tests.admin.api.running_node import wait_for
 from tests.cli.terminal import Terminal
 from tests.sdk.connected_processes import Server, connected, server
+from tests.support.polling import wait_for
 
 from perdure import Service
 
