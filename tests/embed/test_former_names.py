@@ -39,6 +39,9 @@ def test_run_of_the_fixture(durable: Durable) -> None:
     run = durable.run(collect).restart(interrupt=True)
     run.signal("paid", 990)
     assert run.result == 990
+    again = durable.restart(run, None)
+    again.signal("paid", 5)
+    assert again.result == 5
 
 
 @pytest.mark.slow

@@ -123,7 +123,9 @@ class Rotation(Operator):
         assert await self.pins() == {last: "upgrade", kept: "manual"}
         assert sorted(await self._old_key_users()) == [f"set {last}", f"set {kept}"]
         target = ("--base-dir", str(self.folder / "rolled-back/data"), "--node-name", "n1")
-        await self.command("snapshots", "restore", last, *target, release=self.old)
+        await self.command(
+            "snapshots", "restore", last, *target, "--accept-data-loss", release=self.old
+        )
 
         await self._erase(kept)
         assert not await self._old_key_users()
@@ -208,9 +210,11 @@ class RollbackInPlace(Operator):
         await self.command(*_ERASE, release=self.old)
 
 
-def test_previous_release_keeps_pins_until_they_are_deleted(
-    tmp_path: Path, previous: tuple[str, ...]
+@pytest.mark.parametrize("release", ["previous", "release_0_6"])
+def test_earlier_release_keeps_pins_until_they_are_deleted(
+    tmp_path: Path, release: str, request: pytest.FixtureRequest
 ) -> None:
+    previous = request.getfixturevalue(release)
     server = ServerProcess(tmp_path, command=previous)
     server.environment |= _settings(tmp_path)
     asyncio.run(

@@ -1,4 +1,6 @@
-"""Tries an upgrade under load, as docs/upgrading.md describes it, with the real previous release.
+"""Tries an upgrade under load, as docs/upgrading.md describes it, starting from release 0.6.0.
+
+A hold only takes effect if the upgrade raises the apply version, so 0.7.0 is too recent.
 
 All nodes are upgraded with a hold, rolled back, and upgraded again with zones. Then the upgrade is
 finalized. After each restart, the operator runs ``perdure cluster wait`` against that node.
@@ -18,7 +20,7 @@ from tests.process.cluster import ClusterRun, ClusterServers
 from tests.process.crash import load, run_round
 from tests.process.driver import CrashRun, RunOptions
 from tests.process.previous_release import CURRENT
-from tests.process.previous_release import previous as previous
+from tests.process.previous_release import release_0_6 as release_0_6
 from tests.process.processes import EXIT_START
 from tests.process.programs import CELL
 from tests.support.polling import until
@@ -133,22 +135,22 @@ def _settings(folder: Path) -> dict[str, str]:
     }
 
 
-def test_single_node(tmp_path: Path, previous: tuple[str, ...]) -> None:
-    server = ServerProcess(tmp_path, command=previous)
+def test_single_node(tmp_path: Path, release_0_6: tuple[str, ...]) -> None:
+    server = ServerProcess(tmp_path, command=release_0_6)
     server.environment |= _settings(tmp_path)
     options = RunOptions(seed=71, kills=0, clients=4)
-    asyncio.run(run_round(tmp_path, options, server, lambda run: Trial(run, [server], previous)))
+    asyncio.run(run_round(tmp_path, options, server, lambda run: Trial(run, [server], release_0_6)))
 
 
-def test_cluster(tmp_path: Path, previous: tuple[str, ...]) -> None:
+def test_cluster(tmp_path: Path, release_0_6: tuple[str, ...]) -> None:
     cluster = ClusterServers(tmp_path, _settings(tmp_path))
     for node in cluster.nodes:
-        _install(node, previous)
+        _install(node, release_0_6)
     run = ClusterRun(tmp_path, RunOptions(seed=72, kills=0, clients=4), cluster)
 
     async def main() -> None:
         await run.start()
-        await load(run, Trial(run, cluster.nodes, previous))
+        await load(run, Trial(run, cluster.nodes, release_0_6))
         run.check(await run.read_cells())
         await run.attach_all()
 
