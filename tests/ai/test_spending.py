@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.conformance.http_client import wait_until
 from tests.conformance.server import Server
 from tests.support.child_process import ChildProcess
+from tests.support.polling import wait_for
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples/python/spending.py"
 pytestmark = pytest.mark.slow
@@ -21,7 +21,7 @@ def server(tmp_path: Path) -> Iterator[Server]:
     url = server.ingress.url
     service = ChildProcess([*command, url], {"MODEL": ""}, tmp_path / "service.log", tmp_path)
     service.start()
-    wait_until(lambda: server.admin.get("/services/Desk").status == 200, "service connected", 60)
+    wait_for(lambda: server.admin.get("/services/Desk").status == 200, what="service connected")
     yield server
     service.stop()
     server.stop()
@@ -40,14 +40,14 @@ def test_tenant_waits_that_has_used_its_tokens(server: Server) -> None:
         assert server.admin.send_json("PUT", "/perdure/limits", rule).status == 200
     # Three places: one before the request, and two for its 2,500 tokens.
     first = ask("answer", "acme", "question", 2_500)
-    wait_until(lambda: answered(first), "first answer", 30)
+    wait_for(lambda: answered(first), what="first answer")
     second = ask("offer", "acme", "wish", 1)  # by another agent
     other = ask("answer", "other", "question", 1)
-    wait_until(lambda: answered(other), "answer for another tenant", 30)
+    wait_for(lambda: answered(other), what="answer for another tenant")
 
     def waiting() -> dict[str, int]:
         pools = server.admin.get("/perdure/limits?scope=@tokens").json()["pools"]
         return {each["pool"]: each["waiting"] for each in pools if each["waiting"]}
 
-    wait_until(lambda: waiting().get("@tokens/acme") == 1, "second answer waits", 30)
+    wait_for(lambda: waiting().get("@tokens/acme") == 1, what="second answer waits")
     assert not answered(second)

@@ -1,4 +1,4 @@
-"""HTTP clients for the ingress and the admin API, and ``wait_until``.
+"""HTTP clients for the ingress and the admin API.
 
 They use the standard library only, with a new connection for each request. Tests reach the server
 through them, so they see what any HTTP client sees.
@@ -6,17 +6,14 @@ through them, so they see what any HTTP client sees.
 
 import http.client
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote, urlsplit
 
 from tests.support.polling import wait_for
 
-T = TypeVar("T")
-
 REQUEST_TIMEOUT_S = 60.0
-CONDITION_TIMEOUT_S = 20.0
 
 # Valid ids of an invocation and a deployment that don't exist.
 MISSING_INVOCATION = "inv_1gf3qgbvqBGZ3Wg62ENp11QEVhGegZNT7N"
@@ -177,14 +174,3 @@ class Admin(HttpClient):
     def wait_for_status(self, invocation_id: str, status: str) -> None:
         description = f"{invocation_id} is {status}"
         wait_for(lambda: self.status(invocation_id) == status, what=description)
-
-
-def wait_until(
-    probe: Callable[[], T | None], description: str, timeout_s: float = CONDITION_TIMEOUT_S
-) -> T:
-    """Calls ``probe`` until it returns something other than ``None`` and ``False``.
-
-    Raises:
-        AssertionError: after ``timeout_s``, with the ``description`` of the condition.
-    """
-    return wait_for(probe, what=description, timeout=timeout_s)

@@ -9,15 +9,15 @@ from pathlib import Path
 from textwrap import indent
 
 import pytest
-from tests.conformance.http_client import HttpClient, wait_until
+from tests.conformance.http_client import HttpClient
 from tests.support.child_process import ChildProcess
+from tests.support.polling import wait_for
 from tests.support.ports import free_port
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 EXAMPLE = ROOT / "examples/python/backend"
 PAGE = ROOT / "docs/python/backend.md"
 _READY = "can be called"
-_START_S = 60.0
 
 
 def test_page_shows_the_code_of_the_example() -> None:
@@ -57,8 +57,8 @@ class Shop:
         starts = self.server.log.read_text().count(_READY) if self.server.log.exists() else 0
         self.server.start()
         self.site.start()
-        wait_until(lambda: self.server.log.read_text().count(_READY) > starts, _READY, _START_S)
-        wait_until(lambda: is_there(self.web, "/"), "the web application is up", _START_S)
+        wait_for(lambda: self.server.log.read_text().count(_READY) > starts, what=_READY)
+        wait_for(lambda: is_there(self.web, "/"), what="the web application is up")
 
     def kill(self) -> None:
         self.server.kill()
@@ -91,12 +91,12 @@ def test_order_goes_on_after_everything_was_killed(tmp_path: Path) -> None:
         assert shop.web.send_json("POST", "/orders/1/approval", True).status == 404
         order = {"tenant": "acme", "item": "car", "cents": 200_000}
         assert shop.web.send_json("PUT", "/orders/1", order).status == 202
-        wait_until(lambda: shop.status("1") == "needs approval", "it needs approval", _START_S)
+        wait_for(lambda: shop.status("1") == "needs approval", what="it needs approval")
         shop.kill()
         shop.start()
         assert shop.web.send_json("POST", "/orders/1/approval", True).status == 200
-        wait_until(lambda: shop.status("1") == "needs payment", "it needs payment", _START_S)
+        wait_for(lambda: shop.status("1") == "needs payment", what="it needs payment")
         assert shop.web.request("POST", "/bank/payments/1").json() == "Thank you."
-        wait_until(lambda: shop.status("1") == "paid", "it is paid", _START_S)
+        wait_for(lambda: shop.status("1") == "paid", what="it is paid")
     finally:
         shop.kill()

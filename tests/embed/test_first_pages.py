@@ -14,12 +14,12 @@ import threading
 from pathlib import Path
 
 import pytest
-from tests.conformance.http_client import HttpClient, Response, wait_until
+from tests.conformance.http_client import HttpClient, Response
 from tests.support.child_process import ChildProcess
+from tests.support.polling import wait_for
 from tests.support.ports import free_port
 
 ROOT = Path(__file__).resolve().parent.parent.parent
-START_TIMEOUT_S = 60.0
 
 
 class Reader:
@@ -54,11 +54,11 @@ class Reader:
             assert self._server.is_running and "Traceback" not in self.output, self.output
             return self._starts == started
 
-        wait_until(can_be_called, "the services can be called", START_TIMEOUT_S)
+        wait_for(can_be_called, what="the services can be called")
 
     def press_ctrl_c(self) -> None:
         os.killpg(self._server.process_id, signal.SIGINT)
-        wait_until(lambda: not self._server.is_running, "`perdure up` has ended", START_TIMEOUT_S)
+        wait_for(lambda: not self._server.is_running, what="`perdure up` has ended")
 
     def kill(self) -> None:
         self._server.kill()
@@ -108,7 +108,7 @@ def test_readme(tmp_path: Path) -> None:
     try:
         purchase = threading.Thread(target=reader.call, args=["/Shop/buy"])
         purchase.start()
-        wait_until(lambda: "charging 990 cents to 4242" in reader.output, "the card is charged")
+        wait_for(lambda: "charging 990 cents to 4242" in reader.output, what="the card is charged")
         reader.press_ctrl_c()
         purchase.join()
         reader.start()
@@ -128,7 +128,7 @@ def test_quickstart(tmp_path: Path) -> None:
     try:
         assert reader.call("/Cart/ada/add").json() == 1
         invocation = reader.call("/Shop/buy/send").json()["invocationId"]
-        wait_until(lambda: "Approval: sign_1" in reader.output, "the manager is asked")
+        wait_for(lambda: "Approval: sign_1" in reader.output, what="the manager is asked")
         reader.press_ctrl_c()
         reader.start()
         (approval,) = re.findall(r"sign_1\S+", reader.output)

@@ -1,26 +1,17 @@
 """The interpreter service as a process, and what crash tests observe of a server."""
 
 import sys
-from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import TypeVar
 
 from tests.process.calls import NoResponse, request
 from tests.support.child_process import (
     ManagedProcess,
-    ProcessFailed,
-    clean_environment,
-    wait_listening,
 )
-from tests.support.polling import until
 from tests.support.ports import free_port
-from tests.support.server_process import ServerProcess
 
 # Exit codes of the command.
 EXIT_CONFIGURATION = 3
 EXIT_START = 4
-T = TypeVar("T")
-__all__ = ["ProcessFailed", "ServerProcess", "clean_environment", "wait_listening"]
 
 
 class InterpreterProcess(ManagedProcess):
@@ -35,19 +26,6 @@ class InterpreterProcess(ManagedProcess):
             [*module, "--port", str(self.port), "--ledger", str(self.ledger_path)],
             folder / "service.log",
         )
-
-
-async def watch(
-    read: Callable[[], Awaitable[T]],
-    is_done: Callable[[T], bool],
-    timeout_seconds: float,
-    describe: Callable[[T], str],
-) -> T:
-    """Polls until ``is_done`` accepts the value that ``read`` returns, and returns it.
-
-    After the timeout it fails with the text of ``describe``.
-    """
-    return await until(read, is_done, timeout=timeout_seconds)
 
 
 async def led_partitions(port: int) -> set[int]:

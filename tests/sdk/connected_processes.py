@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 from tests.support.ports import free_port
+from tests.support.server_process import ServerProcess
 
 PROGRAM = """
 import asyncio, os
@@ -63,37 +64,42 @@ def children_of(parent: int) -> list[int]:
 
 
 class Server:
-    """``perdure server`` on ports that it keeps when it starts again."""
+    """A ``ServerProcess`` with a user's command line, and blocking calls to its ports."""
 
     def __init__(self, folder: Path, *options: str, command: str = "server") -> None:
-        self._command = [sys.executable, "-m", "perdure", command, "--json", *options]
-        self._command += ["--base-dir", str(folder), "--log-level", "warning"]
-        for option in ("ingress-address", "admin-address", "bind-address"):
-            self._command += [f"--{option}", f"127.0.0.1:{free_port()}"]
-        self._process: subprocess.Popen[str]
+        self._server = server = ServerProcess(folder.parent)
+        server.log_path = folder.parent / f"server-{server.ingress_port}.log"
+        server.command = [
+            *(sys.executable, "-m", "perdure", command, "--json", *options),
+            *("--base-dir", str(folder), "--log-level", "warning"),
+            *("--ingress-address", f"127.0.0.1:{server.ingress_port}"),
+            *("--admin-address", f"127.0.0.1:{server.admin_port}"),
+            *("--bind-address", f"127.0.0.1:{free_port()}"),
+        ]
         self.ingress_url = self.admin_url = self.node_url = ""
 
     @property
-    def process(self) -> "subprocess.Popen[str]":
-        return self._process
+    def process(self) -> "subprocess.Popen[bytes]":
+        return self._server.process
 
     def start(self, stderr: int | None = None) -> None:
-        self._process = subprocess.Popen(
-            self._command, stdout=subprocess.PIPE, stderr=stderr, text=True
-        )
-        assert self._process.stdout is not None
-        ready = json.loads(self._process.stdout.readline())
+        # Tests configure the server by changing their own environment and directory.
+        self._server.environment, self._server.cwd = dict(os.environ), Path.cwd()
+        self._server.start(subprocess.PIPE, stderr)
+        line = self.process.stdout.readline()
+        assert line, self._server.log_tail()
+        ready = json.loads(line)
         self.ingress_url, self.admin_url = ready["ingress_url"], ready["admin_url"]
         self.node_url = ready["node_url"]
 
     def kill(self) -> None:
         """Ends the process as ``kill -9`` does."""
-        with self._process as process:  # which also closes its pipe
+        with self.process as process:  # which also closes its pipe
             process.kill()
 
     def stop(self) -> None:
         """Ends the process as a service manager does."""
-        with self._process as process:
+        with self.process as process:
             process.terminate()
             assert process.wait(120) == 0
 

@@ -47,15 +47,16 @@ class ManagedProcess:
     def process_id(self) -> int:
         return self.check_alive().pid
 
-    def start(self) -> None:
+    def start(self, stdout: int | None = None, stderr: int | None = None) -> None:
+        """Starts the process. Its output goes to the log unless it is redirected here."""
         assert not self.is_running, f"{self.name} is already running"
         with self.log_path.open("ab") as log:
             self.process = subprocess.Popen(
                 self.command,
                 cwd=self.cwd,
                 env={**clean_environment(), **self.environment},
-                stdout=log,
-                stderr=log,
+                stdout=stdout or log,
+                stderr=stderr or log,
                 stdin=subprocess.DEVNULL,
                 start_new_session=self.has_own_group,
             )

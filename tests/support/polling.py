@@ -82,11 +82,6 @@ async def until(
         await asyncio.sleep(_pause(elapsed, shortest=0.002))
 
 
-def next_pause(started: float) -> float:
-    """Returns the seconds until the next check of a wait that began at ``started``."""
-    return _pause(time.monotonic() - started, shortest=0.02)
-
-
 def _pause(elapsed: float, shortest: float) -> float:
     # Checks become rarer, because each takes CPU time from the work that the test is waiting for.
     return min(max(elapsed / 8, shortest), 0.5)

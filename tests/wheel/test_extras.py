@@ -12,9 +12,9 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from tests.conformance.http_client import wait_until
 from tests.conformance.server import Server
 from tests.support.child_process import ChildProcess
+from tests.support.polling import wait_for
 from tests.support.ports import free_port, is_listening
 from tools.distributions import build, copy_checkout
 from tools.environments import install
@@ -113,5 +113,7 @@ def _start(stack: ExitStack, python: Path, *arguments: str) -> ChildProcess:
 
 
 def _wait(process: ChildProcess, is_ready: Callable[[], bool]) -> None:
-    wait_until(lambda: not process.is_running or is_ready(), "perdure has started", _TIMEOUT_S)
+    wait_for(
+        lambda: not process.is_running or is_ready(), what="perdure has started", timeout=_TIMEOUT_S
+    )
     assert process.is_running, process.log_tail()

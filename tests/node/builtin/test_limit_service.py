@@ -6,11 +6,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.conformance.http_client import wait_until
 from tests.conformance.server import Server
 from tests.process.calls import Response, request
-from tests.process.processes import watch
 from tests.support.child_process import ChildProcess
+from tests.support.polling import until, wait_for
 from tests.support.ports import free_port, is_listening
 
 from perdure import Service, TerminalError
@@ -92,9 +91,7 @@ def test_handler_of_another_sdk_waits_for_its_turn(server: Server, tmp_path: Pat
         await allow(0)
         call = request(ingress, "POST", "/Taker/run", b'"@openai/acme"', typed)
         calling = asyncio.create_task(call)
-        found = await watch(
-            look, lambda it: any(each["waiting"] for each in it.json()["pools"]), 20, str
-        )
+        found = await until(look, lambda it: any(each["waiting"] for each in it.json()["pools"]))
         assert {each["pool"] for each in found.json()["pools"]} == {"@openai", "@openai/acme"}
         assert not calling.done()
         await allow(1)
@@ -102,7 +99,7 @@ def test_handler_of_another_sdk_waits_for_its_turn(server: Server, tmp_path: Pat
 
     service.start()
     try:
-        wait_until(lambda: is_listening(port), "service listening", 30)
+        wait_for(lambda: is_listening(port), what="service listening")
         asyncio.run(scenario())
     finally:
         service.stop()

@@ -16,12 +16,11 @@ import jwt
 import pytest
 from tests.admin.api.running_node import HttpResponse, RunningNode
 from tests.conformance.command_line import CommandLine
-from tests.conformance.processes import is_listening
 from tests.conformance.services import install_packages, nodejs_binary
 from tests.node.invoker.lambda_function import Answer, LambdaApi, Reply, crash, failure, handler
 from tests.node.invoker.lambda_node import running
 from tests.support.polling import wait_for
-from tests.support.ports import free_port
+from tests.support.ports import free_port, is_listening
 from tests.support.sample_shop import Stock, shop
 
 from perdure import App, aws_lambda

@@ -16,10 +16,9 @@ from cryptography.hazmat.primitives.asymmetric.ec import generate_private_key as
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 from tests.admin.api.running_node import RunningNode, serve
-from tests.conformance.processes import is_listening
 from tests.conformance.services import install_packages, nodejs_binary
 from tests.support.polling import wait_for
-from tests.support.ports import free_port
+from tests.support.ports import free_port, is_listening
 
 from perdure.core.errors import InvalidConfiguration
 from perdure.core.limits import IDENTITY_LEEWAY_S, IDENTITY_TOKEN_REUSED_S

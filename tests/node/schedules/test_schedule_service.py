@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.conformance.http_client import wait_until
 from tests.conformance.server import Server
 from tests.process.calls import Response, post_json, request
 from tests.support.child_process import ChildProcess
+from tests.support.polling import wait_for
 from tests.support.ports import free_port, is_listening
 
 from perdure import Object, Service, TerminalError, handler
@@ -183,7 +183,7 @@ def test_handlers_of_other_sdks_change_schedules_but_clients_do_not(
 
     service.start()
     try:
-        wait_until(lambda: is_listening(port), "service listening", 30)
+        wait_for(lambda: is_listening(port), what="service listening")
         asyncio.run(scenario())
     finally:
         service.stop()

@@ -10,10 +10,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from tests.conformance.http_client import wait_until
-from tests.conformance.processes import is_listening
-from tests.support.polling import until
-from tests.support.ports import free_port
+from tests.support.polling import until, wait_for
+from tests.support.ports import free_port, is_listening
 
 from perdure import Client, Embedded, Service
 
@@ -61,7 +59,7 @@ async def greet(name: str) -> str: ...
 def _serving(command: list[str], folder: Path, port: int) -> Iterator["subprocess.Popen[bytes]"]:
     with subprocess.Popen([sys.executable, "-m", *command], cwd=folder) as process:
         try:
-            wait_until(lambda: is_listening(port), f"{command[0]} listens")
+            wait_for(lambda: is_listening(port), what=f"{command[0]} listens")
             yield process
         finally:
             process.terminate()

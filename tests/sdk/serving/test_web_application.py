@@ -16,11 +16,9 @@ from types import SimpleNamespace
 import pytest
 from starlette.applications import Starlette
 from starlette.testclient import TestClient
-from tests.conformance.http_client import wait_until
-from tests.conformance.processes import is_listening
 from tests.sdk.connected_processes import Server, server
 from tests.support.polling import wait_for
-from tests.support.ports import free_port
+from tests.support.ports import free_port, is_listening
 
 import perdure
 from perdure import App, Service
@@ -76,7 +74,7 @@ def _site(folder: Path, url: str) -> Iterator[str]:
     environment = {**os.environ, "PERDURE_INGRESS_URL": url}
     with subprocess.Popen(command, cwd=folder, env=environment) as process:
         try:
-            wait_until(lambda: is_listening(port), "uvicorn listens")
+            wait_for(lambda: is_listening(port), what="uvicorn listens")
             yield f"http://127.0.0.1:{port}"
         finally:
             process.terminate()  # which also ends its workers
