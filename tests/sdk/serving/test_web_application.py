@@ -151,7 +151,7 @@ def test_program_has_the_name_of_the_module_with_the_application(
     ):
         perdure.lifespan(site)
     monkeypatch.setattr(sys.modules[__name__], "site", site, raising=False)
-    assert name_of_module(find_module(site)) == "tests-sdk-test-web-application"
+    assert name_of_module(find_module(site)) == "tests-sdk-serving-test-web-application"
     script = vars(SimpleNamespace(__spec__=None, __file__="/srv/backend/web.py"))
     assert name_of_module(script) == "web"
 
