@@ -17,7 +17,7 @@ from tests.process.dying_server import LOG_FAILPOINTS
 from tests.process.log_failpoints import LogFailpoints
 from tests.support.server_process import ServerProcess
 
-_SLICE_KILLS = 24
+_SMOKE_KILLS = 4
 _KILLS_PER_ROUND = 50
 _DEFAULT_SEED = 20_261
 
@@ -31,11 +31,11 @@ def plan_rounds() -> list[RunOptions]:
     expected = os.environ.get("CRASH_KILLS")
     seed = int(os.environ.get("CRASH_SEED", "0"))
     if expected is None:
-        half = _SLICE_KILLS // 2
         seed = seed or _DEFAULT_SEED
         return [
-            RunOptions(seed=seed, kills=half),
-            RunOptions(seed=seed + 1, kills=half, use_http_11=True),
+            RunOptions(seed=seed, kills=_SMOKE_KILLS),
+            RunOptions(seed=seed + 2, kills=8),
+            RunOptions(seed=seed + 1, kills=12, use_http_11=True),
         ]
     seed = seed or random.SystemRandom().randrange(1, 1_000_000)
     count = max(1, -(-int(expected) // _KILLS_PER_ROUND))
@@ -57,7 +57,7 @@ def name_round(options: RunOptions) -> str:
         pytest.param(
             options,
             marks=pytest.mark.long
-            if options.use_http_11
+            if options.kills > _SMOKE_KILLS
             else (pytest.mark.slow, pytest.mark.smoke),
             id=name_round(options),
         )

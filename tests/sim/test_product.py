@@ -13,12 +13,12 @@ from tests.simulator.product.simulation import simulate
 from tests.simulator.seeds import chosen, repeatable
 from tools.repository import ROOT
 
-_SMOKE_SEEDS = 100
+_SMOKE_SEEDS = 20
 _BATCH_SEEDS = 10
 
 
 def _batches() -> list[object]:
-    """The first hundred seeds run in ``make test``, and any others in ``make sim``."""
+    """The first seeds run in ``make test``, and the others in ``make test-all``."""
     seeds = chosen()
     return [
         pytest.param(seeds[at : at + _BATCH_SEEDS], marks=[pytest.mark.smoke] * (at < _SMOKE_SEEDS))

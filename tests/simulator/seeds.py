@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-# `make test` runs one in this many seeds of each simulation, and at least one.
+# `make test` runs one in this many seeds of each simulation, and none of the costliest ones.
 _SMOKE_SHARE = 32
 
 
@@ -23,11 +23,12 @@ def chosen(share: int = 1) -> range:
 def batches(seeds: range, size: int) -> list[Any]:
     """Splits seeds into test parameters of at most ``size`` seeds each.
 
-    The first batch is a small sample with the marker ``smoke``.
+    If there are enough seeds, the first batch is a small sample with the marker ``smoke``.
     """
-    count = min(size, max(1, len(seeds) // _SMOKE_SHARE))
+    count = min(size, len(seeds) // _SMOKE_SHARE)
     rest = (seeds[start : start + size] for start in range(count, len(seeds), size))
-    return [pytest.param(seeds[:count], marks=pytest.mark.smoke), *map(pytest.param, rest)]
+    sample = [pytest.param(seeds[:count], marks=pytest.mark.smoke)] if count else []
+    return [*sample, *map(pytest.param, rest)]
 
 
 @contextmanager

@@ -103,6 +103,7 @@ def _read(store: KeyValueStore, seed: float) -> list[object]:
 
 
 @pytest.mark.parametrize("seed", range(8))
+@pytest.mark.slow
 def test_packed_store_behaves_like_a_plain_one(store: LmdbStore, folder: Path, seed: int) -> None:
     dice, plain = _Dice(seed), MemoryStore()
     compaction: Compaction | None = None

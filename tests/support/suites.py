@@ -31,7 +31,9 @@ _MODULES = {
     "tests/once/*": Suite.ALL,
     "tests/postgres/*": Suite.ALL,
     # These need large libraries that `make test` doesn't install.
+    "tests/admin/api/test_kafka.py": Suite.ALL,
     "tests/admin/sql/*": Suite.ALL,
+    "tests/conformance/*": Suite.ALL,  # observes the server through SQL
     "tests/node/snapshots/test_store_self_test.py": Suite.ALL,
     "tests/node/sources/test_aws_msk.py": Suite.ALL,
     "tests/storage/test_object_store.py": Suite.ALL,

@@ -72,6 +72,7 @@ def test_writes_continue_soon_after_a_leader_loss() -> None:
 
 
 @pytest.mark.parametrize("is_older", [False, True])
+@pytest.mark.slow
 def test_rolled_back_member_does_not_count_for_the_quorum(is_older: bool) -> None:
     """Such a member has forgotten acknowledged writes and votes.
 
@@ -292,6 +293,7 @@ def test_stop_requests_are_repeated_with_pauses(
     run_scenario(5, scenario)
 
 
+@pytest.mark.slow
 def test_member_without_commits_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(quorum: SimQuorum) -> None:
         client = quorum.client(OUTSIDER)
@@ -311,6 +313,7 @@ def test_member_without_commits_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     run_scenario(12, scenario)
 
 
+@pytest.mark.slow
 def test_member_without_a_majority_keeps_running() -> None:
     async def scenario(quorum: SimQuorum) -> None:
         for node in quorum.nodes[:2]:

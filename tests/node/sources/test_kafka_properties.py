@@ -13,6 +13,7 @@ from perdure.node.sources.kafka_properties import (
 _OF_CONNECTIONS = {"bootstrap.servers", "metadata.broker.list"}
 
 
+@pytest.mark.slow
 def test_library_has_all_known_properties() -> None:
     assert all(map(is_in_library, KNOWN - _OF_CONNECTIONS - {"log_level"}))
 

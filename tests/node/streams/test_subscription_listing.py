@@ -50,6 +50,7 @@ async def gauge(scene: Scene, name: str) -> float:
     return float(line[1])
 
 
+@pytest.mark.slow
 def test_worker_that_fails_is_shown_and_called_again(tmp_path: Path) -> None:
     async def work(scene: Scene) -> None:
         receiver = Receiver([500])

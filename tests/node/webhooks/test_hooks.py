@@ -95,6 +95,7 @@ def test_handler_gets_events(tmp_path: Path) -> None:
     with_node(tmp_path, work)
 
 
+@pytest.mark.slow
 def test_operators_see_hooks(tmp_path: Path) -> None:
     async def work(scene: Scene) -> None:
         receiver = Receiver([500, 200])
