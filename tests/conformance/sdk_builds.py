@@ -2,7 +2,8 @@
 
 ``make sdks``, or ``python -m tests.conformance.sdk_builds [language ...]``, builds and tests the
 services of these languages. Without arguments it takes all of them, and leaves out those whose
-tools or packages are not available. With ``--quick`` it tests each SDK over streaming only.
+tools or packages are not available, except in CI. With ``--quick`` it tests each SDK over
+streaming only.
 """
 
 import fcntl
@@ -14,7 +15,9 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+from tools.ci import is_ci
+from tools.repository import ROOT
+
 _SOURCES = Path(__file__).parent
 _BUILDS = ROOT / ".cache" / "sdks"
 _FETCH_ATTEMPTS = 3
@@ -181,7 +184,7 @@ def main(arguments: list[str]) -> int:
             _check_tools(language)
             build_services(language)
         except UnavailableError as error:
-            (failed if languages else left_out).append(f"{language}: {error}")
+            (failed if languages or is_ci() else left_out).append(f"{language}: {error}")
         except BuildError as error:
             failed.append(f"{language}: {error}")
         else:

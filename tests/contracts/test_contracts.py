@@ -1,7 +1,7 @@
 """Golden files for what users build on: the Python and HTTP APIs, commands, metrics and log events.
 
 Many published names are derived from Python names, so a refactoring can change them by accident.
-After a deliberate change, run ``pytest tests/contracts --rewrite`` and review the diff. Lines may
+After a deliberate change, run ``make generate`` and review the diff. Lines may
 be added, but a released name must never disappear.
 """
 
@@ -72,7 +72,7 @@ def test_contract_is_unchanged(name, render, pytestconfig: pytest.Config) -> Non
     golden, lines = _FOLDER / name, list(render())
     if pytestconfig.getoption("--rewrite"):
         golden.write_text("".join(f"{line}\n" for line in lines))
-    assert lines == golden.read_text().splitlines(), "if intended: pytest tests/contracts --rewrite"
+    assert lines == golden.read_text().splitlines(), "if intended: make generate"
 
 
 def _without_prose(value):

@@ -1,7 +1,7 @@
 """Runs the scripts in this folder, and compares their transcripts.
 
 A script is a list of blocks. Each begins with a command, which may have further lines. After
-``----`` follows what the server does, up to an empty line. ``pytest --rewrite`` writes the current
+``----`` follows what the server does, up to an empty line. ``make generate`` writes the current
 output into the scripts.
 
     deploy <id> <Service/handler[:kind]> … [version=5-6] [mode=bidi|request]

@@ -113,7 +113,7 @@ def test_document_of_each_api_version_is_valid(server: RunningNode) -> None:
 
 
 def test_reference_page_is_up_to_date() -> None:
-    command = "python -m perdure.admin.api.openapi.reference_page > docs/admin-api.md"
+    command = "make generate"
     assert PAGE.read_text() == text(), command
 
 

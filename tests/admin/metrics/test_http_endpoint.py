@@ -114,6 +114,4 @@ def _processors(harness: MetricsHarness) -> list[Processor]:
 
 
 def test_reference_page_is_up_to_date() -> None:
-    assert PAGE.read_text() == text(), (
-        "python -m perdure.admin.metrics.reference_page > docs/metrics.md"
-    )
+    assert PAGE.read_text() == text(), "make generate"

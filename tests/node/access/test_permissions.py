@@ -1,6 +1,6 @@
 """The table of requests and callers: each cell is the status that the caller gets.
 
-``pytest tests/node/access/test_permissions.py --rewrite`` writes the table again. Read the
+``make generate`` writes the table again. Read the
 difference: it is the review of who may do what.
 """
 

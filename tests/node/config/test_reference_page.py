@@ -9,9 +9,7 @@ PAGE = Path(__file__).resolve().parents[3] / "docs" / "configuration.md"
 
 
 def test_page_is_up_to_date() -> None:
-    assert PAGE.read_text() == text(), (
-        "python -m perdure.node.config.reference_page > docs/configuration.md"
-    )
+    assert PAGE.read_text() == text(), "make generate"
 
 
 def test_page_has_every_setting() -> None:
