@@ -36,7 +36,10 @@ _PERIODIC = frozenset(
 )
 # The same functions use shorter delays while they have work to do.
 _BUSY_DELAY_S_MAX = 0.2
-_TIMER_WRAPPERS = ("SimLoop.call_later", "sleep", "Timeout.__aenter__", "Timeout.reschedule")
+_TIMER_WRAPPERS = (
+    *("SimLoop.call_later", "sleep", "Timeout.__aenter__", "Timeout.reschedule"),
+    "_fix_timeout_errors.<locals>.remember",  # only before Python 3.11.3
+)
 
 
 class ProductLoop(SimLoop):
