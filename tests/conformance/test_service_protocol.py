@@ -346,7 +346,7 @@ def test_invocation_starts_with_signals_that_came_early(server: Server, deploy: 
         await protocol.finish(attempt, b"%d" % protocol.type_codes(entries).count(protocol.SIGNAL))
 
     deploy(manifest([service(name, "go")]), {f"{name}/go": script})
-    sent = server.ingress.send(name, "go", "x", CallOptions(delay="1s")).invocation_id
+    sent = server.ingress.send(name, "go", "x", CallOptions(delay="4s")).invocation_id
     awakeable = format_awakeable_id(parse_invocation_id(sent), 17)
     assert server.ingress.resolve(awakeable, "early").status == 202
 

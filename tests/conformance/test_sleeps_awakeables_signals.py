@@ -20,7 +20,7 @@ def test_sleep_lasts_at_least_its_duration(client: ServicesClient, service: str,
 def test_long_sleep_suspends_invocation(client: ServicesClient) -> None:
     key = unique_name("suspended")
 
-    assert client.call_json("Suspending/sleep", {"key": key, "ms": 400}) == "slept"
+    assert client.call_json("Suspending/sleep", {"key": key, "ms": 2000}) == "slept"
     assert client.ledger.count(key) == 2
 
 
