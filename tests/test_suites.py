@@ -22,8 +22,13 @@ def test_ci_runs_each_suite_once(suite: Suite) -> None:
     (recipe,) = re.findall(rf"^{suite}: .*##.*\n((?:\t.*\n)+)", makefile, re.MULTILINE)
 
     assert recipe.endswith(f" --suite {suite}\n")
-    assert re.search(rf"\bmake {suite}\s", (ROOT / ".ci/run").read_text())
     assert _stages().count(suite) == 1
+
+
+def test_full_ci_run_includes_each_stage_once() -> None:
+    lists = re.findall(r"^ +run_stages ([a-z -]+)", (ROOT / ".ci/run").read_text(), re.MULTILINE)
+
+    assert sorted(" ".join(lists).split()) == sorted(_stages())
 
 
 def test_github_workflow_runs_the_same_stages() -> None:
