@@ -466,7 +466,9 @@ class ClientConnection(asyncio.Protocol):
                 self._delivery_deadline.on_close()
             self._flush()
             is_tls = self._transport.get_extra_info("sslcontext") is not None
-            self._transport.close()
+            # After a second close, asyncio's TLS transport raises in `abort` on Python 3.11.2.
+            if not (is_tls and self._transport.is_closing()):
+                self._transport.close()
             if is_tls:
                 # asyncio would keep the socket until the peer confirms the TLS shutdown, which
                 # leaks it if the event loop ends first.

@@ -38,7 +38,7 @@ _PERIODIC = frozenset(
 _BUSY_DELAY_S_MAX = 0.2
 _TIMER_WRAPPERS = (
     *("SimLoop.call_later", "sleep", "Timeout.__aenter__", "Timeout.reschedule"),
-    "_fix_timeout_errors.<locals>.remember",  # only before Python 3.11.3
+    "_fix_timeout_errors.<locals>.remember",  # only before Python 3.11.4
 )
 
 
