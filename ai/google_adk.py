@@ -30,7 +30,7 @@ from perdure.ai.model_requests import request_model
 from perdure.ai.refusals import is_final_code
 from perdure.sdk import errors
 from perdure.sdk.retries import UNTIL_IT_WORKS, Retry
-from perdure.sdk.runtime.invocation import is_in_handler
+from perdure.sdk.runtime.handler_attempt import is_in_handler
 
 __all__ = ["DurableModel", "DurableRunner", "OnResponse", "StateSessions"]
 

@@ -15,7 +15,7 @@ from google.adk.platform.uuid import set_id_provider
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
 from perdure.sdk.api.context import get_rng, now, uuid4
-from perdure.sdk.runtime.invocation import current, is_in_handler
+from perdure.sdk.runtime.handler_attempt import current, is_in_handler
 
 _clock, _entropy = SystemClock(), SystemEntropy()
 _run_clock = ContextVar[Callable[[], float] | None]("run_clock", default=None)

@@ -45,7 +45,7 @@ from perdure.sdk import errors
 from perdure.sdk.api.steps import step
 from perdure.sdk.errors import OutsideStep
 from perdure.sdk.retries import UNTIL_IT_WORKS, Retry
-from perdure.sdk.runtime.invocation import is_in_handler
+from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.runtime.loop import HandlerExecutor, executors
 from perdure.sdk.source_location import find_user_code
 

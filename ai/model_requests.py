@@ -11,7 +11,7 @@ from perdure.core.clock import SystemClock
 from perdure.sdk.api.steps import step
 from perdure.sdk.errors import RetryLater, StepFailed
 from perdure.sdk.retries import Retry
-from perdure.sdk.runtime.invocation import is_in_handler
+from perdure.sdk.runtime.handler_attempt import is_in_handler
 
 _LONGEST_WAIT_S = 86_400.0
 _clock = SystemClock()

@@ -62,7 +62,6 @@ from perdure.ai.refusals import has_final_status, is_refused
 from perdure.sdk import errors
 from perdure.sdk.api.context import awakeable, changed, now, uuid4
 from perdure.sdk.api.current_step import current_step
-from perdure.sdk.api.step_execution import IN_HANDLER
 from perdure.sdk.api.steps import Step, StepOptions, step
 from perdure.sdk.errors import (
     JournalMismatch,
@@ -72,7 +71,8 @@ from perdure.sdk.errors import (
     TerminalError,
 )
 from perdure.sdk.retries import Retry
-from perdure.sdk.runtime.invocation import current, is_in_handler
+from perdure.sdk.runtime.handler_attempt import current, is_in_handler
+from perdure.sdk.steps.step_execution import IN_HANDLER
 
 errors.results += (AgentRunError, FallbackExceptionGroup)
 

@@ -12,7 +12,7 @@ from datetime import UTC, datetime, timedelta
 from pydantic_ai.messages import ModelMessage, ModelRequest
 
 from perdure.sdk.api.context import now
-from perdure.sdk.runtime.invocation import current
+from perdure.sdk.runtime.handler_attempt import current
 
 
 class RunClock:

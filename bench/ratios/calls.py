@@ -133,7 +133,7 @@ def _drive(run: Run, load: Load) -> None:
 
 def _interpreter_cpu_ms(count: int) -> float:
     """Returns the least that a step in a process costs if no process is prepared for it."""
-    imports = f"import perdure.sdk.api.step_process, {_PROCESS_PROGRAM}"
+    imports = f"import perdure.sdk.steps.step_process, {_PROCESS_PROGRAM}"
     before = resource.getrusage(resource.RUSAGE_CHILDREN)
     for _ in range(count):
         subprocess.run([sys.executable, "-c", imports], cwd=ROOT, check=True)

@@ -19,7 +19,7 @@ from perdure.sdk.api.calls import CallOptions
 from perdure.sdk.api.steps import Step
 from perdure.sdk.api.sync import SyncStep
 from perdure.sdk.protocol.journal import Journal
-from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.threads import HandlerThread
 
 _STEP = (
@@ -39,7 +39,11 @@ _GUARDED: tuple[tuple[type, str, str], ...] = (
 _DEBUGGERS = ("bdb", "pdb", "_pydevd_bundle")
 # The replay's entry points. The stack search stops here, because any debugger frames further out
 # belong to an editor that launched the command.
-_REPLAY = (Invocation.drive.__code__, Invocation._unwind.__code__, HandlerThread._main.__code__)
+_REPLAY = (
+    HandlerAttempt.drive.__code__,
+    HandlerAttempt._unwind.__code__,
+    HandlerThread._main.__code__,
+)
 
 
 class NotReplayed(RuntimeError):

@@ -19,7 +19,7 @@ from perdure.sdk.api.once.transactions import Record, current_record
 from perdure.sdk.api.resources import close_resources
 from perdure.sdk.api.steps import Step
 from perdure.sdk.api.streams import StreamWriter, stand_in_writer
-from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.serialization.copies import copy_call
 from perdure.sdk.serialization.untyped import encode_message
 from perdure.sdk.serving.inspection.recorder import ReplayedCommand
@@ -43,7 +43,7 @@ class _DiscardingWriter(StreamWriter):
     async def flush(self) -> None: ...
 
 
-def run_locally(invocation: Invocation, command: ReplayedCommand, context: Context) -> Any:
+def run_locally(invocation: HandlerAttempt, command: ReplayedCommand, context: Context) -> Any:
     """Runs a step in this process with its replayed arguments.
 
     Returns the step's result, or raises its exception. ``context`` holds the handler's context

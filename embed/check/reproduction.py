@@ -20,7 +20,7 @@ from perdure.sdk.errors import JournalMismatch, TerminalError, UndecodablePayloa
 from perdure.sdk.protocol import wire
 from perdure.sdk.protocol.journal import Journal
 from perdure.sdk.runtime import guard
-from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.serving.app import App
 from perdure.sdk.serving.inspection.halting import Halted, replay_and_halt
 from perdure.sdk.serving.inspection.recorder import ReplayedCommand
@@ -41,7 +41,7 @@ class Replay:
     """
 
     halted: Halted
-    _invocation: Invocation
+    _invocation: HandlerAttempt
 
     def __init__(
         self,
@@ -161,7 +161,7 @@ class Replay:
         """Runs a step locally, and returns its result or raises its exception."""
         return run_locally(self._invocation, step, self._contexts[step.number])
 
-    def _on_start(self, invocation: Invocation) -> None:
+    def _on_start(self, invocation: HandlerAttempt) -> None:
         self._invocation = invocation
         if invocation.loop.watch is None:  # in a test, the fixture's guard is stricter
             guard.protect(invocation.loop, self.nondeterminism.setdefault)

@@ -16,9 +16,9 @@ from perdure.embed.testing.fixture_client import FixtureClient
 from perdure.embed.testing.limit_rules import LimitOptions
 from perdure.embed.testing.runs import Run
 from perdure.embed.testing.stubs import Replaceable, Stub
-from perdure.sdk.api import step_execution
 from perdure.sdk.api.handlers import BoundHandler, Handler
 from perdure.sdk.client.async_client import Client
+from perdure.sdk.steps import step_execution
 
 P = ParamSpec("P")
 R = TypeVar("R")

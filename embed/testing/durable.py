@@ -34,7 +34,6 @@ from perdure.engine.tables.invocations import Success
 from perdure.node.ingress.invoke_request import QUERY_HEADER
 from perdure.proto.automatic_keys import PREFIX
 from perdure.proto.frames import FrameReader, is_command
-from perdure.sdk.api import step_execution
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method
 from perdure.sdk.api.resources import (
     close_resources,
@@ -48,10 +47,11 @@ from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol import wire
 from perdure.sdk.runtime import guard
 from perdure.sdk.runtime.failures import describe_error
-from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.serialization.payloads import decode_text
 from perdure.sdk.serialization.untyped import encode_untyped
 from perdure.sdk.serving.replay import Recording
+from perdure.sdk.steps import step_execution
 
 if TYPE_CHECKING:
     import pytest
@@ -120,7 +120,9 @@ class Durable:
         patch.setattr(step_execution, "on_try", self._count_try)
         redirect_clients(self)
         if seed:
-            patch.setattr(Invocation, "end_step", self._engine.shuffled(Invocation.end_step, seed))
+            patch.setattr(
+                HandlerAttempt, "end_step", self._engine.shuffled(HandlerAttempt.end_step, seed)
+            )
 
     # --- Public API -------------------------------------------------------------------------------
 

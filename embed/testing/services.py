@@ -19,7 +19,6 @@ from perdure.embed.testing.django_tasks import load_task_services
 from perdure.embed.testing.service_link import ServiceLink
 from perdure.embed.testing.virtual_time import VirtualClock
 from perdure.node.ingress.invoke_request import QUERY_HEADER
-from perdure.sdk.api import step_execution
 from perdure.sdk.api.calls import target_of
 from perdure.sdk.api.context import running
 from perdure.sdk.api.handlers import Handler, Service, declared
@@ -29,6 +28,7 @@ from perdure.sdk.serving.app import App
 from perdure.sdk.serving.endpoint import Endpoint
 from perdure.sdk.serving.replay import Recording
 from perdure.sdk.source_location import describe_function
+from perdure.sdk.steps import step_execution
 from perdure.web.exchange import Application, Exchange
 
 OnHead = Callable[[Exchange], None]

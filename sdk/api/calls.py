@@ -18,7 +18,7 @@ from perdure.sdk.options import Duration, check_delay
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.runtime.awaited import watch_future
-from perdure.sdk.runtime.invocation import Invocation, current, is_in_handler
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt, current, is_in_handler
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.runtime.pending import guarded
@@ -58,7 +58,7 @@ class Call(_Awaited[R]):
     ``asyncio.gather``. If the called handler fails, awaiting the call raises its ``TerminalError``.
     """
 
-    def __init__(self, invocation: Invocation, id_completion: int, completion: int) -> None:
+    def __init__(self, invocation: HandlerAttempt, id_completion: int, completion: int) -> None:
         super().__init__(invocation.loop, completion)
         self._invocation = invocation
         self._callee: str | None = None
@@ -105,7 +105,7 @@ class Sent(Generic[R]):
 
     def __init__(
         self,
-        invocation: Invocation,
+        invocation: HandlerAttempt,
         target: "DurableFuture[str] | str",
         codec: Codec,
         payloads: Payloads | None = None,
@@ -179,7 +179,7 @@ class Sent(Generic[R]):
         self._invocation.journal.add(commands.signal(target, name, result))
 
 
-def _record(invocation: Invocation, command: commands.Command) -> None:
+def _record(invocation: HandlerAttempt, command: commands.Command) -> None:
     invocation.check_open()
     invocation.journal.add(command)
 
@@ -260,7 +260,7 @@ class CallOptions(Generic[P, R]):
 
     def _request(
         self, args: tuple[Any, ...], kwargs: dict[str, Any]
-    ) -> tuple[Invocation, commands.Request]:
+    ) -> tuple[HandlerAttempt, commands.Request]:
         handler = self._handler
         if not is_in_handler():
             name = f"{handler.service_name}.{handler.name}"
@@ -288,7 +288,7 @@ class CallOptions(Generic[P, R]):
         )
         return invocation, request
 
-    def _check_other(self, invocation: Invocation) -> None:
+    def _check_other(self, invocation: HandlerAttempt) -> None:
         """Raises ``RuntimeError`` on a call between exclusive handlers of the same object.
 
         The call would deadlock, because it can't start until the caller releases the object's lock.
@@ -309,7 +309,7 @@ class CallOptions(Generic[P, R]):
             )
 
 
-def _refuse_host(invocation: Invocation) -> None:
+def _refuse_host(invocation: HandlerAttempt) -> None:
     """Fails the attempt because the server doesn't support a call's ``host=`` option.
 
     Such a server would ignore the option and run the call on any host. This does nothing if the

@@ -17,7 +17,7 @@ from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.protocol.wire import FAILURE
 from perdure.sdk.runtime.awaited import guard_future, watch_value
-from perdure.sdk.runtime.invocation import Invocation, current
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt, current
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.pending import guarded
 from perdure.sdk.runtime.results import read_result, read_signal
@@ -272,7 +272,7 @@ def uuid4() -> uuid.UUID:
     return uuid.UUID(int=get_rng(current(), "uuid").getrandbits(128), version=4)
 
 
-def get_rng(invocation: Invocation, purpose: str) -> Random:
+def get_rng(invocation: HandlerAttempt, purpose: str) -> Random:
     """Returns one of the invocation's deterministic random number generators.
 
     There is a separate generator for each ``purpose``, so drawing from one doesn't affect the

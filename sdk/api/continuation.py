@@ -2,7 +2,7 @@
 
 from typing import Any, NoReturn
 
-from perdure.sdk.runtime.invocation import current
+from perdure.sdk.runtime.handler_attempt import current
 from perdure.sdk.runtime.runs import ContinueAsNew
 from perdure.sdk.source_location import find_user_code
 

@@ -13,7 +13,7 @@ from weakref import WeakKeyDictionary, ref
 from perdure.core.limits import STEP_PROGRESS_BYTES_MAX
 from perdure.sdk.errors import OutsideStep, PauseForPeople
 from perdure.sdk.options import Duration, to_seconds
-from perdure.sdk.runtime.invocation import is_in_handler
+from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.serialization.untyped import encode_message
 
 lock = threading.Lock()

@@ -26,7 +26,7 @@ from perdure.sdk.api.current_step import find_starter, running_step
 from perdure.sdk.api.django_tests import is_django_test, refuse
 
 if TYPE_CHECKING:
-    from perdure.sdk.api.step_attempt import StepAttempt
+    from perdure.sdk.steps.step_attempt import StepAttempt
 
 WAIT_S = 20.0
 """How long a query waits for another step's transaction before it is treated as a deadlock."""

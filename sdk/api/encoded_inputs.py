@@ -16,7 +16,7 @@ from perdure.sdk.serialization.json_text import join_items, split_items
 
 if TYPE_CHECKING:
     from perdure.sdk.api.handlers import Handler
-    from perdure.sdk.runtime.invocation import Invocation
+    from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 
 _SCHEDULE_HEADER = "x-perdure-schedule"
 
@@ -51,7 +51,7 @@ def encode_input(
     return encoded, headers
 
 
-def decode_input(invocation: "Invocation") -> bytes:
+def decode_input(invocation: "HandlerAttempt") -> bytes:
     """Decodes an invocation's input with the program's payload codec."""
     content, payloads = invocation.journal.input, invocation.payloads
     if not content or content == b"[]":

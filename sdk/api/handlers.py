@@ -39,7 +39,7 @@ from perdure.sdk.own_log import warn_unsupported
 from perdure.sdk.runtime import tracing
 from perdure.sdk.runtime.awaited import check_unawaited
 from perdure.sdk.runtime.causes import find_result, without_results
-from perdure.sdk.runtime.invocation import Invocation, current
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt, current
 from perdure.sdk.runtime.labels import LabelState, current_labels
 from perdure.sdk.runtime.logs import invocation_id
 from perdure.sdk.runtime.pending import guard_coroutine
@@ -186,7 +186,7 @@ class Handler(Generic[P, R]):
         check_is_running(*self.target)
         continue_as_new(*args, **kwargs)
 
-    def run(self, invocation: Invocation) -> Coroutine[Any, Any, bytes]:
+    def run(self, invocation: HandlerAttempt) -> Coroutine[Any, Any, bytes]:
         """Returns a coroutine that runs one attempt of the invocation.
 
         The coroutine decodes the input, calls the handler's function and returns the encoded
@@ -199,7 +199,7 @@ class Handler(Generic[P, R]):
             return tracing.trace_attempt(invocation, name, partial(self._run, invocation))
         return self._run(invocation)
 
-    async def _run(self, invocation: Invocation) -> bytes:
+    async def _run(self, invocation: HandlerAttempt) -> bytes:
         invocation.handler = self
         start = invocation.start
         invocation_id.set(start.name)
@@ -240,7 +240,7 @@ class Handler(Generic[P, R]):
         # Raising outside the ``except`` block keeps the original error out of ``__context__``.
         raise found
 
-    async def run_plainly(self, invocation: Invocation, /, *args: Any, **kwargs: Any) -> Any:
+    async def run_plainly(self, invocation: HandlerAttempt, /, *args: Any, **kwargs: Any) -> Any:
         """Calls the undecorated function with arguments that have already been decoded.
 
         A synchronous function runs in a thread. Unlike ``run``, this doesn't apply middleware,
@@ -261,7 +261,7 @@ class ServiceLike(Protocol):
     documentation: str
 
     async def instance_for(
-        self, invocation: Invocation, handler: Handler[..., Any]
+        self, invocation: HandlerAttempt, handler: Handler[..., Any]
     ) -> tuple[Any, ...]:
         """Returns ``(instance,)`` if the handler is a method, or ``()`` if it is a function.
 
@@ -366,7 +366,7 @@ class Service:
         self.handlers[handler.name] = handler
 
     async def instance_for(
-        self, invocation: Invocation, handler: Handler[..., Any]
+        self, invocation: HandlerAttempt, handler: Handler[..., Any]
     ) -> tuple[Any, ...]:
         return ()
 
@@ -660,7 +660,9 @@ class Object:
         return made
 
     @classmethod
-    async def instance_for(cls, invocation: Invocation, handler: Handler[..., Any]) -> tuple[Self]:
+    async def instance_for(
+        cls, invocation: HandlerAttempt, handler: Handler[..., Any]
+    ) -> tuple[Self]:
         instance = cls.__new__(cls)
         states = States(invocation, is_writable=handler.kind != "SHARED")
         instance._set_up(invocation.start.key, states)

@@ -32,7 +32,7 @@ from perdure.sdk.source_location import describe_function
 
 if TYPE_CHECKING:
     from perdure.sdk.api.handlers import Handler
-    from perdure.sdk.runtime.invocation import Invocation
+    from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 
 METADATA = "perdure.input"
 """The handler metadata key under which the result of ``declare_input`` is registered.
@@ -72,7 +72,7 @@ def declared_by(handler: "Handler[..., Any]") -> str:
     return declare_input(handler.signature)
 
 
-def read_input(handler: "Handler[..., Any]", invocation: "Invocation") -> dict[str, Any]:
+def read_input(handler: "Handler[..., Any]", invocation: "HandlerAttempt") -> dict[str, Any]:
     """Deserializes an invocation's input into the handler's arguments, keyed by name.
 
     Raises:
@@ -144,14 +144,14 @@ def _read_former(signature: Signature, declared: str, payload: bytes) -> dict[st
     return values
 
 
-def _has_begun(invocation: "Invocation") -> bool:
+def _has_begun(invocation: "HandlerAttempt") -> bool:
     """Returns whether an earlier attempt got past decoding the input, judging by the journal."""
     recorded = invocation.journal.peek()
     return recorded is not None and recorded.kind != MessageType.OUTPUT_COMMAND
 
 
 def _unreadable(
-    handler: "Handler[..., Any]", invocation: "Invocation", failure: TerminalError
+    handler: "Handler[..., Any]", invocation: "HandlerAttempt", failure: TerminalError
 ) -> UnreadableInput:
     pause_s = min(2**invocation.start.retries, _PAUSE_S_MAX)
     place = describe_function(handler.function)

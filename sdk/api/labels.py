@@ -14,7 +14,7 @@ from perdure.core.labels import (
 )
 from perdure.sdk.options import Duration, to_seconds
 from perdure.sdk.own_log import warn_unsupported
-from perdure.sdk.runtime.invocation import current
+from perdure.sdk.runtime.handler_attempt import current
 from perdure.sdk.runtime.labels import LabelState, current_labels
 
 LabelValues = Mapping[str, str | int | UUID | None]

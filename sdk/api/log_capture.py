@@ -6,12 +6,12 @@ import logging
 from perdure.core.limits import FAILURE_LOG_LINES_MAX
 from perdure.core.timestamps import format_time
 from perdure.sdk.api.current_step import find_starter, running_step
-from perdure.sdk.api.step_attempt import StepAttempt
 from perdure.sdk.own_log import log as own_log
 from perdure.sdk.runtime import logs
-from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.log_tail import LogLine, LogTail
 from perdure.sdk.runtime.loop import DurableLoop
+from perdure.sdk.steps.step_attempt import StepAttempt
 
 _LINE_BYTES_MAX = 2_000  # so that one record can't displace all others
 _FORMATTER = logging.Formatter()
@@ -49,7 +49,9 @@ def _capture(record: logging.LogRecord) -> None:
         _add(record, attempt.invocation, attempt)
 
 
-def _add(record: logging.LogRecord, invocation: Invocation, attempt: StepAttempt | None) -> None:
+def _add(
+    record: logging.LogRecord, invocation: HandlerAttempt, attempt: StepAttempt | None
+) -> None:
     line = LogLine(_format(record), attempt is None, invocation.journal.last_completion)
     for owner in (invocation, attempt):
         if owner is not None:

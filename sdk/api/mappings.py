@@ -14,7 +14,7 @@ from perdure.sdk.api.states import (
 )
 from perdure.sdk.protocol import commands, wire
 from perdure.sdk.protocol.journal import Notification
-from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.pending import guarded
 from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.codecs import Use, codec_for
@@ -36,7 +36,12 @@ class Entries(Generic[T]):
     """
 
     def __init__(
-        self, invocation: Invocation, owner: type[Any], prefix: str, codec: Codec, is_writable: bool
+        self,
+        invocation: HandlerAttempt,
+        owner: type[Any],
+        prefix: str,
+        codec: Codec,
+        is_writable: bool,
     ) -> None:
         self._invocation = invocation
         self._owner = owner

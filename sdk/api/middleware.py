@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar
 from perdure.proto.frames import MessageType
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.own_log import log as _log
-from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.source_location import describe_function
 
 if TYPE_CHECKING:
-    from perdure.sdk.api.step_attempt import StepAttempt
+    from perdure.sdk.steps.step_attempt import StepAttempt
 
 Middleware = Callable[["Attempt"], Iterator[None]]
 Outcome = Literal["succeeded", "failed", "cancelled", "suspended", "continued", "checked"]
@@ -45,7 +45,7 @@ class Attempt:
     outcome: Outcome | None = None
     is_final = False
 
-    def __init__(self, invocation: Invocation, step: str = "") -> None:
+    def __init__(self, invocation: HandlerAttempt, step: str = "") -> None:
         self.invocation_id = invocation.start.name
         self.service: str = invocation.handler.service_name
         self.handler: str = invocation.handler.name
@@ -93,7 +93,7 @@ def step_middleware(function: M) -> M:
     return function
 
 
-def enter_handler(invocation: Invocation) -> None:
+def enter_handler(invocation: HandlerAttempt) -> None:
     """Runs the handler middleware up to its ``yield``. The rest runs when the attempt ends."""
     stack = _Stack(Attempt(invocation))
     context = invocation.context
@@ -112,7 +112,7 @@ def enter_handler(invocation: Invocation) -> None:
 
 
 def wrap_step(
-    invocation: Invocation, step: "StepAttempt", function: Callable[[], Any], *, is_async: bool
+    invocation: HandlerAttempt, step: "StepAttempt", function: Callable[[], Any], *, is_async: bool
 ) -> Callable[[], Any]:
     """Returns a step's function, wrapped in the step middleware."""
     stack = _Stack(Attempt(invocation, step.name))
@@ -171,7 +171,7 @@ def _declare(function: Middleware, declared: list[Middleware]) -> None:
     declared.append(function)
 
 
-def _has_started(invocation: Invocation) -> bool:
+def _has_started(invocation: HandlerAttempt) -> bool:
     """Returns whether the invocation has recorded any work, or has continued as new.
 
     Signals don't count, because they can arrive before the first attempt.
@@ -205,7 +205,7 @@ def _outcome_of(error: BaseException | None) -> Outcome:
     return "succeeded" if error is None else "failed"
 
 
-def _exit_handler(stack: _Stack, invocation: Invocation, task: "asyncio.Task[bytes]") -> None:
+def _exit_handler(stack: _Stack, invocation: HandlerAttempt, task: "asyncio.Task[bytes]") -> None:
     attempt, error = stack.attempt, invocation.journal.mismatch or invocation.fault
     if not invocation.runs_steps:
         attempt.outcome, error = "checked", None

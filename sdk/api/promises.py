@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 from perdure.sdk.errors import OutsideHandler, TerminalError
 from perdure.sdk.protocol import commands
 from perdure.sdk.runtime.awaited import guard_future, watch_value
-from perdure.sdk.runtime.invocation import current
+from perdure.sdk.runtime.handler_attempt import current
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.pending import PendingResult
 from perdure.sdk.runtime.results import read_result

@@ -10,7 +10,7 @@ from perdure.core.limits import CONTEXT_VALUE_BYTES_MAX
 from perdure.sdk.errors import NeedsCorrection
 
 if TYPE_CHECKING:
-    from perdure.sdk.runtime.invocation import Invocation
+    from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 
 T = TypeVar("T", bound=str | None)
 _PREFIX = "x-perdure-context-"
@@ -74,7 +74,7 @@ def add_context(headers: Mapping[str, str], *, is_limited: bool = False) -> dict
     return {**found, **headers}
 
 
-def add_handler_context(invocation: "Invocation", headers: Mapping[str, str]) -> dict[str, str]:
+def add_handler_context(invocation: "HandlerAttempt", headers: Mapping[str, str]) -> dict[str, str]:
     """Returns the headers for a handler's outgoing call, including propagated context variables.
 
     If a value exceeds the size limit, the invocation is paused. No catchable exception is raised,

@@ -163,7 +163,7 @@ def find_prepared_stopper() -> Callable[[], None] | None:
     Fork servers create the processes for ``process=True`` steps. Returns None if the ``step_forks``
     module was never imported, in which case there is nothing to stop.
     """
-    return getattr(sys.modules.get("perdure.sdk.api.step_forks"), "stop_prepared", None)
+    return getattr(sys.modules.get("perdure.sdk.steps.step_forks"), "stop_prepared", None)
 
 
 async def close_resources() -> None:

@@ -10,7 +10,7 @@ from typing import Any, ParamSpec, Self
 
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.runtime.causes import find_result
-from perdure.sdk.runtime.invocation import current, is_in_handler, running_invocation
+from perdure.sdk.runtime.handler_attempt import current, is_in_handler, running_invocation
 from perdure.sdk.runtime.runs import find_continuation
 from perdure.sdk.runtime.threads import HandlerThread
 

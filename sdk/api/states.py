@@ -22,7 +22,7 @@ from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.protocol.wire import VALUE, read_value
-from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.codecs import Use, codec_for
 from perdure.sdk.serialization.copies import ATOMS, copy_value
@@ -144,7 +144,7 @@ class States:
     for in-place changes, which are stored like assignments.
     """
 
-    def __init__(self, invocation: Invocation, *, is_writable: bool) -> None:
+    def __init__(self, invocation: HandlerAttempt, *, is_writable: bool) -> None:
         self.invocation = invocation
         self.is_writable = is_writable
         self._values: dict[str, Any] = {}
@@ -393,7 +393,7 @@ def states_of(instance: "Object", name: str) -> States | StatesOfStep:
     return instance._states
 
 
-def advise_on_writing(invocation: Invocation) -> str:
+def advise_on_writing(invocation: HandlerAttempt) -> str:
     """Returns the fix to suggest in the error message when a shared handler writes state."""
     if invocation.handler.service.service_kind == "WORKFLOW":
         return "pass the value to the workflow's `run` with a promise"

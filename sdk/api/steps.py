@@ -23,8 +23,6 @@ from perdure.core.limits import STOP_GRACE_MS, STOP_GRACE_MS_MAX
 from perdure.sdk import strict_mode
 from perdure.sdk.api.current_step import DirectCall, check_not_stubbed
 from perdure.sdk.api.once.transactions import in_transaction
-from perdure.sdk.api.step_execution import StepExecution, StepResult
-from perdure.sdk.api.step_threads import track_threads
 from perdure.sdk.errors import (
     TerminalError,
 )
@@ -35,8 +33,8 @@ from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.retries import Retry
 from perdure.sdk.runtime.awaited import watch_future
 from perdure.sdk.runtime.coroutines import mark_as_coroutine_function
-from perdure.sdk.runtime.invocation import (
-    Invocation,
+from perdure.sdk.runtime.handler_attempt import (
+    HandlerAttempt,
     current_if_any,
     is_in_handler,
     running_invocation,
@@ -49,6 +47,8 @@ from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.codecs import Use, codec_for
 from perdure.sdk.serialization.copies import ATOMS, copy_value, has_values, read_iterators
 from perdure.sdk.serialization.signature import explaining_type, result_type
+from perdure.sdk.steps.step_execution import StepExecution, StepResult
+from perdure.sdk.steps.step_threads import track_threads
 
 P = ParamSpec("P")
 Q = ParamSpec("Q")
@@ -147,7 +147,7 @@ class Step(Generic[P, R]):
         if options.once is not None:
             function = in_transaction(function, options.once)
         if options.process:
-            from perdure.sdk.api.process_functions import declare  # few programs need it
+            from perdure.sdk.steps.process_functions import declare  # few programs need it
 
             declare(function, self.name)
         self.process_function = function if options.process else None
@@ -243,7 +243,7 @@ class Step(Generic[P, R]):
         return bound
 
     def _record(
-        self, invocation: Invocation, args: tuple[Any, ...], kwargs: dict[str, Any]
+        self, invocation: HandlerAttempt, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> DurableFuture[R]:
         if self._original is not None and self._original.function is not self._followed:
             self._follow(self._original)

@@ -12,7 +12,7 @@ from perdure.proto.stream_frames import Writer
 from perdure.sdk.api.stream_requests import StreamClosed as StreamClosed
 from perdure.sdk.api.stream_requests import StreamRequests
 from perdure.sdk.errors import OutsideHandler, OutsideStep
-from perdure.sdk.runtime.invocation import is_in_handler
+from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.runtime.payloads import UNCHANGED
 from perdure.sdk.runtime.stream_address import HEADER, step_pieces
 from perdure.sdk.runtime.stream_channel import StreamChannel

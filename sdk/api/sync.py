@@ -38,7 +38,7 @@ from perdure.sdk.errors import TerminalError
 from perdure.sdk.options import Duration, make_options, to_seconds
 from perdure.sdk.retries import Retry
 from perdure.sdk.runtime.awaited import watch_handle
-from perdure.sdk.runtime.invocation import is_in_handler
+from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.runtime.pending import PendingHandle, PendingResult, is_in_sync_handler
 from perdure.sdk.runtime.threads import wait
 from perdure.sdk.source_location import find_user_code

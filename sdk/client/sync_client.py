@@ -24,7 +24,7 @@ from perdure.sdk.client.started import Details, Handle, Listed, Started, Status
 from perdure.sdk.errors import OutsideStep
 from perdure.sdk.options import Duration
 from perdure.sdk.runtime import tracing
-from perdure.sdk.runtime.invocation import is_in_handler
+from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.serialization.payloads import PayloadCodec
 from perdure.web.blocking_client import BlockingHttpClient
 from perdure.web.buffered_response import WholeResponse

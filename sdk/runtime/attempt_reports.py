@@ -13,13 +13,13 @@ from perdure.sdk.runtime.step_errors import shorten
 from perdure.sdk.source_location import skip_to_users
 
 if TYPE_CHECKING:
-    from perdure.sdk.runtime.invocation import Invocation
+    from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 
 _MESSAGE_CHARACTERS_MAX = 1_000
 _STACKTRACE_BYTES_MAX = 10_000  # so that the server needn't truncate it, even if it is encrypted
 
 
-def send_handler_report(invocation: "Invocation", error: BaseException | None = None) -> None:
+def send_handler_report(invocation: "HandlerAttempt", error: BaseException | None = None) -> None:
     """Sends the log lines from a failed handler attempt to the server.
 
     Call this before reporting the failure. Pass ``error`` only for a terminal error. The lines are
@@ -35,7 +35,7 @@ def send_handler_report(invocation: "Invocation", error: BaseException | None = 
 
 
 def complete_report(
-    report: AttemptReport, invocation: "Invocation", error: BaseException | None, logs: str
+    report: AttemptReport, invocation: "HandlerAttempt", error: BaseException | None, logs: str
 ) -> AttemptReport:
     """Returns a copy of ``report`` with the error and log lines filled in.
 

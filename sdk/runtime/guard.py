@@ -55,7 +55,7 @@ _FILE_MODULES = (
     *("gzip", "io", "lzma", "multiprocessing", "os", "pathlib", "posixpath", "shelve", "shutil"),
     *("tarfile", "tempfile", "threading", "xml", "zipfile"),
 )
-_THREAD_WRAPPERS = ("start_watched", "submit_for_step")  # see ``api/step_threads.py``
+_THREAD_WRAPPERS = ("start_watched", "submit_for_step")  # see ``steps/step_threads.py``
 _WRITES = os.O_WRONLY | os.O_RDWR | os.O_CREAT
 _QUIET_MODULES = ("logging", "platform")  # their I/O doesn't affect the handler
 # Functions that have no audit event. These too are rejected only if user code calls them.

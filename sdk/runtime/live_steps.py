@@ -71,7 +71,7 @@ class LiveStep(Protocol):
 class Attempt(Protocol):
     """The interface through which running steps use their current attempt.
 
-    The ``Invocation`` class implements this protocol.
+    The ``HandlerAttempt`` class implements this protocol.
     """
 
     @property

@@ -41,7 +41,7 @@ class Observer(Protocol):
         ...
 
     def on_abort(self) -> None:
-        """Called when ``Invocation.abort`` fails the attempt, before the handler is unwound."""
+        """Called when ``HandlerAttempt.abort`` fails the attempt, before the handler is unwound."""
         ...
 
     def on_mismatch(self, mismatch: JournalMismatch) -> None:
@@ -51,6 +51,7 @@ class Observer(Protocol):
     def on_halt(self, main: "asyncio.Task[bytes] | None") -> None:
         """Called when the attempt ends.
 
-        The handler's tasks can still be inspected until ``Invocation.end_observation`` is called.
+        The handler's tasks can still be inspected until ``HandlerAttempt.end_observation`` is
+called.
         """
         ...

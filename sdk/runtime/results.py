@@ -7,7 +7,7 @@ from perdure.sdk.errors import JournalMismatch
 from perdure.sdk.protocol import wire
 from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.protocol.wire import FAILURE, INVOCATION_ID, VALUE
-from perdure.sdk.runtime.invocation import running_invocation
+from perdure.sdk.runtime.handler_attempt import running_invocation
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.serialization.codec_interface import Codec

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
-    from perdure.sdk.runtime.invocation import Invocation
+    from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 
 
 class WaitingStep(Protocol):
@@ -34,7 +34,7 @@ class RetryDelays:
     retry.
     """
 
-    def __init__(self, invocation: "Invocation", wait_ms_max: float) -> None:
+    def __init__(self, invocation: "HandlerAttempt", wait_ms_max: float) -> None:
         self._invocation = invocation
         self._wait_ms_max = wait_ms_max
         self._loop = asyncio.get_running_loop()

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from perdure.proto.rate_limits import PERMIT_REQUEST
 
 if TYPE_CHECKING:
-    from perdure.sdk.runtime.invocation import Invocation
+    from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 
 
 class _Waiter(NamedTuple):
@@ -34,7 +34,7 @@ class RetryPermits:
     running steps need a permit, and later attempts retry those steps.
     """
 
-    def __init__(self, invocation: "Invocation") -> None:
+    def __init__(self, invocation: "HandlerAttempt") -> None:
         self._invocation = invocation
         self._loop = asyncio.get_running_loop()
         self._waiters: list[_Waiter] = []

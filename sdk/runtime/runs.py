@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from perdure.sdk.protocol.commands import CANCEL_SIGNAL
 
 if TYPE_CHECKING:
-    from perdure.sdk.runtime.invocation import Invocation
+    from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 
 
 class ContinueAsNew(BaseException):
@@ -31,7 +31,7 @@ def find_continuation(error: BaseException | None) -> ContinueAsNew | None:
     return error if isinstance(error, ContinueAsNew) else None
 
 
-def enter_part(invocation: "Invocation") -> None:
+def enter_part(invocation: "HandlerAttempt") -> None:
     """Sets the random seed and awakeable IDs for the next part of the journal.
 
     A *part* is a series of commands retained from one earlier run, and uses that run's seed and
@@ -52,7 +52,7 @@ def enter_part(invocation: "Invocation") -> None:
         journal.call_after(part.last_command, lambda: enter_part(invocation))
 
 
-def encode_ending(invocation: "Invocation", received: Counter[int | str]) -> bytes:
+def encode_ending(invocation: "HandlerAttempt", received: Counter[int | str]) -> bytes:
     """Encodes the ``Ending`` message that accompanies the handler's output.
 
     The message tells the server whether the handler called ``continue_as_new``, and which commands

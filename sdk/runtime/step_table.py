@@ -16,7 +16,7 @@ from perdure.sdk.runtime.stream_channel import AttemptStreams
 from perdure.sdk.runtime.waiting import is_awaited
 
 if TYPE_CHECKING:
-    from perdure.sdk.runtime.invocation import Invocation
+    from perdure.sdk.runtime.handler_attempt import HandlerAttempt
     from perdure.sdk.runtime.retry_delays import RetryDelays
     from perdure.sdk.runtime.retry_permits import RetryPermits
 
@@ -36,7 +36,7 @@ class Step(Protocol):
     @property
     def result(self) -> DurableFuture[Any]: ...
 
-    def start(self, invocation: "Invocation") -> None: ...
+    def start(self, invocation: "HandlerAttempt") -> None: ...
 
     def keep(self) -> None:
         """Retains the step's unacknowledged result for the invocation's next attempt."""
@@ -127,7 +127,7 @@ class StepTable:
         completion = self._journal.next_completion()
         self._journal.add(commands.run(completion, f"{name} begins"))
 
-    def hold(self, step: Step, invocation: "Invocation") -> None:
+    def hold(self, step: Step, invocation: "HandlerAttempt") -> None:
         """Holds back a ``once`` step until its announcement is stored (see ``announce``).
 
         Also queues the announcement's empty result for the server, unless already recorded.
@@ -144,7 +144,7 @@ class StepTable:
         if step is not None:
             self.add(step)
 
-    def begin(self, invocation: "Invocation") -> bool:
+    def begin(self, invocation: "HandlerAttempt") -> bool:
         """Starts new steps in journal order, and returns whether any were started.
 
         At most ``STEPS_AT_ONCE_MAX`` steps run at a time. The rest wait for a later call.

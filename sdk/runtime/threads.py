@@ -19,7 +19,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from perdure.core.limits import HANDLER_THREADS_MAX
 from perdure.sdk.errors import AttemptOver, OutsideHandler
-from perdure.sdk.runtime.invocation import Invocation, is_in_handler
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt, is_in_handler
 from perdure.sdk.runtime.profile_function import set_profile
 from perdure.sdk.source_location import find_user_code
 
@@ -37,7 +37,7 @@ class _Outcome(NamedTuple):
 class HandlerThread:
     """Runs a synchronous handler in a thread, taking turns with the invocation's event loop."""
 
-    def __init__(self, invocation: Invocation, function: Callable[[], Any]) -> None:
+    def __init__(self, invocation: HandlerAttempt, function: Callable[[], Any]) -> None:
         outer = invocation.loop.outer
         assert outer is not None, "threads need an event loop that they can call"
         self.outer = outer

@@ -14,7 +14,7 @@ from perdure.core.labels import LABEL_METADATA, parse_labels
 from perdure.sdk.errors import AttemptOver, text_of
 
 if TYPE_CHECKING:
-    from perdure.sdk.runtime.invocation import Invocation
+    from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 
 T = TypeVar("T")
 
@@ -74,7 +74,9 @@ def export_spans() -> None:
 # exception that passes through, which fails if the exception is a frozen dataclass.
 
 
-async def trace_attempt(invocation: "Invocation", name: str, run: Callable[[], Awaitable[T]]) -> T:
+async def trace_attempt(
+    invocation: "HandlerAttempt", name: str, run: Callable[[], Awaitable[T]]
+) -> T:
     """Runs the handler in a span that covers one attempt.
 
     The span ends when the handler finishes or the attempt is over. Nothing is traced during a
@@ -132,7 +134,7 @@ def _parent_class() -> Any:
     from opentelemetry.trace import NonRecordingSpan, SpanContext, TraceFlags
 
     class Parent(NonRecordingSpan):
-        def __init__(self, span: Any, invocation: "Invocation") -> None:
+        def __init__(self, span: Any, invocation: "HandlerAttempt") -> None:
             real: SpanContext = span.get_span_context()
             super().__init__(real)
             self._span = span

@@ -11,7 +11,7 @@ from perdure.core.clock import Clock, SystemClock
 from perdure.sdk.api.handlers import Handler, ServiceLike, declared
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol.output import Output
-from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.live_steps import Registry
 from perdure.sdk.runtime.logs import FAILURE_LINES_VARIABLE
 from perdure.sdk.runtime.payloads import payloads_for
@@ -146,14 +146,14 @@ class App:
 
     def invoke(
         self, handler: Handler[..., Any], version: int, output: Output, clock: Clock
-    ) -> Invocation:
-        """Creates the ``Invocation`` that runs one attempt of ``handler``.
+    ) -> HandlerAttempt:
+        """Creates the ``HandlerAttempt`` that runs one attempt of ``handler``.
 
-        The caller must pass the server's bytes to ``Invocation.feed``. Replies are written to
+        The caller must pass the server's bytes to ``HandlerAttempt.feed``. Replies are written to
         ``output``.
         """
-        main: Callable[[Invocation], Coroutine[Any, Any, bytes]] = partial(handler.run)
-        invocation = Invocation(main, version, output, clock, self.payloads, self.live_steps)
+        main: Callable[[HandlerAttempt], Coroutine[Any, Any, bytes]] = partial(handler.run)
+        invocation = HandlerAttempt(main, version, output, clock, self.payloads, self.live_steps)
         invocation.context = self.context.copy()
         slots = invocation.slots = self.handler_slots.get(f"{handler.service_name}/{handler.name}")
         if slots is not None:

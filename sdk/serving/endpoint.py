@@ -28,7 +28,7 @@ from perdure.sdk.api.handlers import Handler, ServiceLike
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol.output import Output
 from perdure.sdk.runtime.failures import describe_error
-from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.live_steps import Registry
 from perdure.sdk.runtime.shutdown import watch_signals
 from perdure.sdk.runtime.slots import HandlerSlots, Slots
@@ -82,7 +82,7 @@ class Services(Protocol):
 
     def invoke(
         self, handler: Handler[..., Any], version: int, output: Output, clock: Clock
-    ) -> Invocation: ...
+    ) -> HandlerAttempt: ...
 
 
 class Endpoint:
@@ -407,13 +407,13 @@ class Endpoint:
 
 
 class _Attempt:
-    """Connects an ``Invocation`` to the HTTP request that started it.
+    """Connects an ``HandlerAttempt`` to the HTTP request that started it.
 
     The request body is fed to the invocation, and the invocation's output is written to the
     response.
     """
 
-    invocation: Invocation
+    invocation: HandlerAttempt
 
     def __init__(self, exchange: Exchange, version: int, endpoint: Endpoint) -> None:
         self._exchange = exchange

@@ -17,8 +17,8 @@ from perdure.core.child_process import describe_exit
 from perdure.core.supervisor_link import Report, SupervisorLink
 from perdure.core.worker_process import WorkerProcess
 from perdure.proto.supervision import IsolatedExit, IsolationRequest, RunningStep
-from perdure.sdk.api import step_execution
 from perdure.sdk.serving.endpoint import Endpoint
+from perdure.sdk.steps import step_execution
 from perdure.web.exchange import Exchange
 
 # An isolated worker exits after it has been idle for this long.

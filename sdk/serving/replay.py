@@ -19,7 +19,7 @@ from perdure.sdk.protocol.arguments import ArgumentDifference
 from perdure.sdk.protocol.commands import describe, read_output_failure
 from perdure.sdk.runtime.causes import name_error
 from perdure.sdk.runtime.failures import MISMATCH
-from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.serialization.payloads import decode_text
 from perdure.sdk.serving.manifest import PROTOCOL_MAX, PROTOCOL_MIN
 
@@ -157,7 +157,7 @@ async def _replay(
 
 
 def _find_input_problem(
-    invocation: Invocation, handler: Handler[..., object], *kinds: type[Exception]
+    invocation: HandlerAttempt, handler: Handler[..., object], *kinds: type[Exception]
 ) -> str:
     try:
         read_input(handler, invocation)
@@ -171,7 +171,7 @@ def _find_input_problem(
     return ""
 
 
-def _find_problem(invocation: Invocation, sent: bytes, known: str) -> str:
+def _find_problem(invocation: HandlerAttempt, sent: bytes, known: str) -> str:
     """Describes the incompatibility revealed by a replay, or returns "" if there is none.
 
     ``sent`` holds the frames written during the replay. ``known`` is the error that the invocation

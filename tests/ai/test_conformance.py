@@ -15,7 +15,7 @@ from perdure import Retry
 from perdure.ai.pydantic_ai import Durable
 from perdure.proto.frames import MessageType
 from perdure.sdk.protocol import wire
-from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 
 Journal = Sequence[tuple[int, bytes]]
 _STEP_RESULT = 0x8011
@@ -44,7 +44,7 @@ class Engine:
     async def _run(self, agent: Agent[None, str], prompt: str, journal: Journal) -> EngineRun:
         outcomes = list[str | BaseException]()
 
-        async def main(invocation: Invocation) -> bytes:
+        async def main(invocation: HandlerAttempt) -> bytes:
             try:
                 outcomes.append((await agent.run(prompt)).output)
             except Exception as error:

@@ -19,7 +19,7 @@ from tests.sdk.simulated_server import SimulatedServer
 from perdure import step
 from perdure.ai.openai_agents import DurableModel
 from perdure.ai.pydantic_ai import Durable
-from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 
 Main = Callable[[], Coroutine[Any, Any, str]]
 SEEDS = 15
@@ -102,7 +102,7 @@ def graph() -> Main:
 def test_any_crash_and_order_gives_the_same_answer(framework: Callable[[], Main]) -> None:
     run = framework()
 
-    async def main(invocation: Invocation) -> bytes:
+    async def main(invocation: HandlerAttempt) -> bytes:
         return (await run()).encode()
 
     attempts = 0

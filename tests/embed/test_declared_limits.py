@@ -12,7 +12,7 @@ from tests.support.ports import free_port
 from perdure import Embedded, Pool, Retry, RetryLater, Service, StepFailed, TerminalError, step
 from perdure.cli.main import cli
 from perdure.core.limits import STEP_WAIT_MS
-from perdure.sdk.api import step_execution
+from perdure.sdk.steps import step_execution
 from perdure.testing import Durable
 
 search = Service("DeclaringSearch", elsewhere=True)

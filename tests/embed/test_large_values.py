@@ -8,7 +8,7 @@ import pytest
 from perdure import Embedded, InvocationPaused, Object, Service, handler, mapping, state, step
 from perdure.core.limits import FRAME_BYTES_MAX
 from perdure.sdk.api.states import STATE_WARNING_BYTES
-from perdure.sdk.runtime.invocation import current
+from perdure.sdk.runtime.handler_attempt import current
 from perdure.testing import Durable
 
 exports = Service("LargeExports", elsewhere=True)

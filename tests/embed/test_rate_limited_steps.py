@@ -10,7 +10,7 @@ import pytest
 from perdure import Pool, Retry, RetryLater, Service, StepFailed, current_step, step, sync
 from perdure.core.limits import STEP_WAIT_MS
 from perdure.node.invoker.attempt_stream import AttemptStream
-from perdure.sdk.api import step_execution
+from perdure.sdk.steps import step_execution
 from perdure.testing import Durable, Stuck
 
 model = Service("RateLimitedModel", elsewhere=True)

@@ -13,8 +13,8 @@ from perdure.core.limits import STEP_WAIT_MS
 from perdure.node.invoker.attempt_stream import AttemptStream
 from perdure.node.invoker.invocation_session import InvocationSession
 from perdure.node.workers.workers import Workers
-from perdure.sdk.api import step_execution
-from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
+from perdure.sdk.steps import step_execution
 from perdure.testing import Durable
 
 api = Service("DelayedApi", elsewhere=True)
@@ -53,15 +53,15 @@ async def call_and_work(delays: list[int]) -> None:
 
 
 @pytest.fixture
-def invocations(monkeypatch: pytest.MonkeyPatch) -> list[Invocation]:
+def invocations(monkeypatch: pytest.MonkeyPatch) -> list[HandlerAttempt]:
     """Collects the worker's side of each attempt."""
-    invocations, init = list[Invocation](), Invocation.__init__
+    invocations, init = list[HandlerAttempt](), HandlerAttempt.__init__
 
-    def collect(invocation: Invocation, *args: Any, **kwargs: Any) -> None:
+    def collect(invocation: HandlerAttempt, *args: Any, **kwargs: Any) -> None:
         init(invocation, *args, **kwargs)
         invocations.append(invocation)
 
-    monkeypatch.setattr(Invocation, "__init__", collect)
+    monkeypatch.setattr(HandlerAttempt, "__init__", collect)
     return invocations
 
 
@@ -159,7 +159,7 @@ def test_timeout_ends_the_delays(durable: Durable) -> None:
 
 
 def test_draining_worker_hands_over_waiting_steps(
-    durable: Durable, invocations: list[Invocation]
+    durable: Durable, invocations: list[HandlerAttempt]
 ) -> None:
     durable.client.send(call_with_timeout, [20, 30])
     durable.advance(seconds=5)
@@ -174,7 +174,7 @@ def test_draining_worker_hands_over_waiting_steps(
 
 
 def test_draining_worker_finishes_a_running_step_but_starts_no_retry(
-    durable: Durable, invocations: list[Invocation]
+    durable: Durable, invocations: list[HandlerAttempt]
 ) -> None:
     used = list[tuple[str, int]]()
 

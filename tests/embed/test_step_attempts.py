@@ -10,9 +10,9 @@ from perdure import Retry, RetryLater, Service, TerminalError, current_step, ste
 from perdure.core.limits import STEP_WAIT_MS
 from perdure.node.workers.workers import Workers
 from perdure.proto.step_reports import StepReport
-from perdure.sdk.api import step_execution
 from perdure.sdk.protocol import journal
-from perdure.sdk.runtime import invocation
+from perdure.sdk.runtime import handler_attempt as invocation
+from perdure.sdk.steps import step_execution
 from perdure.testing import Durable
 
 shop = Service("AttemptsShop", elsewhere=True)

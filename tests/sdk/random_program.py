@@ -18,11 +18,11 @@ from typing import Any
 from tests.sdk.simulated_server import LocalStep, SimulatedServer
 
 from perdure import Service, now, rng, signal
-from perdure.sdk.api.step_execution import StepResult
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.protocol.wire import read_value
-from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
+from perdure.sdk.steps.step_execution import StepResult
 
 Plan = tuple[Any, ...]
 _LEAVES = ("step", "call", "sleep", "signal", "chance", "calls", "fail")
@@ -58,7 +58,7 @@ class RandomProgram:
         parts = [self._draw(depth + 1) for _ in range(dice.randint(1, 3))]
         return kind, dice.randint(1, 5), parts
 
-    async def main(self, invocation: Invocation) -> bytes:
+    async def main(self, invocation: HandlerAttempt) -> bytes:
         run = _Run(self, invocation)
         async with run.enter():
             for plan in self.plan:
@@ -69,7 +69,7 @@ class RandomProgram:
 class _Run:
     """One attempt of a program. ``log`` has what happened, in order."""
 
-    def __init__(self, program: RandomProgram, invocation: Invocation) -> None:
+    def __init__(self, program: RandomProgram, invocation: HandlerAttempt) -> None:
         self._program = program
         self._invocation = invocation
         self.log = list[object]()

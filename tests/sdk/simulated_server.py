@@ -8,12 +8,12 @@ from typing import Any
 
 from perdure.core.clock import SystemClock
 from perdure.proto.frames import REQUESTED_ACK, Frame, FrameReader, MessageType, encode_frame
-from perdure.sdk.api import step_execution
 from perdure.sdk.protocol import wire
-from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.loop import DurableFuture
+from perdure.sdk.steps import step_execution
 
-Main = Callable[[Invocation], Coroutine[Any, Any, bytes]]
+Main = Callable[[HandlerAttempt], Coroutine[Any, Any, bytes]]
 _RUN, _SLEEP, _CALL = 0x8011, 0x800C, 0x800D
 _CALL_ID, _SIGNAL = 0x800E, 0xFBFF
 _ANY, _ALL_COMPLETED, _ALL = 1, 2, 4  # kinds of conditions; older protocols have the first one only
@@ -35,7 +35,7 @@ class LocalStep:
         self._work = work
         self._started = started
 
-    def start(self, invocation: Invocation) -> None:
+    def start(self, invocation: HandlerAttempt) -> None:
         self._started.append(lambda: invocation.end_step(self.completion, self._work()))
 
     def keep(self) -> None:
@@ -75,7 +75,7 @@ class SimulatedServer:
         self.is_strict = False
         self.traceparent = ""
         self.surviving_steps = dict[Any, Any]()
-        self.invocation: Invocation | None = None
+        self.invocation: HandlerAttempt | None = None
         self._is_over, self._is_input_closed = True, False
         self._in_order: deque[Callable[[], None]] = deque()  # recorded, and on their way
         self._awaited: bytes | None = None  # the condition of a paused invocation
@@ -157,7 +157,7 @@ class SimulatedServer:
         self._in_order.clear()
         self._is_over = self._is_input_closed = False
         self._reader = FrameReader(1 << 30)
-        self.invocation = Invocation(
+        self.invocation = HandlerAttempt(
             self.main,
             self.version,
             self,

@@ -23,7 +23,7 @@ from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind, T
 from perdure.node.invoker import worker_slots
 from perdure.node.invoker.invoker import Invoker
 from perdure.node.workers.workers import Workers
-from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 
 pytestmark = [
     pytest.mark.slow,
@@ -291,16 +291,16 @@ def test_an_unused_reservation_expires(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_a_reservation_lasts_while_the_journal_arrives(monkeypatch: pytest.MonkeyPatch) -> None:
-    feed = Invocation.feed
+    feed = HandlerAttempt.feed
 
-    def feed_slowly(invocation: Invocation, data: bytes) -> None:
+    def feed_slowly(invocation: HandlerAttempt, data: bytes) -> None:
         feed(invocation, data[:-1])
         asyncio.get_running_loop().call_later(8, feed, invocation, data[-1:])
 
     async def scenario(scene: Scene) -> None:
         scene.send("a")
         await asyncio.sleep(6)
-        monkeypatch.setattr(Invocation, "feed", feed_slowly)
+        monkeypatch.setattr(HandlerAttempt, "feed", feed_slowly)
         slots = scene.add_worker().app.slots
         await asyncio.sleep(7)
         assert slots.total.running == 1 and scene.started == ["long on worker-1"]

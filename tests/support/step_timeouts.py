@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pytest
 from tests.support.polling import wait_for
 
-from perdure.sdk.api.step_attempt import StepAttempt
+from perdure.sdk.steps.step_attempt import StepAttempt
 
 
 def start_timeouts_when(monkeypatch: pytest.MonkeyPatch, is_ready: Callable[[], object]) -> None:

@@ -11,7 +11,7 @@ from traceback import walk_tb
 from types import FrameType
 from typing import Any
 
-from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.threads import HandlerThread
 from perdure.sdk.source_location import is_users
 
@@ -19,7 +19,7 @@ Frames = tuple[tuple[FrameType, int], ...]
 """Frames with their line numbers, outermost first."""
 
 # Beyond these functions, a stack belongs to whatever drives the replay.
-_LOOP_ENTRY = Invocation.drive.__code__
+_LOOP_ENTRY = HandlerAttempt.drive.__code__
 _THREAD_ENTRY = HandlerThread._main.__code__
 _THREAD_OWNER = HandlerThread.run.__code__
 # These awaitables have no attribute for the coroutine or generator that they drive.

@@ -14,7 +14,7 @@ from perdure.core.clock import SystemClock
 from perdure.sdk.errors import Failure
 from perdure.sdk.protocol.output import ClosedOutput
 from perdure.sdk.protocol.wire import InvalidMessage
-from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.serving.inspection.frames import ProgramFrames
 from perdure.sdk.serving.inspection.recorder import Recorder, ReplayedCommand
 from perdure.sdk.serving.inspection.stacks import HaltedStack, find_stacks, find_task_error
@@ -48,7 +48,7 @@ class Halted(msgspec.Struct, frozen=True, kw_only=True):
     stacks: list[HaltedStack]
     commands: list[ReplayedCommand]
     error: BaseException | None
-    invocation: Invocation
+    invocation: HandlerAttempt
     recorded_failure: Failure | None
 
 
@@ -57,7 +57,7 @@ async def replay_and_halt(
     recording: Recording,
     on_halt: Callable[[Halted], Awaitable[T] | T],
     *,
-    on_start: Callable[[Invocation], None] | None = None,
+    on_start: Callable[[HandlerAttempt], None] | None = None,
     on_command: Callable[[ReplayedCommand], bool | None] | None = None,
 ) -> T:
     """Replays a journal as far as possible, then calls ``on_halt`` and returns its result.
@@ -114,7 +114,9 @@ class _Output(ClosedOutput):
         self.closed.set()
 
 
-def _prepare(app: "App", recording: Recording, output: _Output) -> tuple[Invocation, ProgramFrames]:
+def _prepare(
+    app: "App", recording: Recording, output: _Output
+) -> tuple[HandlerAttempt, ProgramFrames]:
     handler = app.find(recording.service, recording.handler)
     if handler is None:
         raise CannotReplay(f"The program has no handler {recording.service}/{recording.handler}.")
@@ -136,7 +138,7 @@ def _prepare(app: "App", recording: Recording, output: _Output) -> tuple[Invocat
     return invocation, ProgramFrames(handler.function)
 
 
-def _find_error(invocation: Invocation, recorder: Recorder) -> BaseException | None:
+def _find_error(invocation: HandlerAttempt, recorder: Recorder) -> BaseException | None:
     for error in (recorder.mismatch, invocation.fault):
         if error is not None:
             return error

@@ -17,7 +17,7 @@ from perdure.proto.inspection import (
     InspectionReport,
 )
 from perdure.sdk.runtime import guard
-from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.profile_function import set_profile
 from perdure.sdk.serving.inspection.discrepancies import find_discrepancies
 from perdure.sdk.serving.inspection.halting import CannotReplay, Halted, replay_and_halt
@@ -75,7 +75,7 @@ class _Reporter:
     page. Stacks and warnings are added once the replay has halted.
     """
 
-    _invocation: Invocation
+    _invocation: HandlerAttempt
 
     def __init__(self, recording: Recording, first: int, limit: int) -> None:
         self._recording = recording
@@ -88,7 +88,7 @@ class _Reporter:
         self._nondeterministic: list[str] = []
         self._sources = Sources()
 
-    def on_start(self, invocation: Invocation) -> None:
+    def on_start(self, invocation: HandlerAttempt) -> None:
         self._invocation = invocation
         guard.protect(invocation.loop, self._on_nondeterminism)
 

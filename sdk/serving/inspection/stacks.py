@@ -9,7 +9,7 @@ import msgspec
 from perdure.proto.step_reports import decode_report
 from perdure.sdk.errors import JournalMismatch
 from perdure.sdk.runtime.causes import name_error
-from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.serving.inspection.frames import Frames, ProgramFrames
 from perdure.sdk.serving.inspection.recorder import Recorder, ReplayedCommand
 from perdure.sdk.serving.inspection.waits import Waits, summarize
@@ -36,7 +36,7 @@ class HaltedStack(msgspec.Struct, kw_only=True):
 
 
 def find_stacks(
-    invocation: Invocation, recorder: Recorder, error: BaseException | None, *, is_failing: bool
+    invocation: HandlerAttempt, recorder: Recorder, error: BaseException | None, *, is_failing: bool
 ) -> list[HaltedStack]:
     """Returns the stacks of a halted replay, with failures first.
 
@@ -102,7 +102,7 @@ def _describe_mismatch(mismatch: JournalMismatch) -> str:
     return f"Journal mismatch: {'; '.join(details) or mismatch}"
 
 
-def _find_failing_steps(invocation: Invocation, recorder: Recorder) -> Iterator[HaltedStack]:
+def _find_failing_steps(invocation: HandlerAttempt, recorder: Recorder) -> Iterator[HaltedStack]:
     """Yields the call stack of each step for which the server has recorded failed attempts."""
     report = invocation.start.step_report or invocation.start.attempts_report
     unfinished = recorder.find_unfinished()

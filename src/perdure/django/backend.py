@@ -66,7 +66,7 @@ from perdure.sdk.api.propagation import add_context, make_context, propagated
 from perdure.sdk.client.async_client import TIMEOUT_S
 from perdure.sdk.client.sync_client import SyncCall, SyncClient
 from perdure.sdk.errors import OutsideStep
-from perdure.sdk.runtime.invocation import is_in_handler
+from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.serialization.codecs import codec_for
 

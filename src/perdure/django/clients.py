@@ -39,7 +39,7 @@ from perdure.sdk.client.sync_client import (
 )
 from perdure.sdk.errors import OutsideStep, TerminalError
 from perdure.sdk.runtime import tracing
-from perdure.sdk.runtime.invocation import is_in_handler
+from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.runtime.payloads import Payloads
 
 if TYPE_CHECKING:

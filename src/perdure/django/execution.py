@@ -50,7 +50,7 @@ from perdure.sdk.errors import (
 )
 from perdure.sdk.retries import Retry
 from perdure.sdk.runtime.causes import find_result
-from perdure.sdk.runtime.invocation import current_if_any
+from perdure.sdk.runtime.handler_attempt import current_if_any
 from perdure.sdk.serialization.codecs import codec_for
 from perdure.sdk.source_location import find_raising_line
 

@@ -18,7 +18,7 @@ from perdure.sdk.api.steps import step
 from perdure.sdk.client.sync_client import InlineRunner
 from perdure.sdk.errors import AccessRefused, Failure, TerminalError
 from perdure.sdk.protocol import commands
-from perdure.sdk.runtime.invocation import current
+from perdure.sdk.runtime.handler_attempt import current
 
 _OVERDUE_MINUTES = 5  # the server reads the table every second
 

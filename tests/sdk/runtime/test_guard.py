@@ -18,8 +18,8 @@ import pytest
 from pydantic import BaseModel, Field
 from tests.sdk.handler_runs import make, run
 
-from perdure.sdk.api.step_threads import track_threads
 from perdure.sdk.runtime import guard
+from perdure.sdk.steps.step_threads import track_threads
 
 
 @pytest.fixture(autouse=True)

@@ -16,7 +16,7 @@ from tests.sdk.random_program import run_and_replay, run_history
 
 from perdure.sdk.protocol.journal import Journal
 from perdure.sdk.runtime import loop
-from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.loop import DurableTask, NumberedFuture
 
 _SEEDS = 60
@@ -48,14 +48,14 @@ def test_histories_replay_in_another_process_with_other_hashes(tmp_path: Path) -
 
 def _deliver_in_batches(patch: pytest.MonkeyPatch) -> None:
     """Against L1."""
-    deliver = Invocation._deliver
+    deliver = HandlerAttempt._deliver
 
-    def deliver_all(self: Invocation, notification: Any) -> None:
+    def deliver_all(self: HandlerAttempt, notification: Any) -> None:
         deliver(self, notification)
         while self.journal.notifications:
             deliver(self, self.journal.notifications.popleft())
 
-    patch.setattr(Invocation, "_deliver", deliver_all)
+    patch.setattr(HandlerAttempt, "_deliver", deliver_all)
 
 
 def _record_in_reverse(patch: pytest.MonkeyPatch) -> None:

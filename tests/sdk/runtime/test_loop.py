@@ -6,7 +6,7 @@ from perdure.core.clock import SystemClock
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType, encode_frame
 from perdure.sdk.protocol.output import ClosedOutput
-from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.loop import DurableTask
 
 _START = encode_frame(MessageType.START, pb.StartMessage(known_entries=1).SerializeToString())
@@ -26,7 +26,7 @@ def test_attempt_can_start_and_stop_inside_a_task():
 
     async def serve():
         task = asyncio.current_task()
-        invocation = Invocation(handler, 7, ClosedOutput(), SystemClock())
+        invocation = HandlerAttempt(handler, 7, ClosedOutput(), SystemClock())
         invocation.feed(_START + _INPUT)
         invocation.stop()
         assert asyncio.current_task() is task
@@ -36,7 +36,7 @@ def test_attempt_can_start_and_stop_inside_a_task():
 
 
 def _start(handler):
-    invocation = Invocation(handler, 7, ClosedOutput(), SystemClock())
+    invocation = HandlerAttempt(handler, 7, ClosedOutput(), SystemClock())
     invocation.feed(_START + _INPUT)
     return invocation
 

@@ -19,7 +19,7 @@ from perdure.core.entropy import SystemEntropy
 from perdure.proto.frames import MessageType, encode_frame
 from perdure.sdk.api.middleware import around_handlers, around_steps
 from perdure.sdk.protocol import commands, wire
-from perdure.sdk.runtime.invocation import Invocation, current
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt, current
 from perdure.sdk.runtime.threads import wait
 from perdure.sdk.serving.endpoint import INVOCATION_TYPE, Endpoint
 from perdure.web.codec_selection import make_client_codec
@@ -35,12 +35,12 @@ class _Output:
         """Nothing is open."""
 
 
-async def _return(invocation: Invocation) -> bytes:
+async def _return(invocation: HandlerAttempt) -> bytes:
     return b"1"
 
 
 def test_completed_invocations_leave_no_cycles() -> None:
-    invocation = Invocation(_return, 7, _Output(), SystemClock())
+    invocation = HandlerAttempt(_return, 7, _Output(), SystemClock())
     start = wire.data(1, b"id") + wire.number(3, 1)
     gc.disable()
     try:

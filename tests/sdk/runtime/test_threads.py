@@ -12,7 +12,7 @@ from tests.support.polling import until
 import perdure
 from perdure import Embedded, sync
 from perdure.sdk.runtime import threads
-from perdure.sdk.runtime.invocation import THREAD_WAIT_MS
+from perdure.sdk.runtime.handler_attempt import THREAD_WAIT_MS
 from perdure.sdk.runtime.loop import DurableLoop
 from perdure.sdk.runtime.threads import wait
 

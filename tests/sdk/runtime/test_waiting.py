@@ -12,7 +12,7 @@ from perdure.core.clock import SystemClock
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import FrameReader, MessageType, encode_frame
 from perdure.sdk.protocol import commands, wire
-from perdure.sdk.runtime.invocation import Invocation, current
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt, current
 
 remote = Service("Remote", elsewhere=True)
 _ANY, _ALL = pb.FIRST_COMPLETED, pb.ALL_SUCCEEDED_OR_FIRST_FAILED
@@ -39,11 +39,11 @@ class Sent:
 def begin(main: Callable[[], Coroutine[Any, Any, None]], version: int = 7) -> tuple[Any, Sent]:
     sent = Sent()
 
-    async def run(_: Invocation) -> bytes:
+    async def run(_: HandlerAttempt) -> bytes:
         await main()
         return b""
 
-    invocation = Invocation(run, version, sent, SystemClock())
+    invocation = HandlerAttempt(run, version, sent, SystemClock())
     start = wire.data(1, bytes(24)) + wire.text(2, "inv_1") + wire.number(3, 1)
     invocation.feed(encode_frame(MessageType.START, start))
     invocation.feed(encode_frame(MessageType.INPUT_COMMAND, wire.value(14, b"")))

@@ -20,7 +20,7 @@ import perdure
 from perdure import Gather, Pool, Service, TerminalError, Unique, handler, step
 from perdure.sdk.api.handlers import declared
 from perdure.sdk.errors import JournalMismatch
-from perdure.sdk.runtime.invocation import running_invocation
+from perdure.sdk.runtime.handler_attempt import running_invocation
 
 SECRET = "secret-of-"
 SHARED = "everyone"

@@ -26,10 +26,10 @@ from perdure.embed.testing.virtual_time import InlineExecutor
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.config.model import Config, RetentionConfig, WorkerConfig
 from perdure.node.workers.connections import WorkerInfo
-from perdure.sdk.api import step_execution
 from perdure.sdk.client import async_client
 from perdure.sdk.serving import connecting
 from perdure.sdk.serving.endpoint import Endpoint
+from perdure.sdk.steps import step_execution
 from perdure.server.host_process import HostProcess
 from perdure.storage.memory import MemoryStorage
 from perdure.storage.wal import WalSizes

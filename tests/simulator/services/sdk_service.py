@@ -27,10 +27,10 @@ from perdure.node.registry.manifest import parse_manifest
 from perdure.node.registry.model import Registry
 from perdure.node.streams.requests import StreamResponse, Write
 from perdure.proto import stream_frames
-from perdure.sdk.api import step_execution
-from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.stream_address import HEADER
 from perdure.sdk.serving.endpoint import SERVER
+from perdure.sdk.steps import step_execution
 from perdure.web.buffered_response import WholeResponse
 from perdure.web.codec_interface import Headers
 from perdure.web.request_stream import StreamFailure, StreamListener
@@ -95,7 +95,7 @@ class SdkAttempt:
         self._stream = stream
         self._path = path
         self._headers = headers
-        self._invocation: Invocation | None = None
+        self._invocation: HandlerAttempt | None = None
         self._is_lost = False
         process.attempts.add(self)
 
@@ -111,7 +111,7 @@ class SdkAttempt:
             self._invocation = self._begin()
         self._invocation.feed(data)
 
-    def _begin(self) -> Invocation:
+    def _begin(self) -> HandlerAttempt:
         service, _, name = self._path.removeprefix("/invoke/").partition("/")
         handler = self._process.app.find(service, name)
         assert handler is not None

@@ -39,8 +39,8 @@ from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind, T
 from perdure.node.invoker.interfaces import DeploymentCaller, Workers
 from perdure.node.invoker.invocation_session import InvocationSession
 from perdure.node.registry.catalogue import Catalogue, Defaults
-from perdure.sdk.api import step_attempt
 from perdure.sdk.serving import connecting, endpoint
+from perdure.sdk.steps import step_attempt
 from perdure.web.client_connection import ClientConnection
 from perdure.web.request_stream import CONNECTED_DOMAIN
 from perdure.web.server_connection import ServerConnection

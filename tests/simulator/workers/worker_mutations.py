@@ -9,9 +9,9 @@ from perdure.core.ids import InvocationId
 from perdure.engine.tables.invocations import Worker
 from perdure.node.invoker.step_owners import StepOwners
 from perdure.node.invoker.waiting_steps import WaitingSteps
-from perdure.sdk.api.step_attempt import StepAttempt
 from perdure.sdk.runtime.slots import Limit
 from perdure.sdk.runtime.step_table import StepTable
+from perdure.sdk.steps.step_attempt import StepAttempt
 
 
 class Mutation(NamedTuple):

@@ -24,12 +24,12 @@ from typing import Any
 from perdure.core.child_process import Lifeline, start_child
 from perdure.core.executor import start_thread
 from perdure.core.limits import STEP_PROCESS_EXIT_MS
-from perdure.sdk.api.process_errors import make_exit_error, unpack_error
-from perdure.sdk.api.step_child import LENGTH, Job
-from perdure.sdk.api.step_parent import Notice, Preparation
 from perdure.sdk.runtime import shutdown
+from perdure.sdk.steps.process_errors import make_exit_error, unpack_error
+from perdure.sdk.steps.step_child import LENGTH, Job
+from perdure.sdk.steps.step_parent import Notice, Preparation
 
-_MAIN = "from perdure.sdk.api.step_parent import main; main()"
+_MAIN = "from perdure.sdk.steps.step_parent import main; main()"
 _INHERITED_STATUS = re.compile(rb"\n(?:Umask|Uid|Gid|Groups|SigIgn|Cpus_allowed):.*")
 _POLL_S = 0.02
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import pytest
 
 from perdure import RetryLater, TerminalError
-from perdure.sdk.api.process_errors import pack_error, unpack_error
+from perdure.sdk.steps.process_errors import pack_error, unpack_error
 
 
 class Locked(Exception):

@@ -28,15 +28,15 @@ from perdure.core.clock import SystemClock
 from perdure.core.escaping import format_traceback
 from perdure.core.executor import start_thread
 from perdure.sdk.api.current_step import CurrentStep, executing, running_step
-from perdure.sdk.api.process_context import StepContext, enter_context
-from perdure.sdk.api.process_errors import pack_error
-from perdure.sdk.api.process_functions import Location, find
-from perdure.sdk.api.process_logs import LogSettings, forward_records
 from perdure.sdk.api.propagation import set_variables
 from perdure.sdk.errors import PauseForPeople
 from perdure.sdk.runtime.shutdown import STOP_SIGNALS
 from perdure.sdk.runtime.tracing import export_spans
 from perdure.sdk.source_location import find_raising_line
+from perdure.sdk.steps.process_context import StepContext, enter_context
+from perdure.sdk.steps.process_errors import pack_error
+from perdure.sdk.steps.process_functions import Location, find
+from perdure.sdk.steps.process_logs import LogSettings, forward_records
 
 LENGTH = struct.Struct("!Q")
 """The length prefix of every message."""

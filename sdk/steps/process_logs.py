@@ -12,7 +12,8 @@ from functools import partial
 from typing import NamedTuple
 from weakref import WeakSet
 
-from perdure.sdk.api.process_errors import (
+from perdure.sdk.runtime import logs
+from perdure.sdk.steps.process_errors import (
     PackedError,
     PackedValue,
     pack_error,
@@ -20,7 +21,6 @@ from perdure.sdk.api.process_errors import (
     unpack_error,
     unpack_value,
 )
-from perdure.sdk.runtime import logs
 
 _forwarded = WeakSet[logging.LogRecord]()
 

@@ -21,22 +21,22 @@ from weakref import WeakKeyDictionary
 from perdure.core.child_process import Child, start_child
 from perdure.core.limits import STEP_PROCESS_EXIT_MS, STEP_PROCESSES_MAX
 from perdure.sdk.api import django_tests
-from perdure.sdk.api.process_context import read_context
-from perdure.sdk.api.process_errors import make_exit_error, unpack_error
-from perdure.sdk.api.process_functions import locate, split_call
-from perdure.sdk.api.process_logs import handle_record, read_settings
 from perdure.sdk.api.propagation import add_context
-from perdure.sdk.api.step_attempt import StepAttempt
-from perdure.sdk.api.step_child import CANCEL, LENGTH, MAIN_ALIAS, Job, Reply
-from perdure.sdk.api.step_forks import Fork, fork
 from perdure.sdk.errors import PauseForPeople
 from perdure.sdk.runtime import shutdown
+from perdure.sdk.steps.process_context import read_context
+from perdure.sdk.steps.process_errors import make_exit_error, unpack_error
+from perdure.sdk.steps.process_functions import locate, split_call
+from perdure.sdk.steps.process_logs import handle_record, read_settings
+from perdure.sdk.steps.step_attempt import StepAttempt
+from perdure.sdk.steps.step_child import CANCEL, LENGTH, MAIN_ALIAS, Job, Reply
+from perdure.sdk.steps.step_forks import Fork, fork
 
 if TYPE_CHECKING:
     from perdure.sdk.api.steps import Step
 
 _RunAsync = Callable[[Coroutine[Any, Any, Any]], Coroutine[Any, Any, Any]]
-_MAIN = "from perdure.sdk.api.step_child import main; main()"
+_MAIN = "from perdure.sdk.steps.step_child import main; main()"
 _CAN_FORK = sys.platform == "linux"  # the system libraries of macOS don't survive a fork
 _LAST_RECORDS_S = 1.0  # how long to wait for a cancelled step's remaining log records
 _slots = WeakKeyDictionary[asyncio.AbstractEventLoop, asyncio.Semaphore]()

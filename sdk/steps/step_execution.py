@@ -26,8 +26,6 @@ from perdure.sdk.api.current_step import executing, running_step
 from perdure.sdk.api.django_connections import is_django_used, run_like_request
 from perdure.sdk.api.middleware import around_steps, wrap_step
 from perdure.sdk.api.once.transactions import Record, Recorded, TasksUnsent, current_record
-from perdure.sdk.api.step_attempt import StepAttempt
-from perdure.sdk.api.step_loops import run_on, step_loops
 from perdure.sdk.errors import (
     Failure,
     NeedsCorrection,
@@ -52,7 +50,7 @@ from perdure.sdk.runtime.causes import (
     without_results,
 )
 from perdure.sdk.runtime.failures import CommandPlace, describe_error, encode_description, log_fault
-from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.live_steps import KeptResult, LiveStep, LiveSteps
 from perdure.sdk.runtime.loop import DurableFuture, HandlerExecutor
 from perdure.sdk.runtime.slots import Limit
@@ -63,6 +61,8 @@ from perdure.sdk.serialization.codec_interface import ONE_TYPE, Ambiguous, Codec
 from perdure.sdk.serialization.copies import copy_call, find_change
 from perdure.sdk.serialization.signature import advise
 from perdure.sdk.source_location import describe_function
+from perdure.sdk.steps.step_attempt import StepAttempt
+from perdure.sdk.steps.step_loops import run_on, step_loops
 
 if TYPE_CHECKING:
     from perdure.sdk.api.steps import Step
@@ -132,7 +132,7 @@ class StepExecution:
 
     def __init__(
         self,
-        invocation: Invocation,
+        invocation: HandlerAttempt,
         result: StepResult[Any],
         step: "Step[Any, Any]",
         call: partial[Any],
@@ -185,7 +185,7 @@ class StepExecution:
         return slots.limits(_runs_in_thread(self._step))
 
     @property
-    def invocation(self) -> Invocation:
+    def invocation(self) -> HandlerAttempt:
         return self._invocation
 
     @property
@@ -200,7 +200,7 @@ class StepExecution:
     def stop_grace_s(self) -> float:
         return to_seconds("stop_grace", self._step.options.stop_grace)
 
-    def start(self, invocation: Invocation) -> None:
+    def start(self, invocation: HandlerAttempt) -> None:
         live = invocation.hold_live_steps()
         earlier = live.steps.get(self.completion)
         steps = invocation.steps
@@ -271,7 +271,7 @@ class StepExecution:
         self.failed_attempts = max(self.failed_attempts, attempt)
         self._invocation.on_failed_attempts(self, self._number)
 
-    def _adopt(self, invocation: Invocation) -> None:
+    def _adopt(self, invocation: HandlerAttempt) -> None:
         """Attaches this running step to a later attempt of its invocation."""
         self._invocation = invocation
         self._pieces.streams = invocation.steps.streams
@@ -735,7 +735,7 @@ class StepExecution:
                 early, self._early = self._early, None
                 value = early()
             elif step.function is step.process_function:  # not replaced by a test
-                from perdure.sdk.api.step_process import run_in_process  # it needs Unix
+                from perdure.sdk.steps.step_process import run_in_process  # it needs Unix
 
                 in_process = partial(run_in_process, attempt, step, self._given, run_async)
                 value = await self._wrap(in_process, is_async=True)()

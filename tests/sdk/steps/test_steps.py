@@ -10,8 +10,8 @@ from tests.sdk.handler_runs import make, run
 
 from perdure import Retry, RetryLater, current_step, step
 from perdure.core.limits import STEPS_AT_ONCE_MAX
-from perdure.sdk.api import step_execution
 from perdure.sdk.runtime import tracing
+from perdure.sdk.steps import step_execution
 
 _user = ContextVar("user", default="nobody")
 

@@ -1,8 +1,8 @@
 """Runs one attempt of an invocation, by connecting the journal to the handler's event loop.
 
-``Invocation.feed`` receives bytes from the server. ``Invocation.drive`` then runs the handler until
-all tasks are waiting, delivers the next result or signal, and repeats. Finally, new steps are
-started and new journal entries are sent.
+``HandlerAttempt.feed`` receives bytes from the server. ``HandlerAttempt.drive`` then runs the
+handler until all tasks are waiting, delivers the next result or signal, and repeats. Finally, new
+steps are started and new journal entries are sent.
 """
 
 import asyncio
@@ -90,7 +90,7 @@ It is used when the server's copy may be stale, for example if it is from an ear
 """
 
 
-class Invocation:
+class HandlerAttempt:
     """Runs one attempt of an invocation.
 
     The ``main`` argument is an async function that calls the handler and returns its encoded
@@ -124,7 +124,7 @@ class Invocation:
 
     def __init__(
         self,
-        main: Callable[["Invocation"], Coroutine[Any, Any, bytes]],
+        main: Callable[["HandlerAttempt"], Coroutine[Any, Any, bytes]],
         version: int,
         output: Output,
         clock: Clock,
@@ -1063,7 +1063,7 @@ class Invocation:
             self._detach()
 
 
-def current() -> Invocation:
+def current() -> HandlerAttempt:
     """Returns the invocation of the calling handler.
 
     Raises:
@@ -1076,7 +1076,7 @@ def current() -> Invocation:
     return invocation
 
 
-def current_if_any() -> Invocation | None:
+def current_if_any() -> HandlerAttempt | None:
     """Returns the invocation of the calling handler, or None outside of a handler.
 
     Raises:
@@ -1085,20 +1085,20 @@ def current_if_any() -> Invocation | None:
     loop = asyncio._get_running_loop()
     if not isinstance(loop, DurableLoop):
         return None
-    invocation: Invocation | None = loop.invocation
+    invocation: HandlerAttempt | None = loop.invocation
     if invocation is None or invocation.journal.is_ended:
         raise AttemptOver
     return invocation
 
 
-def running_invocation() -> Invocation:
+def running_invocation() -> HandlerAttempt:
     """Returns the invocation that owns the running event loop.
 
     Unlike ``current``, this still works after the attempt has ended.
     """
     loop = asyncio._get_running_loop()
     assert isinstance(loop, DurableLoop)
-    invocation: Invocation = loop.invocation
+    invocation: HandlerAttempt = loop.invocation
     return invocation
 
 

@@ -22,7 +22,7 @@ from perdure.sdk.options import Duration, to_seconds
 from perdure.sdk.runtime.slots import thread_limit
 
 if TYPE_CHECKING:
-    from perdure.sdk.runtime.invocation import Invocation
+    from perdure.sdk.runtime.handler_attempt import HandlerAttempt
     from perdure.sdk.runtime.log_tail import LogTail
 
 # A step's thread closes its database connections once it has been idle this long.
@@ -36,7 +36,7 @@ class Execution(Protocol):
     progress: bytes | None
 
     @property
-    def invocation(self) -> "Invocation": ...
+    def invocation(self) -> "HandlerAttempt": ...
 
     @property
     def invocation_id(self) -> str: ...
@@ -89,7 +89,7 @@ class StepAttempt(CurrentStep):
             isolate_in_test(self)
 
     @property
-    def invocation(self) -> "Invocation":
+    def invocation(self) -> "HandlerAttempt":
         return self._execution.invocation
 
     @property

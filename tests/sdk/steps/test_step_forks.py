@@ -13,7 +13,7 @@ from tests.support.polling import until
 from tests.support.step_timeouts import start_timeouts_when
 
 from perdure import Embedded, Service, TerminalError, step
-from perdure.sdk.api import step_forks
+from perdure.sdk.steps import step_forks
 from perdure.testing import Durable, Stuck
 
 pytestmark = [
@@ -97,7 +97,7 @@ def test_numpy_is_accepted_and_reseeded(durable, load):
 
 
 def test_new_interpreter_is_started_where_forks_are_unsafe(durable, load, monkeypatch):
-    monkeypatch.setattr("perdure.sdk.api.step_process._CAN_FORK", False)
+    monkeypatch.setattr("perdure.sdk.steps.step_process._CAN_FORK", False)
     [[pid, parent, importer, *_]] = run(durable, load(IDENTIFY))
     assert (parent, importer) == (os.getpid(), pid)
 

@@ -1,0 +1,1 @@
+"""Runs the functions of steps: their attempts, retries, threads and processes."""
