@@ -23,7 +23,7 @@ _HEADER = struct.Struct(">HHI")
 
 
 class MessageType(IntEnum):
-    """Type codes of the service protocol, versions 5 to 7."""
+    """Type codes of the service protocol, versions 5 to 7, and of perdure's extensions."""
 
     START = 0x0000
     SUSPENSION = 0x0001
@@ -33,6 +33,19 @@ class MessageType(IntEnum):
     PROPOSE_RUN_COMPLETION = 0x0005
     AWAITING_ON = 0x0006
     PROPOSE_RUN_COMPLETION_ACK = 0x0007
+
+    # Extensions, which the server and perdure's SDK use only if both support them.
+    POOLED = 0x03E4  # from the server, after Start: every step retry needs a permit
+    PERMIT_REQUEST = 0x03E5  # a step's name, or empty to withdraw the request (rate_limits.py)
+    PERMIT = 0x03E6  # from the server, empty: allows one retry
+    RECALLED = 0x03E8  # empty: ends an attempt whose steps were all waiting for a slot
+    PUBLICATION = 0x03F0  # a ``Publication`` (stream_frames.py)
+    STORED = 0x03F1  # from the server: ``Stored``, which acknowledges a publication
+    STEP_REPORT = 0x03F2  # a ``StepReport`` (step_reports.py)
+    SET_LABELS = 0x03F3  # changes to the invocation's labels, as text
+    HOLD = 0x03F5  # a ``Hold`` (pool_holds.py)
+    ATTEMPT_REPORT = 0x03F6  # an ``AttemptReport`` (step_reports.py)
+    UNREAD_SIGNAL = 0x03F7  # a warning that an abandoned wait has taken a signal, as text
 
     INPUT_COMMAND = 0x0400
     OUTPUT_COMMAND = 0x0401

@@ -1,0 +1,34 @@
+"""Protobuf's variable-length integers, for code that bypasses the protobuf library."""
+
+_SMALL = [bytes((number,)) for number in range(128)]
+_SHIFT_MAX = 63
+
+
+def encode_varint(number: int) -> bytes:
+    """Encodes an unsigned integer."""
+    if number < 128:
+        return _SMALL[number]
+    encoded = bytearray()
+    while number > 127:
+        encoded.append(number & 127 | 128)
+        number >>= 7
+    encoded.append(number)
+    return bytes(encoded)
+
+
+def read_varint(message: bytes | memoryview, position: int) -> tuple[int, int]:
+    """Decodes the integer at ``position``, and returns it with the position that follows it.
+
+    Raises:
+        IndexError: The message ends before the integer does.
+        ValueError: The integer is longer than ten bytes.
+    """
+    number = shift = 0
+    while shift <= _SHIFT_MAX:
+        byte = message[position]
+        position += 1
+        number |= (byte & 127) << shift
+        if byte < 128:
+            return number, position
+        shift += 7
+    raise ValueError("a number is too long")
