@@ -61,7 +61,6 @@ except ImportError as failure:
 from perdure.ai.refusals import has_final_status, is_refused
 from perdure.sdk import errors
 from perdure.sdk.api.context import awakeable, changed, now, uuid4
-from perdure.sdk.api.current_step import current_step
 from perdure.sdk.api.steps import Step, StepOptions, step
 from perdure.sdk.errors import (
     JournalMismatch,
@@ -72,6 +71,7 @@ from perdure.sdk.errors import (
 )
 from perdure.sdk.retries import Retry
 from perdure.sdk.runtime.handler_attempt import current, is_in_handler
+from perdure.sdk.steps.current_step import current_step
 from perdure.sdk.steps.step_execution import IN_HANDLER
 
 errors.results += (AgentRunError, FallbackExceptionGroup)

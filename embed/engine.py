@@ -23,13 +23,13 @@ from perdure.embed.thread_runner import ThreadRunner
 from perdure.node.config.model import AdminConfig, Config, IngressConfig
 from perdure.node.config.modes import Risk
 from perdure.node.config.values import parse_address
-from perdure.sdk.api.django_tests import check_data_directory, embedded_urls
 from perdure.sdk.api.resources import close_resources_of_test, find_prepared_stopper
 from perdure.sdk.client.async_client import Client
 from perdure.sdk.client.sync_client import SyncClient
 from perdure.sdk.errors import Unreachable
 from perdure.sdk.serving.app import App
 from perdure.sdk.serving.endpoint import Endpoint
+from perdure.sdk.steps.django_tests import check_data_directory, embedded_urls
 from perdure.sdk.steps.step_loops import step_loops
 from perdure.server.first_start import has_data
 from perdure.server.host_process import HostProcess

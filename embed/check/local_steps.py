@@ -14,8 +14,6 @@ from typing import Any, NoReturn, cast
 
 from perdure.core.entropy import SystemEntropy
 from perdure.core.executor import start_thread
-from perdure.sdk.api.current_step import CurrentStep, stand_in
-from perdure.sdk.api.once.transactions import Record, current_record
 from perdure.sdk.api.resources import close_resources
 from perdure.sdk.api.steps import Step
 from perdure.sdk.api.streams import StreamWriter, stand_in_writer
@@ -23,6 +21,8 @@ from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.serialization.copies import copy_call
 from perdure.sdk.serialization.untyped import encode_message
 from perdure.sdk.serving.inspection.recorder import ReplayedCommand
+from perdure.sdk.steps.current_step import CurrentStep, stand_in
+from perdure.sdk.steps.once.transactions import Record, current_record
 
 _running = set[CurrentStep]()
 

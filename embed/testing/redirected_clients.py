@@ -8,9 +8,9 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 from perdure.embed.testing.fixture_client import FixtureClient
-from perdure.sdk.api.current_step import running_step
 from perdure.sdk.client import redirection
 from perdure.sdk.client.async_client import Client
+from perdure.sdk.steps.current_step import running_step
 from perdure.web.buffered_response import WholeResponse
 
 if TYPE_CHECKING:

@@ -11,13 +11,13 @@ from types import MethodType
 from typing import TYPE_CHECKING, Any
 
 from perdure.embed.testing.django_tasks import find_replaceable_task
-from perdure.sdk.api.current_step import qualified_name
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method, Object
 from perdure.sdk.api.resources import Resource, SyncResource
 from perdure.sdk.api.steps import Step
 from perdure.sdk.runtime.handler_attempt import is_in_handler, running_invocation
 from perdure.sdk.runtime.threads import wait
 from perdure.sdk.steps import process_context
+from perdure.sdk.steps.current_step import qualified_name
 from perdure.sdk.steps.step_execution import reload_functions
 
 if TYPE_CHECKING:

@@ -15,13 +15,13 @@ from types import FrameType
 
 from perdure.embed.testing.engine_in_test import EngineInTest
 from perdure.embed.testing.services import ServicesInTest
-from perdure.sdk.api.current_step import executing
 from perdure.sdk.source_location import (
     describe_function,
     describe_line,
     find_waiting_line,
     is_users,
 )
+from perdure.sdk.steps.current_step import executing
 
 TICK_S = 1.0
 """How often the watchdog checks whether the engine is running."""

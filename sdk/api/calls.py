@@ -10,7 +10,6 @@ from perdure.core.host_names import HOST_HEADER, HOSTS_NEED_UPGRADE, format_host
 from perdure.sdk import strict_mode
 from perdure.sdk.api.encoded_inputs import encode_input, payloads_of
 from perdure.sdk.api.labels import LabelValues
-from perdure.sdk.api.propagation import add_handler_context, propagated
 from perdure.sdk.api.server_options import add_option_headers, warn_of_call_options
 from perdure.sdk.api.unique import Unique
 from perdure.sdk.errors import OutsideHandler, TerminalError
@@ -22,6 +21,7 @@ from perdure.sdk.runtime.handler_attempt import HandlerAttempt, current, is_in_h
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.runtime.pending import guarded
+from perdure.sdk.runtime.propagation import add_handler_context, propagated
 from perdure.sdk.runtime.results import read_declared, read_result
 from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.untyped import encode_untyped

@@ -29,7 +29,6 @@ from perdure.sdk.api.labels import LabelValues
 from perdure.sdk.api.members import check_members, check_settable
 from perdure.sdk.api.middleware import around_handlers, enter_handler
 from perdure.sdk.api.promises import check_completed
-from perdure.sdk.api.propagation import make_context, propagated
 from perdure.sdk.api.schedules import check_schedule
 from perdure.sdk.api.server_options import warn_of_declared_options
 from perdure.sdk.api.states import StateField, States, StatesOfStep
@@ -43,6 +42,7 @@ from perdure.sdk.runtime.handler_attempt import HandlerAttempt, current
 from perdure.sdk.runtime.labels import LabelState, current_labels
 from perdure.sdk.runtime.logs import invocation_id
 from perdure.sdk.runtime.pending import guard_coroutine
+from perdure.sdk.runtime.propagation import make_context, propagated
 from perdure.sdk.runtime.runs import find_continuation
 from perdure.sdk.runtime.threads import HandlerThread
 from perdure.sdk.serialization.copies import copy_value

@@ -5,12 +5,12 @@ import logging
 
 from perdure.core.limits import FAILURE_LOG_LINES_MAX
 from perdure.core.timestamps import format_time
-from perdure.sdk.api.current_step import find_starter, running_step
 from perdure.sdk.own_log import log as own_log
 from perdure.sdk.runtime import logs
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.log_tail import LogLine, LogTail
 from perdure.sdk.runtime.loop import DurableLoop
+from perdure.sdk.steps.current_step import find_starter, running_step
 from perdure.sdk.steps.step_attempt import StepAttempt
 
 _LINE_BYTES_MAX = 2_000  # so that one record can't displace all others

@@ -261,7 +261,7 @@ async def _finish(
 
 
 def _has_committed(value: Any) -> bool:
-    from perdure.sdk.api.once.transactions import Recorded  # clients don't need to load it
+    from perdure.sdk.steps.once.transactions import Recorded  # clients don't need to load it
 
     return type(value) is Recorded
 

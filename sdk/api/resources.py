@@ -12,11 +12,11 @@ from contextvars import copy_context
 from functools import update_wrapper
 from typing import Any, Generic, TypeVar, overload
 
-from perdure.sdk.api.current_step import check_not_stubbed
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.runtime.loop import DurableLoop
 from perdure.sdk.serialization.hints import has_parameters
 from perdure.sdk.source_location import describe_function
+from perdure.sdk.steps.current_step import check_not_stubbed
 
 T = TypeVar("T")
 _CLOSE_S = 10.0
@@ -150,7 +150,7 @@ def close_resources_of_test() -> None:
     """
     global _process
     if "django.test.utils" in sys.modules:
-        from perdure.sdk.api.django_tests import is_django_test
+        from perdure.sdk.steps.django_tests import is_django_test
 
         if is_django_test():
             ended, _process = _process, _Process()

@@ -21,8 +21,6 @@ from msgspec import UNSET, UnsetType
 
 from perdure.core.limits import STOP_GRACE_MS, STOP_GRACE_MS_MAX
 from perdure.sdk import strict_mode
-from perdure.sdk.api.current_step import DirectCall, check_not_stubbed
-from perdure.sdk.api.once.transactions import in_transaction
 from perdure.sdk.errors import (
     TerminalError,
 )
@@ -47,6 +45,8 @@ from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.codecs import Use, codec_for
 from perdure.sdk.serialization.copies import ATOMS, copy_value, has_values, read_iterators
 from perdure.sdk.serialization.signature import explaining_type, result_type
+from perdure.sdk.steps.current_step import DirectCall, check_not_stubbed
+from perdure.sdk.steps.once.transactions import in_transaction
 from perdure.sdk.steps.step_execution import StepExecution, StepResult
 from perdure.sdk.steps.step_threads import track_threads
 

@@ -26,12 +26,10 @@ from typing import (
 
 from perdure.sdk.api import context, mappings, promises, sagas, steps
 from perdure.sdk.api.calls import CallOptions, Sent
-from perdure.sdk.api.current_step import DirectCall, check_not_stubbed
 from perdure.sdk.api.handler_options import HandlerOptions
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method, Object
 from perdure.sdk.api.handlers import Service as AsyncService
 from perdure.sdk.api.labels import LabelValues
-from perdure.sdk.api.once.opening import run_blocking
 from perdure.sdk.api.steps import StepOptions
 from perdure.sdk.api.unique import Unique
 from perdure.sdk.errors import TerminalError
@@ -42,6 +40,8 @@ from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.runtime.pending import PendingHandle, PendingResult, is_in_sync_handler
 from perdure.sdk.runtime.threads import wait
 from perdure.sdk.source_location import find_user_code
+from perdure.sdk.steps.current_step import DirectCall, check_not_stubbed
+from perdure.sdk.steps.once.opening import run_blocking
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm

@@ -20,11 +20,9 @@ from perdure.core.labels import APPLIED_HEADER
 from perdure.core.limits import CLIENT_TIMEOUT_MS, KIB
 from perdure.proto.automatic_keys import KeyMaker, is_automatic
 from perdure.sdk.api.calls import handler_of, target_of
-from perdure.sdk.api.current_step import awaiting_invocation
 from perdure.sdk.api.encoded_inputs import encode_input, payloads_of
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method
 from perdure.sdk.api.labels import LabelValues
-from perdure.sdk.api.propagation import add_context, propagated
 from perdure.sdk.api.server_options import (
     OPTION_HEADERS,
     add_option_headers,
@@ -38,9 +36,11 @@ from perdure.sdk.errors import AccessRefused, Failure, InvocationPaused, Termina
 from perdure.sdk.options import Duration, check_delay, to_seconds
 from perdure.sdk.runtime import tracing
 from perdure.sdk.runtime.payloads import Payloads, payloads_for
+from perdure.sdk.runtime.propagation import add_context, propagated
 from perdure.sdk.serialization.codec_interface import BINARY, Codec
 from perdure.sdk.serialization.payloads import PayloadCodec
 from perdure.sdk.serialization.untyped import encode_untyped
+from perdure.sdk.steps.current_step import awaiting_invocation
 from perdure.web.buffered_response import Timeout, WholeResponse, fetch
 from perdure.web.codec_interface import Headers
 from perdure.web.codec_selection import make_client_codec
@@ -486,7 +486,7 @@ class Client:
             Unreachable: The server can't be reached.
         """
         if "django.test.utils" in sys.modules:
-            from perdure.sdk.api.django_tests import check_server
+            from perdure.sdk.steps.django_tests import check_server
 
             check_server(f"{self._origin.scheme}://{self._origin.authority.decode()}")
         fields = {**self._headers, **headers}

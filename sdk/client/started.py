@@ -8,10 +8,10 @@ from urllib.parse import quote
 import msgspec
 
 from perdure.core.limits import STREAM_POLL_MS
-from perdure.sdk.api.current_step import awaiting_invocation
 from perdure.sdk.errors import Failure, TerminalError
 from perdure.sdk.serialization.codec_interface import BINARY, Codec
 from perdure.sdk.serialization.untyped import encode_untyped
+from perdure.sdk.steps.current_step import awaiting_invocation
 
 if TYPE_CHECKING:
     from perdure.sdk.client.async_client import Client

@@ -14,12 +14,12 @@ from typing import Any, overload
 import msgspec
 
 from perdure.core.limits import LOOKUP_INVOCATIONS_MAX
-from perdure.sdk.api.once.database import TABLE, Database, resolve
-from perdure.sdk.api.once.opening import Connect, Opener, run_like, transact
 from perdure.sdk.client.async_client import Client
 from perdure.sdk.client.sync_client import SyncClient
 from perdure.sdk.errors import AccessRefused, Unreachable
 from perdure.sdk.options import Duration, to_seconds
+from perdure.sdk.steps.once.database import TABLE, Database, resolve
+from perdure.sdk.steps.once.opening import Connect, Opener, run_like, transact
 
 _CUTOFF = {
     "postgresql": "localtimestamp - interval '{} seconds'",

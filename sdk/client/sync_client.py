@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, Self, TypeV
 import msgspec
 
 from perdure.core.clock import sleep
-from perdure.sdk.api.current_step import awaiting_invocation
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method
 from perdure.sdk.api.labels import LabelValues
 from perdure.sdk.api.unique import Unique
@@ -26,6 +25,7 @@ from perdure.sdk.options import Duration
 from perdure.sdk.runtime import tracing
 from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.serialization.payloads import PayloadCodec
+from perdure.sdk.steps.current_step import awaiting_invocation
 from perdure.web.blocking_client import BlockingHttpClient
 from perdure.web.buffered_response import WholeResponse
 from perdure.web.codec_interface import Headers

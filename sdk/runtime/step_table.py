@@ -12,6 +12,7 @@ from perdure.sdk.protocol.journal import Journal, Notification
 from perdure.sdk.protocol.wire import FAILURE, VALUE
 from perdure.sdk.runtime.live_steps import LiveSteps
 from perdure.sdk.runtime.loop import DurableFuture
+from perdure.sdk.runtime.step_hooks import DEFAULT_HOOKS
 from perdure.sdk.runtime.stream_channel import AttemptStreams
 from perdure.sdk.runtime.waiting import is_awaited
 
@@ -55,6 +56,7 @@ class StepTable:
     the ``_held`` dict until the server has stored the call (see ``announce``).
     """
 
+    hooks = DEFAULT_HOOKS
     crash: StepCrash | None = None  # set if a step crashed the worker in an earlier attempt
     # If the server doesn't store failed attempts, its retry count is used instead. Every new
     # command resets that count, so it only applies to steps among the first ``retried_commands``.

@@ -10,9 +10,9 @@ from collections.abc import Callable, Mapping
 import msgspec
 
 from perdure.proto.worker_slots import decode_reservation
-from perdure.sdk.api.current_step import lock
 from perdure.sdk.runtime.live_steps import LiveSteps
 from perdure.sdk.runtime.slots import HandlerSlots
+from perdure.sdk.steps.current_step import lock
 from perdure.web.exchange import Exchange
 
 # A reservation expires after this long, unless the attempt is still replaying its journal.

@@ -73,7 +73,7 @@ def connected(
     address = address or DEFAULT_URL
     check_url(address)
     if "django.test.utils" in sys.modules:
-        from perdure.sdk.api.django_tests import is_real_server
+        from perdure.sdk.steps.django_tests import is_real_server
 
         if is_real_server(address):
             _log.warning("Not connected: a Django test would take real work from %s", address)

@@ -7,9 +7,9 @@ from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from typing import Any, NamedTuple
 
-from perdure.sdk.api.current_step import stubbed_in_parent
 from perdure.sdk.runtime import labels, logs, tracing
 from perdure.sdk.source_location import is_users
+from perdure.sdk.steps.current_step import stubbed_in_parent
 
 stubbed = dict[str, object]()
 """The running test's stubs, keyed by the ``qualified_name`` of the object being replaced."""

@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from perdure.core.executor import PoolExecutor
 from perdure.core.limits import STEP_PROCESS_EXIT_MS
-from perdure.sdk.api.current_step import CurrentStep, lock
-from perdure.sdk.api.django_connections import close_connections, isolate_in_test
 from perdure.sdk.options import Duration, to_seconds
 from perdure.sdk.runtime.slots import thread_limit
+from perdure.sdk.steps.current_step import CurrentStep, lock
+from perdure.sdk.steps.django_connections import close_connections, isolate_in_test
 
 if TYPE_CHECKING:
     from perdure.sdk.runtime.handler_attempt import HandlerAttempt

@@ -27,12 +27,12 @@ from perdure.core.child_process import arm_lifeline, reset_signals_in_forks
 from perdure.core.clock import SystemClock
 from perdure.core.escaping import format_traceback
 from perdure.core.executor import start_thread
-from perdure.sdk.api.current_step import CurrentStep, executing, running_step
-from perdure.sdk.api.propagation import set_variables
 from perdure.sdk.errors import PauseForPeople
+from perdure.sdk.runtime.propagation import set_variables
 from perdure.sdk.runtime.shutdown import STOP_SIGNALS
 from perdure.sdk.runtime.tracing import export_spans
 from perdure.sdk.source_location import find_raising_line
+from perdure.sdk.steps.current_step import CurrentStep, executing, running_step
 from perdure.sdk.steps.process_context import StepContext, enter_context
 from perdure.sdk.steps.process_errors import pack_error
 from perdure.sdk.steps.process_functions import Location, find
@@ -188,7 +188,7 @@ def load_program(job: Job) -> ModuleType:
     if job.logs is not None:
         logging.disable()  # the worker has already logged whatever the imports log
     if job.test_settings is not None:
-        import_module("perdure.sdk.api.django_tests").seal_process(job.test_settings)
+        import_module("perdure.sdk.steps.django_tests").seal_process(job.test_settings)
     if job.has_django:
         import_module("django").setup()
     return _import(job)

@@ -22,10 +22,7 @@ from perdure.proto.frames import MessageType
 from perdure.proto.step_reports import ATTEMPT, AttemptReport, StepCrash, StepFailure, encode_report
 from perdure.proto.supervision import RunningStep
 from perdure.sdk import strict_mode
-from perdure.sdk.api.current_step import executing, running_step
-from perdure.sdk.api.django_connections import is_django_used, run_like_request
 from perdure.sdk.api.middleware import around_steps, wrap_step
-from perdure.sdk.api.once.transactions import Record, Recorded, TasksUnsent, current_record
 from perdure.sdk.errors import (
     Failure,
     NeedsCorrection,
@@ -61,6 +58,9 @@ from perdure.sdk.serialization.codec_interface import ONE_TYPE, Ambiguous, Codec
 from perdure.sdk.serialization.copies import copy_call, find_change
 from perdure.sdk.serialization.signature import advise
 from perdure.sdk.source_location import describe_function
+from perdure.sdk.steps.current_step import executing, running_step
+from perdure.sdk.steps.django_connections import is_django_used, run_like_request
+from perdure.sdk.steps.once.transactions import Record, Recorded, TasksUnsent, current_record
 from perdure.sdk.steps.step_attempt import StepAttempt
 from perdure.sdk.steps.step_loops import run_on, step_loops
 

@@ -31,9 +31,9 @@ from typing import Any, NamedTuple, NoReturn
 
 from perdure.core.child_process import Child, arm_lifeline, fork_with_lifeline
 from perdure.core.limits import STEP_PROCESS_EXIT_MS
-from perdure.sdk.api.django_connections import close_connections
 from perdure.sdk.errors import PauseForPeople
 from perdure.sdk.runtime.shutdown import STOP_SIGNALS
+from perdure.sdk.steps.django_connections import close_connections
 from perdure.sdk.steps.process_errors import pack_error
 from perdure.sdk.steps.step_child import LENGTH, Job, load_program, run_job
 

@@ -20,10 +20,10 @@ from weakref import WeakKeyDictionary
 
 from perdure.core.child_process import Child, start_child
 from perdure.core.limits import STEP_PROCESS_EXIT_MS, STEP_PROCESSES_MAX
-from perdure.sdk.api import django_tests
-from perdure.sdk.api.propagation import add_context
 from perdure.sdk.errors import PauseForPeople
 from perdure.sdk.runtime import shutdown
+from perdure.sdk.runtime.propagation import add_context
+from perdure.sdk.steps import django_tests
 from perdure.sdk.steps.process_context import read_context
 from perdure.sdk.steps.process_errors import make_exit_error, unpack_error
 from perdure.sdk.steps.process_functions import locate, split_call

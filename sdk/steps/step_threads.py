@@ -13,10 +13,10 @@ from typing import Any
 from weakref import ref
 
 from perdure.core.executor import watch_thread_starts
-from perdure.sdk.api.current_step import find_starter, running_step, stand_in, starters
 from perdure.sdk.runtime.labels import current_labels
 from perdure.sdk.runtime.logs import invocation_id
 from perdure.sdk.runtime.stream_address import step_pieces
+from perdure.sdk.steps.current_step import find_starter, running_step, stand_in, starters
 
 # The program's own variables are left out: they may hold connections that belong to one thread.
 _INHERITED: tuple[ContextVar[Any], ...] = (

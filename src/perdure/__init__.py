@@ -37,8 +37,6 @@ if TYPE_CHECKING:
     from perdure.sdk.api.context import stream as stream
     from perdure.sdk.api.context import uuid4 as uuid4
     from perdure.sdk.api.continuation import continue_as_new as continue_as_new
-    from perdure.sdk.api.current_step import CurrentStep as CurrentStep
-    from perdure.sdk.api.current_step import current_step as current_step
     from perdure.sdk.api.gathering import Gather as Gather
     from perdure.sdk.api.handlers import Handler as Handler
     from perdure.sdk.api.handlers import Object as Object
@@ -50,11 +48,8 @@ if TYPE_CHECKING:
     from perdure.sdk.api.middleware import Attempt as Attempt
     from perdure.sdk.api.middleware import handler_middleware as handler_middleware
     from perdure.sdk.api.middleware import step_middleware as step_middleware
-    from perdure.sdk.api.once.table import create_step_table as create_step_table
-    from perdure.sdk.api.once.table import step_table as step_table
     from perdure.sdk.api.pools import Pool as Pool
     from perdure.sdk.api.promises import promise as promise
-    from perdure.sdk.api.propagation import propagate as propagate
     from perdure.sdk.api.resources import resource as resource
     from perdure.sdk.api.sagas import Saga as Saga
     from perdure.sdk.api.schedules import Schedule as Schedule
@@ -88,6 +83,7 @@ if TYPE_CHECKING:
     from perdure.sdk.errors import Unreachable as Unreachable
     from perdure.sdk.retries import Retry as Retry
     from perdure.sdk.runtime.logs import logger as logger
+    from perdure.sdk.runtime.propagation import propagate as propagate
     from perdure.sdk.serialization.aes_gcm import AesGcmCodec as AesGcmCodec
     from perdure.sdk.serialization.custom_types import register_type as register_type
     from perdure.sdk.serialization.payloads import PayloadCodec as PayloadCodec
@@ -96,6 +92,10 @@ if TYPE_CHECKING:
     from perdure.sdk.serving.aws_lambda import aws_lambda as aws_lambda
     from perdure.sdk.serving.web_application import connected as connected
     from perdure.sdk.serving.web_application import lifespan as lifespan
+    from perdure.sdk.steps.current_step import CurrentStep as CurrentStep
+    from perdure.sdk.steps.current_step import current_step as current_step
+    from perdure.sdk.steps.once.table import create_step_table as create_step_table
+    from perdure.sdk.steps.once.table import step_table as step_table
 
 __version__ = "0.8.0"
 
@@ -106,7 +106,7 @@ _MODULES = {
     "sdk.api.context": "awakeable changed invocation now reject resolve rng running signal "
     "sleep_until stream uuid4",
     "sdk.api.continuation": "continue_as_new",
-    "sdk.api.current_step": "CurrentStep current_step",
+    "sdk.steps.current_step": "CurrentStep current_step",
     "sdk.api.gathering": "Gather",
     "sdk.api.pools": "Pool",
     "sdk.api.unique": "Unique",
@@ -114,9 +114,9 @@ _MODULES = {
     "sdk.api.labels": "label",
     "sdk.api.mappings": "mapping",
     "sdk.api.middleware": "Attempt handler_middleware step_middleware",
-    "sdk.api.once.table": "create_step_table step_table",
+    "sdk.steps.once.table": "create_step_table step_table",
     "sdk.api.promises": "promise",
-    "sdk.api.propagation": "propagate",
+    "sdk.runtime.propagation": "propagate",
     "sdk.api.resources": "resource",
     "sdk.api.sagas": "Saga",
     "sdk.api.schedules": "Schedule",

@@ -2,13 +2,11 @@
 
 from perdure.sdk.api.context import changed, invocation, now, reject, resolve, rng, uuid4
 from perdure.sdk.api.continuation import continue_as_new
-from perdure.sdk.api.current_step import current_step
 from perdure.sdk.api.gathering import Gather
 from perdure.sdk.api.handlers import Object, Workflow
 from perdure.sdk.api.labels import label
 from perdure.sdk.api.middleware import Attempt, handler_middleware, step_middleware
 from perdure.sdk.api.pools import Pool
-from perdure.sdk.api.propagation import propagate
 from perdure.sdk.api.resources import resource
 from perdure.sdk.api.schedules import Schedule
 from perdure.sdk.api.states import State, state
@@ -39,7 +37,9 @@ from perdure.sdk.errors import (
     TerminalError,
 )
 from perdure.sdk.retries import Retry
+from perdure.sdk.runtime.propagation import propagate
 from perdure.sdk.runtime.threads import wait
+from perdure.sdk.steps.current_step import current_step
 
 __all__ = [
     "AlreadyRunning",

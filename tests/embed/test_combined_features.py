@@ -25,7 +25,7 @@ from perdure import (
     streams,
     sync,
 )
-from perdure.sdk.api import propagation
+from perdure.sdk.runtime import propagation
 from perdure.testing import Durable
 
 shop = Service("CombinedShop", elsewhere=True)

@@ -20,8 +20,8 @@ from tests.support.polling import wait_for
 
 import perdure
 from perdure import Embedded, Object, Retry, TerminalError, current_step, sync
-from perdure.sdk.api.propagation import propagated
 from perdure.sdk.runtime.logs import ReplayFilter
+from perdure.sdk.runtime.propagation import propagated
 
 KINDS = ["async", "thread", "once", pytest.param("process", marks=pytest.mark.slow)]
 _WAIT_S = 30  # reached only if a test fails

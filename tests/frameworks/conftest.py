@@ -8,7 +8,7 @@ import django
 import pytest
 from django.conf import settings
 
-from perdure.sdk.api.propagation import propagate, propagated
+from perdure.sdk.runtime.propagation import propagate, propagated
 
 os.environ.setdefault("DJANGO_SETTINGS_MODULE", "tests.frameworks.django_settings")
 django.setup()

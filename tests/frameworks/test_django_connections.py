@@ -8,7 +8,7 @@ from django.db import connection, connections, transaction
 
 from perdure import Service, step
 from perdure.core.executor import PoolExecutor, run_in_executor
-from perdure.sdk.api.django_connections import close_connections
+from perdure.sdk.steps.django_connections import close_connections
 
 service = Service("DjangoConnections", elsewhere=True)
 used = []

@@ -28,8 +28,8 @@ from perdure import (
 )
 from perdure.django.backend import Backend
 from perdure.django.tasks_api import task_backends
-from perdure.sdk.api.once.database import Refused
-from perdure.sdk.api.once.transactions import Record, current_record, in_transaction
+from perdure.sdk.steps.once.database import Refused
+from perdure.sdk.steps.once.transactions import Record, current_record, in_transaction
 from perdure.testing import Durable
 
 shop = Service("TaskShop", elsewhere=True)

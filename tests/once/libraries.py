@@ -21,9 +21,9 @@ from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 from tests.once.servers import Server
 
-from perdure.sdk.api.once.database import resolve
-from perdure.sdk.api.once.opening import run_blocking
-from perdure.sdk.api.once.transactions import in_transaction
+from perdure.sdk.steps.once.database import resolve
+from perdure.sdk.steps.once.opening import run_blocking
+from perdure.sdk.steps.once.transactions import in_transaction
 
 os.environ.setdefault("DJANGO_SETTINGS_MODULE", "tests.frameworks.django_settings")
 django.setup()

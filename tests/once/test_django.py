@@ -19,7 +19,7 @@ from tests.once.libraries import django_alias
 from tests.once.servers import Server, Servers
 
 from perdure import PauseForPeople, create_step_table
-from perdure.sdk.api.once.transactions import Record, current_record, in_transaction
+from perdure.sdk.steps.once.transactions import Record, current_record, in_transaction
 
 pytestmark = pytest.mark.slow
 

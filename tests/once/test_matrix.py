@@ -16,9 +16,9 @@ from tests.once.libraries import Django, Library, Psycopg, SqlAlchemy, Sqlite, e
 from tests.once.servers import Server, Servers
 
 from perdure import PauseForPeople, create_step_table
-from perdure.sdk.api.once.database import resolve
-from perdure.sdk.api.once.opening import run_blocking
-from perdure.sdk.api.once.transactions import Record, current_record, in_transaction
+from perdure.sdk.steps.once.database import resolve
+from perdure.sdk.steps.once.opening import run_blocking
+from perdure.sdk.steps.once.transactions import Record, current_record, in_transaction
 
 pytestmark = pytest.mark.slow
 

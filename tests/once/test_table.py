@@ -30,7 +30,7 @@ from perdure import (
     step_table,
 )
 from perdure.core.limits import LOOKUP_INVOCATIONS_MAX
-from perdure.sdk.api.once.opening import run_blocking
+from perdure.sdk.steps.once.opening import run_blocking
 
 pytestmark = pytest.mark.slow
 

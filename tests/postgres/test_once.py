@@ -14,7 +14,7 @@ from psycopg_pool import AsyncConnectionPool, ConnectionPool
 from tests.postgres.database import Database, find_programs
 
 from perdure import create_step_table
-from perdure.sdk.api.once.transactions import Record, Recorded, current_record, in_transaction
+from perdure.sdk.steps.once.transactions import Record, Recorded, current_record, in_transaction
 
 pytestmark = pytest.mark.slow
 

@@ -22,7 +22,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_asyn
 from tests.postgres.database import Database
 
 from perdure import Embedded, Service, create_step_table, step
-from perdure.sdk.api.once import transactions
+from perdure.sdk.steps.once import transactions
 
 AT_ONCE = 6
 _INSERT = "insert into orders (number) values ({}) returning id"

@@ -56,19 +56,19 @@ from perdure.django.tasks_api import (
     task_enqueued,
 )
 from perdure.django.testing import holds_calls
-from perdure.sdk.api.once.django import (
-    MESSAGE_PREFIX,
-    PendingTask,
-    check_enqueue,
-    find_step_connection,
-)
-from perdure.sdk.api.propagation import add_context, make_context, propagated
 from perdure.sdk.client.async_client import TIMEOUT_S
 from perdure.sdk.client.sync_client import SyncCall, SyncClient
 from perdure.sdk.errors import OutsideStep
 from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.runtime.payloads import Payloads
+from perdure.sdk.runtime.propagation import add_context, make_context, propagated
 from perdure.sdk.serialization.codecs import codec_for
+from perdure.sdk.steps.once.django import (
+    MESSAGE_PREFIX,
+    PendingTask,
+    check_enqueue,
+    find_step_connection,
+)
 
 _OPTIONS: dict[str, tuple[type[Any], ...]] = {
     "url": (str,),

@@ -25,7 +25,6 @@ from perdure.django.messages import Message, find_due_time, make_send, parse_cha
 from perdure.django.payloads import find_payloads
 from perdure.django.servers import connect_async, find_backend, is_remote
 from perdure.sdk.api.calls import target_of
-from perdure.sdk.api.once.django import check_message
 from perdure.sdk.client import redirection
 from perdure.sdk.client.async_client import Client, ClientCall
 from perdure.sdk.client.bulk_sends import list_sends
@@ -41,6 +40,7 @@ from perdure.sdk.errors import OutsideStep, TerminalError
 from perdure.sdk.runtime import tracing
 from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.runtime.payloads import Payloads
+from perdure.sdk.steps.once.django import check_message
 
 if TYPE_CHECKING:
     from perdure.django.backend import Backend

@@ -21,10 +21,10 @@ from perdure.django.commits import (
 )
 from perdure.django.messages import Message, post
 from perdure.django.servers import connect, find_backend, is_remote
-from perdure.sdk.api.once.django import MESSAGE_PREFIX, PendingTask, find_step_connection
 from perdure.sdk.client import redirection
 from perdure.sdk.client.sync_client import InlineRunner
 from perdure.sdk.errors import TerminalError
+from perdure.sdk.steps.once.django import MESSAGE_PREFIX, PendingTask, find_step_connection
 
 if TYPE_CHECKING:
     from perdure.django.backend import Backend

@@ -36,7 +36,6 @@ from perdure.django.tasks_api import (
     task_started,
 )
 from perdure.sdk.api.context import invocation
-from perdure.sdk.api.current_step import current_step, running_step
 from perdure.sdk.api.handlers import Object, handler
 from perdure.sdk.api.steps import step
 from perdure.sdk.errors import (
@@ -53,6 +52,7 @@ from perdure.sdk.runtime.causes import find_result
 from perdure.sdk.runtime.handler_attempt import current_if_any
 from perdure.sdk.serialization.codecs import codec_for
 from perdure.sdk.source_location import find_raising_line
+from perdure.sdk.steps.current_step import current_step, running_step
 
 TRIES = 10  # about five minutes, with backoff
 # The first retry delay. Workers retry after shorter delays without telling the server, so staying

@@ -14,10 +14,10 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import CommandError
 from django.db import connections, router, transaction
 
-from perdure.sdk.api import django_tests
-from perdure.sdk.api.django_tests import find_real_databases, identify_database, is_django_test
-from perdure.sdk.api.once.database import TABLE
-from perdure.sdk.api.once.table import create_step_table
+from perdure.sdk.steps import django_tests
+from perdure.sdk.steps.django_tests import find_real_databases, identify_database, is_django_test
+from perdure.sdk.steps.once.database import TABLE
+from perdure.sdk.steps.once.table import create_step_table
 
 _PYTEST_PLUGIN = "perdure.embed.testing.plugin"
 

@@ -32,7 +32,7 @@ from perdure import (
     step,
     sync,
 )
-from perdure.sdk.api.once.transactions import Record, Recorded, current_record, in_transaction
+from perdure.sdk.steps.once.transactions import Record, Recorded, current_record, in_transaction
 from perdure.testing import Durable, Stuck
 
 _INSERT = "insert into orders (item) values ('{}') returning id"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from perdure.sdk.api.once.statements import find_control, find_target, is_write, split
+from perdure.sdk.steps.once.statements import find_control, find_target, is_write, split
 
 
 @pytest.mark.parametrize(

@@ -17,8 +17,8 @@ from perdure import (
     step,
     sync,
 )
-from perdure.sdk.api import propagation
-from perdure.sdk.api.propagation import propagated
+from perdure.sdk.runtime import propagation
+from perdure.sdk.runtime.propagation import propagated
 from perdure.testing import Stuck
 
 HEADER = "x-perdure-context-tenant-id"

@@ -39,10 +39,10 @@ from perdure import (
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType
 from perdure.sdk.api.calls import target_of
-from perdure.sdk.api.current_step import current_step
 from perdure.sdk.api.handlers import Handler
 from perdure.sdk.protocol import wire
 from perdure.sdk.runtime import guard, loop
+from perdure.sdk.steps.current_step import current_step
 
 
 @pytest.fixture(autouse=True)

@@ -16,8 +16,8 @@ import pytest
 from tests.support.step_timeouts import start_timeouts_when
 
 from perdure import Retry, Service, StepFailed, TerminalError, current_step, propagate, step
-from perdure.sdk.api import django_tests
-from perdure.sdk.api.propagation import propagated
+from perdure.sdk.runtime.propagation import propagated
+from perdure.sdk.steps import django_tests
 from perdure.testing import Stuck
 
 pytestmark = pytest.mark.slow

@@ -7,8 +7,8 @@ from multiprocessing.pool import ThreadPool
 from tests.sdk.handler_runs import make, run
 
 from perdure import OutsideStep, current_step, step, sync
-from perdure.sdk.api.current_step import executing
 from perdure.sdk.runtime.logs import invocation_id
+from perdure.sdk.steps.current_step import executing
 
 
 def find_step():

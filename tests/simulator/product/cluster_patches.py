@@ -19,11 +19,10 @@ from perdure.core.entropy import SystemEntropy
 from perdure.node.invoker.invocation_session import InvocationSession
 from perdure.node.invoker.worker_slots import WorkerCredit
 from perdure.node.workers import workers
-from perdure.sdk.api import current_step
 from perdure.sdk.client import async_client
 from perdure.sdk.runtime.stream_address import local_servers
 from perdure.sdk.serving import connecting, endpoint, server_route
-from perdure.sdk.steps import step_attempt, step_execution
+from perdure.sdk.steps import current_step, step_attempt, step_execution
 from perdure.server import startup
 from perdure.web import connection_pool, upgrade
 from perdure.web.client_connection import ClientConnection

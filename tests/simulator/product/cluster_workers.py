@@ -21,9 +21,9 @@ from tests.simulator.product.cluster_loop import ProductLoop
 from tests.simulator.product.cluster_nodes import ProductMachine
 
 from perdure import App
-from perdure.sdk.api.current_step import running_step
 from perdure.sdk.serving.connecting import Connector, Program
 from perdure.sdk.serving.endpoint import Endpoint
+from perdure.sdk.steps.current_step import running_step
 from perdure.web.codec_interface import Headers
 from perdure.web.upgrade import Answer, SingleRequest
 

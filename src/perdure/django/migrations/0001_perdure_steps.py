@@ -5,8 +5,8 @@ from typing import Any
 
 from django.db import migrations, transaction
 
-from perdure.sdk.api.once.database import TABLE
-from perdure.sdk.api.once.table import create_step_table
+from perdure.sdk.steps.once.database import TABLE
+from perdure.sdk.steps.once.table import create_step_table
 
 
 def create(_: Any, editor: Any) -> None:

@@ -7,7 +7,7 @@ import pytest
 
 import perdure
 from perdure.django.testing import real_processes
-from perdure.sdk.api.django_tests import is_real_server
+from perdure.sdk.steps.django_tests import is_real_server
 from perdure.testing import Stuck
 from shop.models import Order
 from shop.tasks import run

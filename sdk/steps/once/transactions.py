@@ -18,12 +18,12 @@ from typing import Any, NamedTuple
 import msgspec
 
 from perdure.core.limits import STEP_WAIT_MS
-from perdure.sdk.api.current_step import running_step
-from perdure.sdk.api.once.database import TABLE, Database, Refused
-from perdure.sdk.api.once.guard import Guard, TransactionLost
-from perdure.sdk.api.once.opening import Connect, Opener, run_blocking, transact
 from perdure.sdk.errors import NeedsCorrection, RetryLater
 from perdure.sdk.retries import TRIES_OF_MISTAKES, UNTIL_IT_WORKS
+from perdure.sdk.steps.current_step import running_step
+from perdure.sdk.steps.once.database import TABLE, Database, Refused
+from perdure.sdk.steps.once.guard import Guard, TransactionLost
+from perdure.sdk.steps.once.opening import Connect, Opener, run_blocking, transact
 
 _INSERT = f"insert into {TABLE} (id, name) values ({{}}, {{}})"
 _FINISH = f"update {TABLE} set result = {{}} where id = {{}} and result is null"

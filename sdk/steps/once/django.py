@@ -18,11 +18,11 @@ from django.db import DEFAULT_DB_ALIAS, Error, connections, transaction
 from django.db.backends.signals import connection_created
 from django.utils.module_loading import import_string
 
-from perdure.sdk.api.once.database import TABLE, Database, Refused, Result, fill
-from perdure.sdk.api.once.guard import current_guard, is_repeatable
-from perdure.sdk.api.once.sqlite import begin_writing
-from perdure.sdk.api.once.statements import to_text
 from perdure.sdk.errors import text_of
+from perdure.sdk.steps.once.database import TABLE, Database, Refused, Result, fill
+from perdure.sdk.steps.once.guard import current_guard, is_repeatable
+from perdure.sdk.steps.once.sqlite import begin_writing
+from perdure.sdk.steps.once.statements import to_text
 
 MESSAGE_PREFIX = "message_"
 """The ID prefix that marks a ``PendingTask`` as a client's send or signal, not a Django task.

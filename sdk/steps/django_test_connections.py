@@ -22,8 +22,8 @@ from django.db import Error, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
 
-from perdure.sdk.api.current_step import find_starter, running_step
-from perdure.sdk.api.django_tests import is_django_test, refuse
+from perdure.sdk.steps.current_step import find_starter, running_step
+from perdure.sdk.steps.django_tests import is_django_test, refuse
 
 if TYPE_CHECKING:
     from perdure.sdk.steps.step_attempt import StepAttempt

@@ -12,8 +12,8 @@ from importlib import import_module
 from traceback import walk_stack
 from typing import NoReturn
 
-from perdure.sdk.api.once import statements
-from perdure.sdk.api.once.database import Database, Refused
+from perdure.sdk.steps.once import statements
+from perdure.sdk.steps.once.database import Database, Refused
 
 CONTROLS = (
     "its function {}. perdure begins the transaction, and commits it when the function returns. "
@@ -184,6 +184,6 @@ def _install_hooks() -> None:
     guard catch such writes.
     """
     if "sqlalchemy.engine" in sys.modules:
-        import_module("perdure.sdk.api.once.sqlalchemy")
+        import_module("perdure.sdk.steps.once.sqlalchemy")
     if "django.db" in sys.modules:
-        import_module("perdure.sdk.api.once.django").install_hooks()
+        import_module("perdure.sdk.steps.once.django").install_hooks()

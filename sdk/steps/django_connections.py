@@ -23,10 +23,10 @@ def is_django_used() -> bool:
 
 def isolate_in_test(attempt: Any) -> None:
     """Gives a step's attempt its own database connections, if a Django test is running."""
-    from perdure.sdk.api.django_tests import is_django_test
+    from perdure.sdk.steps.django_tests import is_django_test
 
     if is_django_test():
-        from perdure.sdk.api.django_test_connections import install, release_connections
+        from perdure.sdk.steps.django_test_connections import install, release_connections
 
         install()
         attempt.on_close = release_connections

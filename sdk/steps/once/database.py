@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from perdure.sdk.errors import NeedsCorrection
 
 if TYPE_CHECKING:
-    from perdure.sdk.api.once.guard import Guard
+    from perdure.sdk.steps.once.guard import Guard
 
 TABLE = "perdure_steps"
 _SHARED = (

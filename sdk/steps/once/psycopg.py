@@ -9,9 +9,9 @@ import psycopg
 from psycopg.pq import TransactionStatus
 from psycopg.rows import tuple_row
 
-from perdure.sdk.api.once.database import Database, Result, fill, resolve
-from perdure.sdk.api.once.guard import Guard
-from perdure.sdk.api.once.statements import to_text
+from perdure.sdk.steps.once.database import Database, Result, fill, resolve
+from perdure.sdk.steps.once.guard import Guard
+from perdure.sdk.steps.once.statements import to_text
 
 _ENDED = (TransactionStatus.IDLE, TransactionStatus.UNKNOWN)
 _guards: dict[Any, Guard] = {}  # by connection

@@ -8,9 +8,9 @@ import sqlalchemy as sa
 from sqlalchemy import event
 from sqlalchemy.orm import Session, scoped_session
 
-from perdure.sdk.api.once.database import TABLE, Database, Refused, Result
-from perdure.sdk.api.once.guard import CONTROLS, current_guard
-from perdure.sdk.api.once.sqlite import begin_writing
+from perdure.sdk.steps.once.database import TABLE, Database, Refused, Result
+from perdure.sdk.steps.once.guard import CONTROLS, current_guard
+from perdure.sdk.steps.once.sqlite import begin_writing
 
 _AUTOCOMMIT = (
     "its connection is in autocommit mode, so it has no transaction. Give `once` an engine with "

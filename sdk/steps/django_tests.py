@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any, NoReturn
 from urllib.parse import urlsplit
 
-from perdure.sdk.api.current_step import running_step
 from perdure.sdk.errors import NeedsCorrection
+from perdure.sdk.steps.current_step import running_step
 
 REAL_DATABASES_VARIABLE = "_PERDURE_REAL_DATABASES"
 """The environment variable that lists the project's real databases, which tests must not use.

@@ -6,8 +6,8 @@ from contextlib import closing, contextmanager, suppress
 from functools import partial
 from typing import Any
 
-from perdure.sdk.api.once.database import Database, Refused, Result, fill
-from perdure.sdk.api.once.guard import CONTROLS, Guard
+from perdure.sdk.steps.once.database import Database, Refused, Result, fill
+from perdure.sdk.steps.once.guard import CONTROLS, Guard
 
 _LEGACY_CONTROL = -1  # sqlite3.LEGACY_TRANSACTION_CONTROL, from Python 3.12 on
 

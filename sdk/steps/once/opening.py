@@ -12,18 +12,18 @@ from contextlib import AsyncExitStack, suppress
 from importlib import import_module
 from typing import Any, NamedTuple, NoReturn, TypeVar
 
-from perdure.sdk.api.once.database import Database, Refused
-from perdure.sdk.api.once.guard import ELSEWHERE, current_guard
+from perdure.sdk.steps.once.database import Database, Refused
+from perdure.sdk.steps.once.guard import ELSEWHERE, current_guard
 
 T = TypeVar("T")
 Connect = Callable[[], Any]
 """The type of a step's ``once`` option: a function that opens a session or connection."""
 
 _ADAPTERS = {
-    "sqlalchemy": "perdure.sdk.api.once.sqlalchemy",
-    "psycopg": "perdure.sdk.api.once.psycopg",
-    "sqlite3": "perdure.sdk.api.once.sqlite",
-    "django": "perdure.sdk.api.once.django",
+    "sqlalchemy": "perdure.sdk.steps.once.sqlalchemy",
+    "psycopg": "perdure.sdk.steps.once.psycopg",
+    "sqlite3": "perdure.sdk.steps.once.sqlite",
+    "django": "perdure.sdk.steps.once.django",
 }
 _SUPPORTED = (
     f"it works with {', '.join(_ADAPTERS)}. Return a session or connection, or "
@@ -115,7 +115,7 @@ async def transact(database: Database, work: Callable[[], Awaitable[T]], *, comm
     try:
         await database.run(database.begin)
         if "django.test.utils" in sys.modules:
-            await import_module("perdure.sdk.api.django_tests").check_once_database(database)
+            await import_module("perdure.sdk.steps.django_tests").check_once_database(database)
         result = await work()
         if commit:
             await database.run(database.commit)

@@ -5,8 +5,8 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from functools import partial
 from typing import Any, overload
 
-from perdure.sdk.api.once.database import TABLE, Database
-from perdure.sdk.api.once.opening import Connect, Opener, run_like, transact
+from perdure.sdk.steps.once.database import TABLE, Database
+from perdure.sdk.steps.once.opening import Connect, Opener, run_like, transact
 
 INDEX = f"{TABLE}_created_at_idx"
 _CREATE = f"""create table if not exists {TABLE} (
@@ -61,7 +61,7 @@ def step_table(metadata: Any, *, schema: str | None = None) -> Any:
     Returns:
         The ``sqlalchemy.Table``.
     """
-    from perdure.sdk.api.once.sqlalchemy import define_table  # only some programs have SQLAlchemy
+    from perdure.sdk.steps.once.sqlalchemy import define_table  # only some programs have SQLAlchemy
 
     return define_table(metadata, INDEX, schema)
 
