@@ -172,7 +172,7 @@ class Replay:
     def _on_command(self, command: ReplayedCommand) -> None:
         if command.kind == "step" and command.status != "succeeded":
             self._contexts[command.number] = copy_context()
-        if self._invocation.shields:
+        if self._invocation.cancellation.shields:
             self._handling[command.number] = None
         elif (error := sys.exception()) is not None:
             self._handling[command.number] = error

@@ -234,7 +234,9 @@ class CallOptions(Generic[P, R]):
             read = partial(read, payloads=payloads_of(self._handler, invocation.payloads))
         invocation.expect_into(made, read)
         command = commands.call(request, id_completion=id_completion, completion=completion)
-        journal.add(commands.as_compensation(command) if invocation.shields else command)
+        journal.add(
+            commands.as_compensation(command) if invocation.cancellation.shields else command
+        )
         made.place = journal.last_place
         if strict_mode.is_enabled or invocation.loop.is_paused:
             watch_future(made, self._handler.name, can_be_sent=True)
@@ -255,7 +257,9 @@ class CallOptions(Generic[P, R]):
         payloads = payloads_of(self._handler, invocation.payloads)
         sent: Sent[R] = Sent(invocation, identity, self._handler.signature.result, payloads)
         command = commands.send(request, id_completion=completion, due_ms=due_ms)
-        invocation.journal.add(commands.as_compensation(command) if invocation.shields else command)
+        invocation.journal.add(
+            commands.as_compensation(command) if invocation.cancellation.shields else command
+        )
         return sent
 
     def _request(
@@ -270,9 +274,13 @@ class CallOptions(Generic[P, R]):
                 f"function, use `{handler.name}.function`"
             )
         invocation = current()
-        if HOST_HEADER in self._headers and not invocation.start.supports_hosts:
+        if HOST_HEADER in self._headers and not invocation.start.capabilities.supports_hosts:
             _refuse_host(invocation)
-        if self._headers and invocation.start.labels is None and invocation.runs_steps:
+        if (
+            self._headers
+            and not invocation.start.capabilities.supports_labels
+            and invocation.runs_steps
+        ):
             warn_of_call_options(handler, self._headers)
         argument, headers = handler.signature.encode(args, kwargs), self._headers
         if invocation.payloads.codec is not None:

@@ -110,10 +110,10 @@ def awakeable(kind: "TypeForm[T]") -> Awakeable[T]:
     invocation = current()
     number = invocation.journal.next_signal()
     made: Awakeable[T] = Awakeable(invocation.loop, None, number)
-    raw = (invocation.part_id or invocation.start.id) + number.to_bytes(4)
+    raw = (invocation.run.part_id or invocation.start.id) + number.to_bytes(4)
     made.id = f"sign_1{urlsafe_b64encode(raw).decode().rstrip('=')}"
     read = partial(read_signal, codec_for(kind, Use.SIGNAL), f"awakeable {made.id}")
-    invocation.expect_signal_into(made, read)
+    invocation.signals.expect(made, read)
     guard_future(made, "an awakeable")
     return made
 
@@ -185,7 +185,7 @@ def signal(name: str, kind: "TypeForm[T]") -> "DurableFuture[T]":
     invocation = current()
     made: DurableFuture[T] = DurableFuture(invocation.loop, None, name)
     read = partial(read_signal, codec_for(kind, Use.SIGNAL), f"signal {name}")
-    invocation.expect_signal_into(made, read)
+    invocation.signals.expect(made, read)
     watch_value(made, f"signal {name}")
     return made
 
@@ -213,7 +213,7 @@ async def stream(*messages: Any, name: str = "") -> None:
     made: Call[None] = Call(invocation, id_completion, completion)
     invocation.expect_into(made, _read_nothing)
     journal.add(commands.call(request, id_completion=id_completion, completion=completion))
-    appends = invocation.appends = invocation.appends or set()
+    appends = invocation.run.appends
     appends.add(completion)
     try:
         await made
@@ -278,10 +278,11 @@ def get_rng(invocation: HandlerAttempt, purpose: str) -> Random:
     There is a separate generator for each ``purpose``, so drawing from one doesn't affect the
     others.
     """
-    found = invocation.rngs.get(purpose)
+    found = invocation.run.rngs.get(purpose)
     if found is None:
-        seed = invocation.start.seed if invocation.part_seed is None else invocation.part_seed
-        found = invocation.rngs[purpose] = Random(f"{seed} {purpose}")
+        part_seed = invocation.run.part_seed
+        seed = invocation.start.seed if part_seed is None else part_seed
+        found = invocation.run.rngs[purpose] = Random(f"{seed} {purpose}")
     return found
 
 

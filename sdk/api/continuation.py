@@ -30,7 +30,7 @@ def continue_as_new(*args: Any, **kwargs: Any) -> NoReturn:
     """
     invocation = current()
     content = invocation.handler.signature.encode(args, kwargs)
-    if not invocation.start.knows_runs and invocation.runs_steps:
+    if not invocation.start.capabilities.knows_runs and invocation.runs_steps:
         raise RuntimeError(
             f"{find_user_code()} calls continue_as_new, which needs perdure 0.6.0 or later on "
             "every node of the server: upgrade the nodes"

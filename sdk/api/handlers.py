@@ -206,7 +206,7 @@ class Handler(Generic[P, R]):
         if start.labels:
             invocation.labels = LabelState(start.labels)
             current_labels.set(invocation.labels)
-        if start.labels is None:
+        if not start.capabilities.supports_labels:
             if invocation.runs_steps and not self._has_checked_options:
                 self._has_checked_options = True
                 warn_of_declared_options(self, has_codec=invocation.payloads.codec is not None)
@@ -224,7 +224,7 @@ class Handler(Generic[P, R]):
         except BaseException as error:  # bulkhead: it may be a terminal error
             if (continuation := find_continuation(error)) is not None:
                 await check_completed(invocation.completed_promises)
-                invocation.next_declaration = declared_by(self)
+                invocation.run.next_declaration = declared_by(self)
                 return continuation.content
             failure = find_result(error, self.final, is_replayed=True)
             if failure is None and isinstance(error, SystemExit):

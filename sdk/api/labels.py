@@ -41,7 +41,7 @@ def label(labels: LabelValues | None = None, /, **named: str | int | UUID | None
     journal = invocation.journal
     if not invocation.runs_steps:
         return
-    if invocation.start.labels is None:
+    if not invocation.start.capabilities.supports_labels:
         warn_unsupported(repr(invocation.handler), "label()")
         return
     state = invocation.labels = invocation.labels or LabelState("")

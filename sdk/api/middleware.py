@@ -209,7 +209,7 @@ def _exit_handler(stack: _Stack, invocation: HandlerAttempt, task: "asyncio.Task
     attempt, error = stack.attempt, invocation.journal.mismatch or invocation.fault
     if not invocation.runs_steps:
         attempt.outcome, error = "checked", None
-    elif invocation.has_ended and invocation.next_declaration is not None:
+    elif invocation.has_ended and invocation.run.next_declaration is not None:
         attempt.outcome = "continued"
     elif invocation.has_ended:
         error = asyncio.CancelledError() if task.cancelled() else task.exception()

@@ -109,12 +109,13 @@ def _shielded(first_command: int) -> Iterator[None]:
         return
     invocation = running_invocation()
     # A rerun must not retain the commands that are about to be compensated.
-    invocation.undone += ((first_command, invocation.journal.last_command + 1),)
-    invocation.raise_shield()
+    invocation.run.undone += ((first_command, invocation.journal.last_command + 1),)
+    invocation.cancellation.raise_shield()
     try:
         yield
     finally:
-        invocation.lower_shield()
+        if invocation.cancellation.lower_shield():
+            invocation.journal.put_back_cancel()
 
 
 def _is_blocking(function: Callable[..., Any]) -> bool:

@@ -14,10 +14,11 @@ import msgspec
 
 from perdure.core.limits import FRAME_BYTES_MAX, HANDLER_UNSENT_BYTES_HIGH
 from perdure.proto.frames import REQUESTED_ACK, FrameReader, MessageType, encode_frame, is_command
-from perdure.proto.rate_limits import PERMIT, POOLED, RATE_LIMITED
-from perdure.proto.stream_frames import STORED
+from perdure.proto.rate_limits import RATE_LIMITED
+from perdure.proto.runs import Run, decode_run
 from perdure.sdk.errors import AttemptOver, Failure, JournalMismatch
 from perdure.sdk.protocol import commands, wire
+from perdure.sdk.protocol.capabilities import Capabilities, read_capabilities
 from perdure.sdk.protocol.commands import (
     CANCEL_SIGNAL,
     FINGERPRINT_KEY,
@@ -33,7 +34,6 @@ from perdure.sdk.protocol.wire import VOID, InvalidMessage
 from perdure.sdk.source_location import find_user_code
 
 if TYPE_CHECKING:
-    from perdure.proto.runs import Run
     from perdure.sdk.protocol.arguments import ArgumentCodec, ArgumentComparison, MixUp, Position
 
 _START = int(MessageType.START)
@@ -68,16 +68,15 @@ class Start(msgspec.Struct, frozen=True, gc=False):
     # The number of retries since the last recorded entry.
     retries: int
     seed: int
+    capabilities: Capabilities
     scope: str = ""
     declared_input: str | None = None  # the input declaration when the call was accepted
     step_report: bytes | None = None  # the latest report; None if the server doesn't accept them
-    knows_runs: bool = False  # the server accepts an ``Ending``
-    run: "Run | None" = None  # None in the first run
-    labels: str | None = None  # None if the server supports neither labels nor deadlines
+    run: Run | None = None  # None in the first run
+    labels: str = ""
     deadline_ms: int = 0
     holdable_pools: bytes = b""
     is_unique: bool = False
-    supports_hosts: bool = False
     attempts_report: bytes | None = None  # None if the server doesn't store step attempts
 
 
@@ -93,6 +92,10 @@ class Notification(msgspec.Struct, frozen=True, gc=False):
     # current attempt proposed.
     kind: int | None
     content: bytes
+
+
+Read = Callable[[Notification], Any]
+"""A function that decodes a notification, and returns its value or raises its error."""
 
 
 class Journal:
@@ -163,11 +166,11 @@ class Journal:
             elif is_command(kind):
                 self._entries += 1
                 self._recorded.append(Command(kind, payload))
-            elif kind == STORED:
+            elif kind == MessageType.STORED:
                 self.on_stored(payload)
-            elif kind == POOLED:
+            elif kind == MessageType.POOLED:
                 self.is_pooled, self.is_rate_limited = True, payload == RATE_LIMITED
-            elif kind == PERMIT and self.on_permit is not None:
+            elif kind == MessageType.PERMIT and self.on_permit is not None:
                 self.on_permit()
         if self._reader.oversize is not None:
             raise InvalidMessage("the server sent a message that exceeds the size limit")
@@ -453,11 +456,7 @@ def _read_start(payload: bytes) -> Start:
             state[content.decode()] = None
         else:
             found[field] = content
-    run = None
-    if found.get(1010):
-        from perdure.proto.runs import decode_run  # rarely needed
-
-        run = decode_run(found[1010])
+    run = decode_run(found[1010]) if found.get(1010) else None
     return Start(
         id=found[1],
         name=found[2].decode(),
@@ -467,16 +466,15 @@ def _read_start(payload: bytes) -> Start:
         key=found[6].decode(),
         retries=found[7],
         seed=found[9] if run is None else run.seed,
+        capabilities=read_capabilities(found),
         scope=found[10].decode(),
         declared_input=found[1000].decode() if 1000 in found else None,
         step_report=found.get(1001),
-        knows_runs=1010 in found,
         run=run,
-        labels=found[1020].decode() if 1020 in found else None,
+        labels=found[1020].decode() if 1020 in found else "",
         deadline_ms=found[1021],
         holdable_pools=found[1030],
         is_unique=1031 in found,
-        supports_hosts=1038 in found,
         attempts_report=found.get(1032),
     )
 

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from perdure.core.limits import MIB
+from perdure.proto.varints import encode_varint, read_varint
 from perdure.sdk.errors import Failure
 
 # Error text is truncated to this length, because exceeding the frame limit would hide the error.
@@ -28,23 +29,11 @@ class InvalidMessage(Exception):
     """Raised when the received bytes aren't a valid protocol message."""
 
 
-def varint(number: int) -> bytes:
-    """Encodes an unsigned integer as a protobuf varint."""
-    if number < 128:
-        return _SMALL[number]
-    encoded = bytearray()
-    while number > 127:
-        encoded.append(number & 127 | 128)
-        number >>= 7
-    encoded.append(number)
-    return bytes(encoded)
-
-
 def number(field: int, value: int) -> bytes:
     """Encodes a varint field."""
     if field < 16 and value < 128:
         return _SMALL[field << 3] + _SMALL[value]
-    return varint(field << 3) + varint(value)
+    return encode_varint(field << 3) + encode_varint(value)
 
 
 def data(field: int, value: bytes) -> bytes:
@@ -52,7 +41,7 @@ def data(field: int, value: bytes) -> bytes:
     size = len(value)
     if field < 16 and size < 128:
         return _SMALL[field << 3 | 2] + _SMALL[size] + value
-    return varint(field << 3 | 2) + varint(size) + value
+    return encode_varint(field << 3 | 2) + encode_varint(size) + value
 
 
 def text(field: int, value: str) -> bytes:
@@ -95,7 +84,7 @@ def headers(field: int, pairs: Mapping[str, str]) -> bytes:
 
 def numbers(field: int, values: Iterable[int]) -> bytes:
     """Encodes a packed repeated varint field, omitting it if there are no values."""
-    packed = b"".join(map(varint, values))
+    packed = b"".join(map(encode_varint, values))
     return data(field, packed) if packed else b""
 
 
@@ -116,19 +105,19 @@ def fields(message: bytes) -> Fields:
                 if message[at] < 128:
                     key, at = key & 127 | message[at] << 7, at + 1
                 else:
-                    key, at = _read_varint(message, at - 1)
+                    key, at = read_varint(message, at - 1)
             kind = key & 7
             if kind == 0:
                 content: Any = message[at]
                 at += 1
                 if content > 127:
-                    content, at = _read_varint(message, at - 1)
+                    content, at = read_varint(message, at - 1)
                 found.append((key >> 3, content))
             elif kind == 2:
                 size = message[at]
                 at += 1
                 if size > 127:
-                    size, at = _read_varint(message, at - 1)
+                    size, at = read_varint(message, at - 1)
                 if at + size > end:
                     raise InvalidMessage("a field is longer than its message")
                 found.append((key >> 3, message[at : at + size]))
@@ -137,6 +126,8 @@ def fields(message: bytes) -> Fields:
                 raise InvalidMessage(f"unsupported protobuf wire type {kind}")
     except IndexError:
         raise InvalidMessage("the message is incomplete") from None
+    except ValueError as error:
+        raise InvalidMessage(str(error)) from None
     return found
 
 
@@ -144,7 +135,7 @@ def unpack(packed: bytes) -> Iterator[int]:
     """Yields the integers in a packed repeated varint field."""
     at = 0
     while at < len(packed):
-        found, at = _read_varint(packed, at)
+        found, at = read_varint(packed, at)
         yield found
 
 
@@ -178,21 +169,3 @@ def read_failure(message: bytes) -> Failure:
             pair = dict(fields(found))
             metadata[pair.get(1, b"").decode()] = pair.get(2, b"").decode()
     return Failure(code, description, metadata)
-
-
-def _read_varint(message: bytes, at: int) -> tuple[int, int]:
-    found = message[at]
-    at += 1
-    if found < 128:
-        return found, at
-    found &= 127
-    shift = 7
-    while True:
-        byte = message[at]
-        at += 1
-        found |= (byte & 127) << shift
-        if byte < 128:
-            return found, at
-        shift += 7
-        if shift > 63:
-            raise InvalidMessage("a number is too long")

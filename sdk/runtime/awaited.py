@@ -11,7 +11,7 @@ import warnings
 from collections.abc import Callable, Generator
 from contextvars import Context
 from functools import cache
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from perdure.sdk import strict_mode
 from perdure.sdk.own_log import log as _log
@@ -19,6 +19,9 @@ from perdure.sdk.runtime.discards import is_discarded
 from perdure.sdk.runtime.loop import DurableFuture, DurableLoop, DurableTask
 from perdure.sdk.runtime.pending import PendingFuture
 from perdure.sdk.source_location import find_user_code, is_users
+
+if TYPE_CHECKING:
+    from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 
 # How long a synchronous handler that has returned waits for the steps and calls that it discarded.
 # The wait is bounded, because a call may never end, or may need the key that the handler holds.
@@ -183,7 +186,7 @@ def watch_handle(future: object) -> None:
         note_waiting(future)
 
 
-async def check_unawaited(invocation: Any) -> None:
+async def check_unawaited(invocation: "HandlerAttempt") -> None:
     """Waits for the steps and calls whose results a synchronous handler has discarded.
 
     The wait is limited to ``UNAWAITED_WAIT_MS``.
@@ -198,7 +201,7 @@ async def check_unawaited(invocation: Any) -> None:
         if isinstance(future, _Guarded) and future.is_discarded
     }
     if unfinished := [future for future in discarded if not future.done()]:
-        invocation.steps.check_awaited(invocation._completions_before)
+        invocation.steps.check_awaited(invocation.completions_before)
         await asyncio.wait(unfinished, timeout=UNAWAITED_WAIT_MS / 1000)
     # asyncio keeps ``_log_traceback`` set until a future's exception has been retrieved.
     failed = [future for future in discarded if future._log_traceback]

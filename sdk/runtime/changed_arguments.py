@@ -1,22 +1,24 @@
 """Warns when the arguments of a replayed step or call differ from the recorded ones."""
 
-from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
 from perdure.sdk.own_log import log as _log
-from perdure.sdk.protocol.arguments import ArgumentDifference
+
+if TYPE_CHECKING:
+    from perdure.sdk.protocol.arguments import ArgumentComparison
 
 # A deploy affects every replay of every in-flight invocation, so each line is reported only once.
 _LOCATIONS_MAX = 10_000
 _reported_locations = set[str]()
 
 
-def warn_of_changed_arguments(invocation: str, differences: Iterable[ArgumentDifference]) -> None:
+def warn_of_changed_arguments(invocation: str, comparison: "ArgumentComparison") -> None:
     """Logs a warning for each step or call that was replayed with different arguments.
 
     Differences marked ``is_expected`` are skipped, and each source location is reported at most
     once.
     """
-    for difference in differences:
+    for difference in comparison.take_unreported():
         if difference.is_expected or difference.location in _reported_locations:
             continue
         if len(_reported_locations) < _LOCATIONS_MAX:

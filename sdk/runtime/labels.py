@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from contextvars import ContextVar
 
 from perdure.core.labels import format_labels, parse_labels
-from perdure.proto.frames import SET_LABELS
+from perdure.proto.frames import MessageType
 from perdure.sdk.protocol.journal import Journal
 
 
@@ -36,7 +36,7 @@ class LabelState:
         self._changes.clear()
         if changes:
             stored.update(changes)
-            journal.send(SET_LABELS, format_labels(changes).encode())
+            journal.send(MessageType.SET_LABELS, format_labels(changes).encode())
 
     def send_unless_replaying(self, journal: Journal) -> None:
         if self._changes and not journal.is_replaying:

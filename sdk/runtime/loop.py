@@ -23,7 +23,7 @@ from contextvars import Context, copy_context
 from functools import partial
 from itertools import count
 from math import inf
-from typing import Any, NoReturn, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 from perdure.sdk.errors import AttemptOver, OutsideStep, TerminalError
 from perdure.sdk.own_log import log as _log
@@ -39,6 +39,9 @@ from perdure.sdk.source_location import (
     is_users,
 )
 
+if TYPE_CHECKING:
+    from perdure.sdk.runtime.handler_attempt import HandlerAttempt
+
 # The maximum number of callbacks between two waits, which blocks the process for about ten seconds.
 # A handler that reaches it is busy-waiting for a result that can only be delivered once all of its
 # tasks are waiting.
@@ -51,21 +54,6 @@ _UNWIND_TURNS_MAX = 100
 _IS_TASK_PER_THREAD = sys.version_info >= (3, 14)
 _GROUP_EXITS = ("__aexit__", "_aexit")  # the exit methods of asyncio and anyio task groups
 _process_numbers = count()
-
-
-class Timers(Protocol):
-    """Stores a loop's durable timers, and calls the loop's ``fire`` when one is due."""
-
-    def start_timer(self, timer: asyncio.TimerHandle, delay_s: float) -> None: ...
-
-    def forget_timer(self, timer: asyncio.TimerHandle) -> None: ...
-
-    def read_clock(self) -> float | None:
-        """Records the current time in the journal, and returns it in seconds.
-
-        Returns None if the attempt is over, or if a replayed journal has no clock reading here.
-        """
-        ...
 
 
 class DurableTask(asyncio.Task[T]):
@@ -204,14 +192,13 @@ class DurableLoop(asyncio.AbstractEventLoop):
     task_kind: type[DurableTask[Any]] = DurableTask  # ``guard`` replaces this too
     is_guarded = False  # side effects are rejected on this loop, even outside strict mode
 
-    def __init__(self, timers: Timers) -> None:
-        self._timers: Timers | None = timers
+    def __init__(self, invocation: "HandlerAttempt") -> None:
+        self.invocation: HandlerAttempt | None = invocation  # None after ``release``
         self._ready: deque[asyncio.Handle] = deque()
         self._time = 0.0
         # The wall-clock time at loop time 0, once the handler has read it.
         self._epoch: float | None = None
         self.numbers = 0  # the last number given to a task or future
-        self.invocation: Any = None
         self.outer: asyncio.AbstractEventLoop | None = None  # the real loop that drives this one
         self.is_paused = False  # the handler's thread is running, so nothing else may
         self.is_held = False  # recorded output must be sent before the handler continues
@@ -348,7 +335,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
             future.exception()
         self.unseen_failures.clear()
         self.unawaited.clear()
-        self.invocation = self._timers = None
+        self.invocation = None
 
     def fire(self, timer: asyncio.TimerHandle) -> None:
         """Schedules a timer's callback, and advances the loop's clock to the timer's due time."""
@@ -376,7 +363,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
         records the value in the journal.
         """
         if self._epoch is not None or is_users(sys._getframe(1).f_code.co_filename):
-            seconds = self._timers.read_clock() if self._timers is not None else None
+            seconds = self.invocation.read_clock() if self.invocation is not None else None
             if seconds is not None:
                 if self._epoch is None:
                     self._epoch = seconds - self._time
@@ -409,14 +396,14 @@ class DurableLoop(asyncio.AbstractEventLoop):
         timer = asyncio.TimerHandle(when, callback, args, self, context)
         if when <= self._time:
             self._ready.append(timer)
-        elif self._timers is not None and when != inf:  # ``anyio.sleep_forever`` passes infinity
-            self._timers.start_timer(timer, when - self._time)
+        elif self.invocation is not None and when != inf:  # ``anyio.sleep_forever`` passes inf
+            self.invocation.timers.start(self.invocation, timer, when - self._time)
         return timer
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
         """Stops waiting for a durable timer. asyncio calls this when the handle is cancelled."""
-        if self._timers is not None:
-            self._timers.forget_timer(handle)
+        if self.invocation is not None:
+            self.invocation.timers.forget(self.invocation, handle)
 
     def create_future(self) -> "asyncio.Future[Any]":
         future: NumberedFuture[Any] = NumberedFuture(self)
@@ -520,7 +507,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
                 self.outer.call_soon_threadsafe(self._end_attempt, self.invocation, error)
             raise
 
-    def _end_attempt(self, invocation: Any, error: OutsideStep) -> None:
+    def _end_attempt(self, invocation: "HandlerAttempt | None", error: OutsideStep) -> None:
         if invocation is not None and invocation is self.invocation and not invocation.is_over:
             invocation.fault = error
             invocation.drive()

@@ -1,7 +1,8 @@
 """Implements ``RetryLater(hold=...)``, which temporarily stops new work in a shared pool."""
 
 from perdure.core.limits import POOL_HOLD_MS_MAX
-from perdure.proto.pool_holds import HOLD, Hold, encode_hold
+from perdure.proto.frames import MessageType
+from perdure.proto.pool_holds import Hold, encode_hold
 from perdure.sdk.errors import RetryLater
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol.journal import Journal
@@ -23,7 +24,7 @@ def hold_pool(journal: Journal, error: BaseException) -> bool:
         pairs = zip(parts, wanted, strict=False)
         if len(parts) == len(wanted) and all(each in (part, "*") for part, each in pairs):
             duration_ms = round(min(primary.seconds * 1000, POOL_HOLD_MS_MAX))
-            journal.send(HOLD, encode_hold(Hold("/".join(parts), duration_ms)))
+            journal.send(MessageType.HOLD, encode_hold(Hold("/".join(parts), duration_ms)))
             return True
     _log.warning(
         "%s can't hold back the pool %s. Either the pool isn't in its handler's `pools`, or a "

@@ -5,13 +5,65 @@ commands. During that replay, the earlier run's seed and IDs are used, so the ha
 values as before. Afterwards, the rerun switches to its own seed and IDs.
 """
 
-from collections import Counter
-from typing import TYPE_CHECKING
+from random import Random  # noqa: TID251 - seeded by the server
 
-from perdure.sdk.protocol.commands import CANCEL_SIGNAL
+import msgspec
 
-if TYPE_CHECKING:
-    from perdure.sdk.runtime.handler_attempt import HandlerAttempt
+from perdure.proto import runs
+from perdure.sdk.protocol.journal import Journal
+
+
+class RunState(msgspec.Struct):
+    """What one attempt knows about its run: the current seed and IDs, and how the run ends."""
+
+    part_seed: int | None = None  # overrides the random seed in the Start message
+    part_id: bytes = b""  # overrides the invocation's ID in awakeables
+    rngs: dict[str, Random] = {}  # random number generators, by purpose
+    # The input declaration for the next run. It is set only if the handler continues as new.
+    next_declaration: str | None = None
+    appends: set[int] = set()  # the completion IDs of unfinished `stream` calls
+    undone: tuple[tuple[int, int], ...] = ()  # the ranges that sagas compensated; see ``Ending``
+
+    def enter_part(self, journal: Journal, run: runs.Run) -> None:
+        """Sets the random seed and awakeable IDs for the next part of the journal.
+
+        A *part* is a series of commands retained from one earlier run, and uses that run's seed and
+        IDs. This method schedules itself to be called again when the part ends. After the last
+        part, the current run's seed and IDs apply.
+        """
+        ahead = (part for part in run.retained if part.last_command > journal.last_command)
+        part = next(ahead, None)
+        identity = part or run
+        self.part_seed = identity.seed
+        self.part_id = part.invocation if part is not None else b""
+        for purpose, generator in self.rngs.items():  # reseed in place: the handler may hold them
+            generator.seed(f"{identity.seed} {purpose}")
+        journal.last_signal = max(journal.last_signal, identity.last_awakeable)
+        if part is not None:
+            journal.call_after(part.last_command, lambda: self.enter_part(journal, run))
+
+    def find_blocking_appends(self, journal: Journal) -> list[int]:
+        """Returns the completion IDs of the stream writes that must finish before this run ends.
+
+        The list is empty unless the handler continues as a new run. Without this wait, the next run
+        could overtake the writes, or even close the stream first.
+        """
+        if self.next_declaration is None:
+            return []
+        return [each for each in self.appends if not journal.has_completion(each)]
+
+    def encode_ending(self, last_awakeable: int, signals: dict[str, int], cancels: int) -> bytes:
+        """Encodes the ``Ending`` message for the handler's output. It is empty if none is needed.
+
+        The message tells the server whether the handler called ``continue_as_new``, and which
+        commands a saga has compensated. ``signals`` and ``cancels`` count what this run consumed.
+        """
+        if self.next_declaration is not None:
+            continuation = runs.Continuation(
+                self.next_declaration, last_awakeable, signals, cancels
+            )
+            return runs.encode(runs.Ending(continuation, self.undone))
+        return runs.encode(runs.Ending(None, self.undone)) if self.undone else b""
 
 
 class ContinueAsNew(BaseException):
@@ -29,44 +81,3 @@ def find_continuation(error: BaseException | None) -> ContinueAsNew | None:
     while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
         error = error.exceptions[0]
     return error if isinstance(error, ContinueAsNew) else None
-
-
-def enter_part(invocation: "HandlerAttempt") -> None:
-    """Sets the random seed and awakeable IDs for the next part of the journal.
-
-    A *part* is a series of commands retained from one earlier run, and uses that run's seed and
-    IDs. This function schedules itself to be called again when the part ends. After the last part,
-    the current run's seed and IDs apply.
-    """
-    journal, run = invocation.journal, invocation.start.run
-    assert run is not None
-    ahead = (part for part in run.retained if part.last_command > journal.last_command)
-    part = next(ahead, None)
-    identity = part or run
-    invocation.part_seed = identity.seed
-    invocation.part_id = part.invocation if part is not None else b""
-    for purpose, generator in invocation.rngs.items():  # reseed in place: the handler may hold them
-        generator.seed(f"{identity.seed} {purpose}")
-    journal.last_signal = max(journal.last_signal, identity.last_awakeable)
-    if part is not None:
-        journal.call_after(part.last_command, lambda: enter_part(invocation))
-
-
-def encode_ending(invocation: "HandlerAttempt", received: Counter[int | str]) -> bytes:
-    """Encodes the ``Ending`` message that accompanies the handler's output.
-
-    The message tells the server whether the handler called ``continue_as_new``, and which commands
-    a saga has compensated. ``received`` counts the signals consumed by this run, keyed by name or
-    number.
-    """
-    from perdure.proto import runs  # rarely needed
-
-    continuation = None
-    if invocation.next_declaration is not None:
-        continuation = runs.Continuation(
-            invocation.next_declaration,
-            invocation.journal.last_signal,
-            {name: count for name, count in received.items() if isinstance(name, str)},
-            received[CANCEL_SIGNAL],
-        )
-    return runs.encode(runs.Ending(continuation, invocation.undone))

@@ -10,9 +10,8 @@ from collections.abc import Callable
 from typing import Protocol
 
 from perdure.core.batcher import Batcher
-from perdure.proto.frames import REQUESTED_ACK, encode_frame
+from perdure.proto.frames import REQUESTED_ACK, MessageType, encode_frame
 from perdure.proto.stream_frames import (
-    PUBLICATION,
     Publication,
     Writer,
     decode_stored,
@@ -86,7 +85,9 @@ class StreamChannel:
             is_awaited: Whether the server should confirm that the batch is stored.
         """
         payload = encode(Publication(number, sequence, messages, writer))
-        self._write(encode_frame(PUBLICATION, payload, REQUESTED_ACK if is_awaited else 0))
+        self._write(
+            encode_frame(MessageType.PUBLICATION, payload, REQUESTED_ACK if is_awaited else 0)
+        )
 
     def on_stored(self, payload: bytes) -> None:
         """Forwards the server's confirmation or rejection to the right writer.

@@ -460,7 +460,7 @@ class _Attempt:
             return False
         # Wait for the second check, so that the many short steps are never reported.
         if self._turns and self.invocation.steps.are_running:
-            self.invocation.report_steps()
+            self.invocation.reporter.send()
         if self.invocation.turns != self._turns:
             self._turns, self._idle_checks = self.invocation.turns, 0
             return True

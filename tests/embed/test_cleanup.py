@@ -16,7 +16,7 @@ from perdure import (
     step,
     sync,
 )
-from perdure.sdk.runtime.handler_attempt import HandlerAttempt
+from perdure.sdk.runtime.cancellation import Cancellation
 
 trips = Service("CleanupTrips", elsewhere=True)
 blocking = sync.Service("CleanupBlocking", elsewhere=True)
@@ -98,8 +98,8 @@ def test_bulk_cancellation_spares_the_calls_of_a_cleanup(durable, fails: bool) -
 
 def test_journal_without_a_shield_replays_as_it_was_recorded(durable, monkeypatch) -> None:
     with monkeypatch.context() as earlier_release:
-        earlier_release.setattr(HandlerAttempt, "raise_shield", lambda _: None)
-        earlier_release.setattr(HandlerAttempt, "lower_shield", lambda _: None)
+        earlier_release.setattr(Cancellation, "raise_shield", lambda _: None)
+        earlier_release.setattr(Cancellation, "lower_shield", lambda _: None)
         run = durable.start(book, True)
         run.cancel()
     with pytest.raises(TerminalError, match="cancelled"):

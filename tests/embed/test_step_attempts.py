@@ -11,7 +11,7 @@ from perdure.core.limits import STEP_WAIT_MS
 from perdure.node.workers.workers import Workers
 from perdure.proto.step_reports import StepReport
 from perdure.sdk.protocol import journal
-from perdure.sdk.runtime import handler_attempt as invocation
+from perdure.sdk.runtime import step_reporter
 from perdure.sdk.steps import step_execution
 from perdure.testing import Durable
 
@@ -93,19 +93,20 @@ def test_concurrent_steps_have_their_own_counts(durable: Durable) -> None:
 def test_count_is_exact_for_a_single_step_if_the_server_does_not_store_it(
     durable: Durable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    start = journal.Start
+    start, read = journal.Start, journal.read_capabilities
     monkeypatch.setattr(journal, "Start", lambda **kw: start(**kw | {"attempts_report": None}))
+    monkeypatch.setattr(journal, "read_capabilities", lambda fields: read({*fields} - {1032}))
     assert durable.run(in_sequence).result is None
     assert attempts == {"a": [1, 2, 3, 4, 5], "b": [1, 2, 3, 4, 5]}
 
 
 def test_rapid_failures_share_reports(durable: Durable, monkeypatch: pytest.MonkeyPatch) -> None:
-    reports, encode = list[Any](), invocation.encode_report
-    monkeypatch.setattr(invocation, "encode_report", lambda r: reports.append(r) or encode(r))
+    reports, encode = list[Any](), step_reporter.encode_report
+    monkeypatch.setattr(step_reporter, "encode_report", lambda r: reports.append(r) or encode(r))
     with pytest.raises(TerminalError, match="failed 100 times"):
         _ = durable.run(rapidly).result
     counts = [each for each in reports if isinstance(each, StepReport)]
-    assert 0 < len(counts) < 2 * invocation.COUNT_REPORTS_BURST
+    assert 0 < len(counts) < 2 * step_reporter.COUNT_REPORTS_BURST
     assert len(reports) - len(counts) < 50  # attempts that the history would drop aren't sent
 
 
@@ -134,7 +135,7 @@ def test_options_are_checked_and_leave_the_step_unchanged() -> None:
 
 
 def test_wide_gather_does_not_build_a_report_for_each_result(durable: Durable, monkeypatch) -> None:
-    make_report, sizes = invocation.make_report, list[int]()
+    make_report, sizes = step_reporter.make_report, list[int]()
     wide, has_reported = Service("WideGather", elsewhere=True), asyncio.Event()
 
     def count_steps(live, *arguments):
@@ -152,8 +153,8 @@ def test_wide_gather_does_not_build_a_report_for_each_result(durable: Durable, m
     async def fan_out() -> None:
         await asyncio.gather(*map(finish, range(400)))
 
-    monkeypatch.setattr(invocation, "make_report", count_steps)
-    monkeypatch.setattr(invocation, "_WIDE_REPORT_DELAY_S", 3600)
+    monkeypatch.setattr(step_reporter, "make_report", count_steps)
+    monkeypatch.setattr(step_reporter, "_WIDE_REPORT_DELAY_S", 3600)
     durable.serve(wide)
     durable.run(fan_out)
     assert 0 < sum(size > 8 for size in sizes) < 100

@@ -3,8 +3,8 @@
 import asyncio
 
 from perdure.core.batcher import Batcher
-from perdure.proto.frames import HEADER_BYTES, REQUESTED_ACK, encode_frame
-from perdure.proto.stream_frames import PUBLICATION, Writer, decode_publication
+from perdure.proto.frames import HEADER_BYTES, REQUESTED_ACK, MessageType, encode_frame
+from perdure.proto.stream_frames import Writer, decode_publication
 from perdure.sdk.api.streams import StreamWriter
 from perdure.sdk.protocol.journal import Journal
 from perdure.sdk.runtime.step_table import StepTable
@@ -52,7 +52,7 @@ def test_flush_requests_its_confirmation_again_from_the_next_attempt():
             frames.get_nowait()
         channels.pop(0).end()
         resent = await frames.get()
-        assert resent == encode_frame(PUBLICATION, resent[HEADER_BYTES:], REQUESTED_ACK)
+        assert resent == encode_frame(MessageType.PUBLICATION, resent[HEADER_BYTES:], REQUESTED_ACK)
         writer.on_stored(decode_publication(resent[HEADER_BYTES:]).sequence)
         await flushing
 

@@ -40,8 +40,9 @@ from perdure.node.registry import call_options, calls
 from perdure.node.workers import registration
 from perdure.sdk.protocol.arguments import ArgumentComparison
 from perdure.sdk.protocol.journal import Notification
-from perdure.sdk.runtime.handler_attempt import HandlerAttempt
+from perdure.sdk.runtime.cancellation import Cancellation
 from perdure.sdk.runtime.payloads import Payloads
+from perdure.sdk.runtime.step_reporter import StepReporter
 from perdure.sdk.runtime.step_table import StepTable
 from perdure.sdk.serialization.error_codec import to_failure
 
@@ -234,7 +235,7 @@ _STEPS = [
     Mutation(
         "steps-count-their-attempts",
         "failed attempts are reported to the server",
-        patch.object(HandlerAttempt, "on_failed_attempts", _nothing),
+        patch.object(StepReporter, "on_failed_attempts", _nothing),
         _scenario(_handler(s.Exhaust(2, 2, 0.2), s.Exhaust(3, 3, 2), s.Exhaust(4, 3, 2, steps=2))),
     ),
     Mutation(
@@ -302,7 +303,7 @@ _CANCELLATION = [
     Mutation(
         "compensations-finish",
         "a saga that compensates for a failure holds back a cancellation",
-        patch.multiple(HandlerAttempt, raise_shield=_nothing, lower_shield=_nothing),
+        patch.multiple(Cancellation, raise_shield=_nothing, lower_shield=_nothing),
         _scenario(_handler(s.Compensated(2, (s.Gate(3),))), s.Manage("cancel", 1, after=1)),
     ),
     Mutation(

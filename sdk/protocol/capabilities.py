@@ -1,0 +1,42 @@
+"""Determines which of perdure's protocol extensions a server supports.
+
+A server announces an extension by including a field in its Start message, even if the field is
+empty. Restate's server includes none of them.
+"""
+
+from collections.abc import Container
+
+import msgspec
+
+
+class Capabilities(msgspec.Struct, frozen=True, gc=False):
+    """The extensions that the SDK may use during one attempt."""
+
+    is_worker_connection: bool  # the server knows this process, and tracks its running steps
+    knows_runs: bool  # it accepts an ``Ending``
+    supports_labels: bool  # and deadlines
+    supports_hosts: bool
+    stores_failed_attempts: bool  # it stores how often each step has failed
+    keeps_retry_times: bool  # it stores when each step is due, until the invocation is resumed
+    has_attempt_history: bool  # it stores reports on the attempts of steps and handlers
+    wakes_on_notifications: bool  # it can end a backoff when a notification arrives
+    stores_unread_signals: bool  # it accepts an ``UNREAD_SIGNAL`` message
+
+
+def read_capabilities(fields: Container[int]) -> Capabilities:
+    """Returns the capabilities of a server whose Start message has these field numbers."""
+    stores_failed_attempts, supports_hosts = 1032 in fields, 1038 in fields
+    # Retry times and the attempt history have no fields of their own. Like named hosts, they
+    # require apply version 7.
+    stores_attempt_details = stores_failed_attempts and supports_hosts
+    return Capabilities(
+        is_worker_connection=1001 in fields,
+        knows_runs=1010 in fields,
+        supports_labels=1020 in fields,
+        supports_hosts=supports_hosts,
+        stores_failed_attempts=stores_failed_attempts,
+        keeps_retry_times=stores_attempt_details,
+        has_attempt_history=stores_attempt_details,
+        wakes_on_notifications=1039 in fields,
+        stores_unread_signals=1039 in fields,
+    )

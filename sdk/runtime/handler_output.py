@@ -1,0 +1,52 @@
+"""Turns the outcome of a handler's task into the invocation's output command."""
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from perdure.sdk.errors import Failure, JournalMismatch, TerminalError
+from perdure.sdk.protocol import commands
+from perdure.sdk.runtime.attempt_reports import send_handler_report
+from perdure.sdk.runtime.awaited import warn_of_unawaited
+from perdure.sdk.source_location import find_raising_line
+
+if TYPE_CHECKING:
+    from perdure.sdk.runtime.handler_attempt import HandlerAttempt
+
+
+def make_output(
+    attempt: "HandlerAttempt", task: "asyncio.Task[bytes]"
+) -> tuple[commands.Command, str] | BaseException:
+    """Returns the output command of a finished handler, and its source location.
+
+    If the handler raised an error that only fails the attempt, that error is returned instead.
+
+    Raises:
+        JournalMismatch: The handler ended with this error.
+    """
+    result: bytes | Failure
+    location = "?"
+    if task.cancelled():
+        if attempt.cancellation.is_delivered:
+            result = Failure(409, "cancelled", {})
+        elif attempt.loop.refusal is None:
+            result = Failure(409, "cancelled by its own code", {})
+        else:
+            return attempt.loop.refusal  # a library has turned the error into a cancellation
+    elif (error := task.exception()) is None:
+        attempt.steps.check_awaited(attempt.completions_before)
+        warn_of_unawaited(attempt.loop, is_replay=not attempt.runs_steps)
+        result = task.result()
+    elif isinstance(error, TerminalError):
+        result, location = attempt.payloads.encode_error(error), find_raising_line(error)
+        send_handler_report(attempt, error)
+    elif isinstance(error, JournalMismatch):
+        raise error
+    else:
+        return error
+    output = commands.output(result)
+    ending = attempt.run.encode_ending(
+        attempt.journal.last_signal, attempt.signals.consumed, attempt.cancellation.consumed
+    )
+    if ending and attempt.start.capabilities.knows_runs:
+        output = commands.with_ending(output, ending)
+    return output, location
