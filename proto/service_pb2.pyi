@@ -110,7 +110,7 @@ class Future(_message.Message):
     def __init__(self, waiting_completions: _Optional[_Iterable[int]] = ..., waiting_signals: _Optional[_Iterable[int]] = ..., waiting_named_signals: _Optional[_Iterable[str]] = ..., nested_futures: _Optional[_Iterable[_Union[Future, _Mapping]]] = ..., combinator_type: _Optional[_Union[CombinatorType, str]] = ...) -> None: ...
 
 class StartMessage(_message.Message):
-    __slots__ = ("id", "debug_id", "known_entries", "state_map", "partial_state", "key", "retry_count_since_last_stored_entry", "duration_since_last_stored_entry", "random_seed", "scope", "limit_key", "idempotency_key", "declared_input", "step_report", "absent_state_keys", "run", "labels", "deadline_ms", "holdable_pools", "is_unique", "supports_hosts", "attempts_report")
+    __slots__ = ("id", "debug_id", "known_entries", "state_map", "partial_state", "key", "retry_count_since_last_stored_entry", "duration_since_last_stored_entry", "random_seed", "scope", "limit_key", "idempotency_key", "declared_input", "step_report", "absent_state_keys", "run", "labels", "deadline_ms", "holdable_pools", "is_unique", "supports_hosts", "attempts_report", "wakes_on_notifications")
     class StateEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -140,6 +140,7 @@ class StartMessage(_message.Message):
     IS_UNIQUE_FIELD_NUMBER: _ClassVar[int]
     SUPPORTS_HOSTS_FIELD_NUMBER: _ClassVar[int]
     ATTEMPTS_REPORT_FIELD_NUMBER: _ClassVar[int]
+    WAKES_ON_NOTIFICATIONS_FIELD_NUMBER: _ClassVar[int]
     id: bytes
     debug_id: str
     known_entries: int
@@ -162,7 +163,8 @@ class StartMessage(_message.Message):
     is_unique: bool
     supports_hosts: bool
     attempts_report: bytes
-    def __init__(self, id: _Optional[bytes] = ..., debug_id: _Optional[str] = ..., known_entries: _Optional[int] = ..., state_map: _Optional[_Iterable[_Union[StartMessage.StateEntry, _Mapping]]] = ..., partial_state: _Optional[bool] = ..., key: _Optional[str] = ..., retry_count_since_last_stored_entry: _Optional[int] = ..., duration_since_last_stored_entry: _Optional[int] = ..., random_seed: _Optional[int] = ..., scope: _Optional[str] = ..., limit_key: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., declared_input: _Optional[str] = ..., step_report: _Optional[bytes] = ..., absent_state_keys: _Optional[_Iterable[bytes]] = ..., run: _Optional[bytes] = ..., labels: _Optional[str] = ..., deadline_ms: _Optional[int] = ..., holdable_pools: _Optional[str] = ..., is_unique: _Optional[bool] = ..., supports_hosts: _Optional[bool] = ..., attempts_report: _Optional[bytes] = ...) -> None: ...
+    wakes_on_notifications: bool
+    def __init__(self, id: _Optional[bytes] = ..., debug_id: _Optional[str] = ..., known_entries: _Optional[int] = ..., state_map: _Optional[_Iterable[_Union[StartMessage.StateEntry, _Mapping]]] = ..., partial_state: _Optional[bool] = ..., key: _Optional[str] = ..., retry_count_since_last_stored_entry: _Optional[int] = ..., duration_since_last_stored_entry: _Optional[int] = ..., random_seed: _Optional[int] = ..., scope: _Optional[str] = ..., limit_key: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., declared_input: _Optional[str] = ..., step_report: _Optional[bytes] = ..., absent_state_keys: _Optional[_Iterable[bytes]] = ..., run: _Optional[bytes] = ..., labels: _Optional[str] = ..., deadline_ms: _Optional[int] = ..., holdable_pools: _Optional[str] = ..., is_unique: _Optional[bool] = ..., supports_hosts: _Optional[bool] = ..., attempts_report: _Optional[bytes] = ..., wakes_on_notifications: _Optional[bool] = ...) -> None: ...
 
 class SuspensionMessage(_message.Message):
     __slots__ = ("waiting_completions", "waiting_signals", "waiting_named_signals", "awaiting_on")
@@ -177,7 +179,7 @@ class SuspensionMessage(_message.Message):
     def __init__(self, waiting_completions: _Optional[_Iterable[int]] = ..., waiting_signals: _Optional[_Iterable[int]] = ..., waiting_named_signals: _Optional[_Iterable[str]] = ..., awaiting_on: _Optional[_Union[Future, _Mapping]] = ...) -> None: ...
 
 class ErrorMessage(_message.Message):
-    __slots__ = ("code", "message", "stacktrace", "related_command_index", "related_command_name", "related_command_type", "next_retry_delay", "behavior")
+    __slots__ = ("code", "message", "stacktrace", "related_command_index", "related_command_name", "related_command_type", "next_retry_delay", "behavior", "seen_notifications")
     CODE_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     STACKTRACE_FIELD_NUMBER: _ClassVar[int]
@@ -186,6 +188,7 @@ class ErrorMessage(_message.Message):
     RELATED_COMMAND_TYPE_FIELD_NUMBER: _ClassVar[int]
     NEXT_RETRY_DELAY_FIELD_NUMBER: _ClassVar[int]
     BEHAVIOR_FIELD_NUMBER: _ClassVar[int]
+    SEEN_NOTIFICATIONS_FIELD_NUMBER: _ClassVar[int]
     code: int
     message: str
     stacktrace: str
@@ -194,7 +197,8 @@ class ErrorMessage(_message.Message):
     related_command_type: int
     next_retry_delay: int
     behavior: ErrorBehavior
-    def __init__(self, code: _Optional[int] = ..., message: _Optional[str] = ..., stacktrace: _Optional[str] = ..., related_command_index: _Optional[int] = ..., related_command_name: _Optional[str] = ..., related_command_type: _Optional[int] = ..., next_retry_delay: _Optional[int] = ..., behavior: _Optional[_Union[ErrorBehavior, str]] = ...) -> None: ...
+    seen_notifications: int
+    def __init__(self, code: _Optional[int] = ..., message: _Optional[str] = ..., stacktrace: _Optional[str] = ..., related_command_index: _Optional[int] = ..., related_command_name: _Optional[str] = ..., related_command_type: _Optional[int] = ..., next_retry_delay: _Optional[int] = ..., behavior: _Optional[_Union[ErrorBehavior, str]] = ..., seen_notifications: _Optional[int] = ...) -> None: ...
 
 class EndMessage(_message.Message):
     __slots__ = ()

@@ -14,6 +14,10 @@ from perdure.core.ids import format_invocation_id
 from perdure.node.invoker.cancellation import mask_numbers
 from perdure.node.invoker.invocation_session import InvocationSession
 from perdure.node.invoker.missing_hosts import HostWait
+from perdure.node.invoker.session_statistics import (
+    is_incompatible,
+    lacks_handler,
+)
 
 _MESSAGE_CHARACTERS = 1_000
 _HOSTS_LISTED_MAX = 10
@@ -65,9 +69,9 @@ def find_incompatibilities(sessions: Iterable[InvocationSession]) -> tuple[Incom
     """
     groups: dict[tuple[str, str], list[InvocationSession]] = defaultdict(list)
     for session in sessions:
-        if session.lacks_handler:
+        if lacks_handler(session):
             groups[session.handler, _NO_HANDLER].append(session)
-        elif session.is_incompatible and session.last_failure is not None:
+        elif is_incompatible(session) and session.last_failure is not None:
             message = session.last_failure.failure.message
             groups[session.handler, mask_numbers(message)].append(session)
     return tuple(
@@ -126,7 +130,7 @@ def handler_problems(findings: HandlerFindings, name: str) -> Iterator[Problem]:
 
 def _message(session: InvocationSession) -> str:
     """Returns a one-line explanation of why the workers' code can't run an invocation."""
-    if session.lacks_handler:
+    if lacks_handler(session):
         return _NO_HANDLER
     assert session.last_failure is not None
     lines = session.last_failure.failure.message[:_MESSAGE_CHARACTERS].splitlines()

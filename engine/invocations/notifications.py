@@ -9,6 +9,7 @@ from perdure.engine.tables.journal import Entry
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType
 from perdure.proto.runs import ENDING_TAG, Ending, decode_ending
+from perdure.proto.varints import read_varint
 
 CANCEL_SIGNAL = 1
 FIRST_AWAKEABLE = 17
@@ -17,7 +18,7 @@ FIRST_AWAKEABLE = 17
 _SHORT_OUTPUT_BYTES = 120  # Up to this size, lengths are one-byte varints.
 # Above this size, parsing by hand is faster than protobuf, which copies the value twice.
 _LARGE_OUTPUT_BYTES = 64 * 1024
-_LENGTH_SHIFT_MAX = 28  # A length is a varint of up to five 7-bit groups.
+_LENGTH_BYTES_MAX = 5  # A length is a varint of up to five 7-bit groups.
 _VALUE_IN_OUTPUT = pb.OutputCommandMessage.VALUE_FIELD_NUMBER << 3 | 2
 _CONTENT_IN_VALUE = pb.Value.CONTENT_FIELD_NUMBER << 3 | 2
 
@@ -154,11 +155,11 @@ def find_value(payload: bytes) -> int:
     for tag in (_VALUE_IN_OUTPUT, _CONTENT_IN_VALUE):
         if payload[at] != tag:
             return 0
-        length = shift = 0
-        while (byte := payload[at := at + 1]) > 0x7F and shift < _LENGTH_SHIFT_MAX:
-            length |= (byte & 0x7F) << shift
-            shift += 7
-        at += 1
-        if at + (length | byte << shift) != len(payload):
+        try:
+            length, width = read_varint(payload[at + 1 : at + 1 + _LENGTH_BYTES_MAX], 0)
+        except IndexError:
+            return 0
+        at += 1 + width
+        if at + length != size:
             return 0
     return at

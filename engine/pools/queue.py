@@ -32,6 +32,7 @@ from perdure.engine.tables.pools import (
     FifoRange,
     Pool,
     branch_line,
+    is_new_line,
     is_permit_queue,
     is_pool,
     is_queue,
@@ -39,6 +40,7 @@ from perdure.engine.tables.pools import (
     parent_of,
     permit_key,
     pool_of_queue,
+    priority_of_line,
     root_of,
     time_key,
     turn_key,
@@ -216,7 +218,7 @@ class PoolTree:
         while (candidate := self._walk(root)) is not None:
             path, line = candidate
             queue = path[-1]
-            is_new = line.number & 1 == 1  # odd lines count towards rate limits
+            is_new = is_new_line(line.number)
             if is_new and not _is_free(store, lock_of_queue(queue)):
                 self._park(queue)
                 continue
@@ -227,7 +229,7 @@ class PoolTree:
                 if is_pool(pool):
                     self._occupy(pool, store.pools.get(pool) or EMPTY, is_new, slots)
             for branch in reversed(path[1:]):
-                self._rotate_branch(branch, line.number >> 1)
+                self._rotate_branch(branch, priority_of_line(line.number))
             return queue, InvocationId(value)
         return None
 
@@ -374,7 +376,9 @@ class PoolTree:
                     numbers = (line.number,)
             if is_valid:
                 # Resuming invocations go first, because their line has the lower number.
-                return path, next(each for each in row.lines if each.number >> 1 == priority)
+                return path, next(
+                    each for each in row.lines if priority_of_line(each.number) == priority
+                )
             self.refresh(path[-1])  # A rule change or rate limit has made this turn stale.
         return None
 
@@ -388,9 +392,13 @@ class PoolTree:
             return ()
         if is_queue(key):
             if is_permit_queue(key):
-                return tuple([RUNNING + (line.number >> 1) for line in row.lines])
+                return tuple([RUNNING + priority_of_line(line.number) for line in row.lines])
             # A parked queue may contain the lock's holder, which must be able to resume.
-            lines = [line.number for line in row.lines if not row.is_parked or not line.number & 1]
+            lines = [
+                line.number
+                for line in row.lines
+                if not row.is_parked or not is_new_line(line.number)
+            ]
             if self._store.apply_version == FLOW_CONTROL:  # This version has only one line.
                 return (PRIORITY_DEFAULT,) if lines else ()
             return tuple(sorted(map(branch_line, lines)))

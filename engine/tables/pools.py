@@ -238,7 +238,17 @@ def branch_line(line: int) -> int:
     Queues use ``2 * priority + is_new`` (see ``line_of``). Branches and pools use ``priority`` for
     new invocations and ``priority + STARTED`` for resuming ones.
     """
-    return line >> 1 if line & 1 else (line >> 1) + STARTED
+    return priority_of_line(line) + (0 if is_new_line(line) else STARTED)
+
+
+def priority_of_line(line: int) -> int:
+    """Returns the priority of the invocations in a queue's line."""
+    return line >> 1
+
+
+def is_new_line(line: int) -> bool:
+    """Returns whether starting an invocation from a queue's line counts towards rate limits."""
+    return line & 1 == 1
 
 
 def _queue_name(flow: FlowControl, target: Target) -> bytes:

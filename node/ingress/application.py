@@ -22,12 +22,11 @@ from perdure.core.errors import (
     HandlersMissing,
     NotFound,
     NotImplementedHere,
-    NotReady,
     PartitionUnavailable,
     PerdureError,
     TooManyRequests,
 )
-from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of
+from perdure.core.ids import InvocationId, partition_key_of
 from perdure.core.labels import APPLIED_HEADER
 from perdure.core.limits import MESSAGE_BYTES_MAX
 from perdure.core.structured_logging import logger
@@ -41,14 +40,15 @@ from perdure.engine.commands.apply_version import (
 )
 from perdure.engine.commands.command_versions import needed_version
 from perdure.engine.commands.commands import Command, Invoke
-from perdure.engine.tables.invocations import Result, Target
+from perdure.engine.tables.invocations import Result
 from perdure.node.access.authenticator import Authenticator, check_permission, require_any_target
 from perdure.node.access.caller import ANONYMOUS, UNAUTHENTICATED, Caller
 from perdure.node.access.permissions import Permission
 from perdure.node.access.recorded_headers import RecordedHeaders
 from perdure.node.ingress import responses
 from perdure.node.ingress.awakeables import make_signal, read_value
-from perdure.node.ingress.invocation_targets import ByUniqueKey, is_workflow_key, parse_target
+from perdure.node.ingress.fetch_routes import FetchRoutes, is_permitted
+from perdure.node.ingress.invocation_targets import is_workflow_key, parse_target
 from perdure.node.ingress.invoke_request import make_invoke
 from perdure.node.ingress.node_health import NodeHealth
 from perdure.node.ingress.pending_requests import (
@@ -71,7 +71,6 @@ from perdure.node.ingress.routes import (
     KnownCalls,
     Readiness,
     Request,
-    Verb,
     check_method,
     is_change,
     parse_path,
@@ -83,7 +82,7 @@ from perdure.node.partition.gateway import FoundInvocation, Gateway
 from perdure.node.registry import reusable
 from perdure.node.registry.calls import enter_pools
 from perdure.node.registry.catalogue import Catalogue, Route
-from perdure.node.registry.model import OutputRules, ServiceType
+from perdure.node.registry.model import ServiceType
 from perdure.node.streams.stream_access import StreamAccess
 from perdure.node.tracing.tracer_type import Tracer
 from perdure.node.webhooks.endpoints import Receiver
@@ -156,6 +155,8 @@ class IngressApplication:
         self._has_timed_keys = False
         self._idle = asyncio.Event()
         self._idle.set()
+        track = partial(self._track, PendingFetch)
+        self._fetches = FetchRoutes(gateway, catalogue, track, self._respond_at_once)
         self.streams: StreamEndpoint | None = None
         if streams is not None:
             self.streams = StreamEndpoint(
@@ -375,12 +376,12 @@ class IngressApplication:
             case Fetch():
                 check_method(exchange.method, *READ)
                 require_any_target(caller, Permission.CALL)
-                self._fetch(exchange, request.id, request.verb, request.is_key)
+                self._fetches.fetch(exchange, request.id, request.verb, request.is_key)
             case FetchByBody():
                 check_method(exchange.method, "POST")
                 require_any_target(caller, Permission.CALL)
                 target = parse_target(exchange.body)
-                self._fetch(exchange, target, request.verb, is_workflow_key(exchange.body))
+                self._fetches.fetch(exchange, target, request.verb, is_workflow_key(exchange.body))
             case CompleteAwakeable():
                 check_method(exchange.method, "POST")
                 require_any_target(caller, Permission.COMPLETE)
@@ -522,71 +523,6 @@ class IngressApplication:
             return False
         return True
 
-    def _fetch_unique(self, exchange: Exchange, target: ByUniqueKey, verb: Verb) -> None:
-        from perdure.node.ingress import unique_lookups  # rare
-
-        unique_lookups.check_lookup(target, exchange.caller, self._catalogue(), self._gateway)
-        pending = self._track(PendingFetch, exchange, target.service, verb.value)
-
-        def fetch(holder: InvocationId) -> None:
-            self._gateway.look_up(holder, partial(self._on_looked_up, pending, holder, verb))
-
-        unique_lookups.look_up(target, verb, self._gateway, pending, fetch)
-
-    def _fetch(
-        self, exchange: Exchange, invocation: InvocationId | ByUniqueKey, verb: Verb, is_key: bool
-    ) -> None:
-        if isinstance(invocation, ByUniqueKey):
-            self._fetch_unique(exchange, invocation, verb)
-            return
-        if verb is Verb.LOOKUP and not is_key:
-            self._respond_at_once(exchange, responses.found(format_invocation_id(invocation)))
-            return
-        pending = self._track(PendingFetch, exchange, "", verb.value)
-        on_found = partial(self._on_looked_up, pending, invocation, verb)
-        self._gateway.look_up(invocation, on_found, is_key)
-
-    def _on_looked_up(
-        self,
-        pending: PendingFetch,
-        invocation: InvocationId,
-        verb: Verb,
-        lookup: FoundInvocation | PerdureError | None,
-    ) -> None:
-        if isinstance(lookup, PerdureError):
-            pending.reject(lookup)
-            return
-        if lookup is not None and not _may(pending.exchange, Permission.CALL, lookup.target):
-            # Report "not found", so that the caller can't learn that the invocation exists.
-            lookup = None
-        if lookup is not None and lookup.id is not None:
-            invocation = lookup.id
-        if verb is Verb.LOOKUP:
-            pending.respond(responses.found(format_invocation_id(invocation)))
-            return
-        if lookup is None:
-            pending.respond_not_found(invocation, verb)
-            return
-        pending.service = lookup.target.service
-        if verb is Verb.STATUS:
-            pending.respond(
-                responses.status(format_invocation_id(invocation), lookup.is_started, lookup.result)
-            )
-            return
-        if lookup.result is None and verb is Verb.OUTPUT:
-            pending.reject(
-                NotReady(
-                    f"{format_invocation_id(invocation)} has not completed: retry later, or "
-                    "attach to it"
-                )
-            )
-            return
-        pending.expect(invocation, lambda: self._output_rules(lookup.target))
-        if lookup.result is not None:
-            pending.respond_stored(lookup.result, lookup.expires_at_ms)
-        else:
-            pending.wait()
-
     def _complete(self, exchange: Exchange, request: CompleteAwakeable) -> None:
         if request.target is None:
             self._respond_at_once(exchange, responses.accepted())
@@ -601,7 +537,7 @@ class IngressApplication:
         def on_looked_up(lookup: FoundInvocation | PerdureError | None) -> None:
             if isinstance(lookup, PerdureError):
                 pending.reject(lookup)
-            elif lookup is None or not _may(exchange, Permission.COMPLETE, lookup.target):
+            elif lookup is None or not is_permitted(exchange, Permission.COMPLETE, lookup.target):
                 pending.reject(
                     NotFound("there is no such awakeable, or its invocation has completed")
                 )
@@ -649,15 +585,6 @@ class IngressApplication:
         self._idle.clear()
         return pending
 
-    def _output_rules(self, target: Target) -> OutputRules:
-        route = self._catalogue().latest(target.service, target.handler)
-        if route is None:
-            raise NotFound(
-                f"{target.service}/{target.handler} is no longer registered, so its output has no "
-                "content type: register a deployment that serves it"
-            )
-        return route.handler.output
-
     def _respond_at_once(self, exchange: Exchange, response: Response) -> None:
         self._stats.count(Status.COMPLETED)
         self._respond(exchange, response)
@@ -685,8 +612,3 @@ class IngressApplication:
         if self._options.cors:
             headers += responses.cors_headers(exchange.header(b"origin"))
         exchange.respond(response.status, headers, response.body)
-
-
-def _may(exchange: Exchange, permission: Permission, target: Target) -> bool:
-    caller: Caller = exchange.caller
-    return caller.may(permission, target.service, target.handler, target.key)

@@ -40,6 +40,7 @@ from perdure.engine.invocations.notifications import CANCEL_SIGNAL
 from perdure.engine.tables.futures import Combinator, Future
 from perdure.engine.tables.invocations import RunningSteps
 from perdure.engine.tables.journal import AttemptFailure, Entry
+from perdure.node.invoker.capabilities import Capabilities
 from perdure.node.invoker.command_validation import check_command
 from perdure.node.invoker.effect_batches import count_commands
 from perdure.node.invoker.publications import ReceivedPublication, parse_publication
@@ -51,7 +52,6 @@ from perdure.proto.frames import (
     CUSTOM_FIRST,
     NOTIFICATION_FIRST,
     REQUESTED_ACK,
-    SET_LABELS,
     Frame,
     FrameReader,
     MessageType,
@@ -59,20 +59,15 @@ from perdure.proto.frames import (
     encode_header,
 )
 from perdure.proto.journal_commands import COMMANDS, type_name
-from perdure.proto.pool_holds import HOLD, Hold, decode_hold
-from perdure.proto.rate_limits import PERMIT_REQUEST
+from perdure.proto.pool_holds import Hold, decode_hold
 from perdure.proto.step_reports import (
-    ATTEMPT,
     HANDLER,
-    REPORT,
     AttemptReport,
     StepReport,
     decode_attempt,
     decode_report,
     encode_report,
 )
-from perdure.proto.stream_frames import PUBLICATION
-from perdure.proto.worker_slots import RECALLED
 
 # Compared for every frame, so these are plain integers.
 _RUN_COMMAND = int(MessageType.RUN_COMMAND)
@@ -120,7 +115,7 @@ class Suspended(msgspec.Struct, frozen=True):
     awaiting: Future
 
 
-class Ended(msgspec.Struct, frozen=True):
+class Completed(msgspec.Struct, frozen=True):
     """The outcome of an attempt that ran the handler to completion.
 
     The service sends the result in an ``Output`` command, followed by an ``End`` message.
@@ -134,17 +129,28 @@ class Recalled(msgspec.Struct, frozen=True):
     """
 
 
-Terminal = Failed | Suspended | Ended | Recalled
+Terminal = Failed | Suspended | Completed | Recalled
 
 
-class Received(msgspec.Struct, frozen=True):
+class PermitRequest(msgspec.Struct, frozen=True):
+    """The service asks for permission to retry ``step``. An empty name withdraws the request."""
+
+    step: str
+
+
+Event = StepReport | AttemptReport | Hold | PermitRequest | ReceivedPublication
+
+
+class Received(msgspec.Struct):
     """The result of parsing one chunk of the response."""
 
     effects: list[Effect]
     # For each effect, whether the service requested an acknowledgement.
     flags: list[bool]
+    # The messages of protocol extensions, in frame order.
+    events: list[Event]
     # How the attempt ended, or None if it is still running.
-    terminal: Terminal | None
+    terminal: Terminal | None = None
 
 
 class Attempt:
@@ -154,17 +160,11 @@ class Attempt:
     ``kind`` is the handler's ``HandlerKind``.
     """
 
-    takes_reports = False  # True if the service is a worker.
-    # Whether the service may report failed step attempts, even if it isn't a worker.
-    takes_attempt_counts = False
-    report: StepReport | None = None  # the latest report; cleared by the consumer
-    step_attempts: tuple[AttemptReport, ...] = ()  # cleared by the consumer
+    capabilities = Capabilities()
     handler_report: AttemptReport | None = None  # details of the failure that ends this attempt
     pending_step = 0  # the completion id of the step whose retry delay ends this attempt
     # The invocation's labels, including this attempt's changes. None until all nodes are upgraded.
     labels: Labels | None = ()
-    holds: tuple[Hold, ...] = ()  # cleared by the consumer
-    permit_requests: tuple[str, ...] = ()  # step names; cleared by the consumer
     _timers: dict[int, int] | None = None  # wake-up times by completion id
     # True if the SDK reported a wait with no step running, and nothing has happened since.
     has_reported_wait = False
@@ -196,8 +196,6 @@ class Attempt:
         self._run_acks: dict[int, int] = {}  # journal index -> completion id to acknowledge
         self._has_ended = False
         self._checked_type: int | None = None  # the type of the command being validated
-        self.takes_publications = False  # the service may publish to streams
-        self.publications: list[ReceivedPublication] = []
 
     # --- To the service -------------------------------------------------------------------------
 
@@ -225,7 +223,7 @@ class Attempt:
         if self.version < _FIRST_VERSION_WITH_FUTURES:
             return not self._runs_open
         # A step that a worker has cancelled never gets a completion.
-        return self.has_reported_wait and (self.takes_reports or not self._runs_open)
+        return self.has_reported_wait and (self.capabilities.step_reports or not self._runs_open)
 
     @property
     def timers(self) -> Mapping[int, int]:
@@ -388,26 +386,26 @@ class Attempt:
 
         Once a frame has ended the attempt, all further data is ignored.
         """
-        effects: list[Effect] = []
-        flags: list[bool] = []
+        received = Received([], [], [])
         if self._has_ended:
-            return Received(effects, flags, None)
+            return received
         try:
             for frame in self.reader.feed(data):
-                terminal = self._on_frame(frame, resolver, effects, flags)
-                if terminal is not None:
+                received.terminal = self._on_frame(frame, resolver, received)
+                if received.terminal is not None:
                     self._has_ended = True
-                    return Received(effects, flags, terminal)
+                    return received
         except AttemptError as error:
-            return Received(effects, flags, self._end_with(self._describe(error)))
+            received.terminal = self._end_with(self._describe(error))
+            return received
         oversize = self.reader.oversize
         if oversize is not None:
             limit = MessageTooLarge(
                 f"{type_name(oversize.type)} is {oversize.length} bytes, but the limit is "
                 f"{self._frame_bytes_max}"
             )
-            return Received(effects, flags, self._end_with(fail(limit)))
-        return Received(effects, flags, None)
+            received.terminal = self._end_with(fail(limit))
+        return received
 
     def on_end(self) -> Failed | None:
         """Handles the end of the response.
@@ -426,11 +424,10 @@ class Attempt:
         self._has_ended = True
         return failed
 
-    def _on_frame(
-        self, frame: Frame, resolver: Resolver, effects: list[Effect], flags: list[bool]
-    ) -> Terminal | None:
+    def _on_frame(self, frame: Frame, resolver: Resolver, received: Received) -> Terminal | None:
         type_code = frame.type
         payload = frame.payload
+        effects, flags = received.effects, received.flags
         if COMMAND_FIRST <= type_code < NOTIFICATION_FIRST:
             self._checked_type = type_code
             try:
@@ -464,61 +461,64 @@ class Attempt:
             if type_code == _AWAITING_ON and self.version >= _FIRST_VERSION_WITH_FUTURES:
                 self._on_awaiting(payload)
                 return None
-            if type_code == PUBLICATION and self.takes_publications:
-                self.publications.append(parse_publication(frame))
-                return None
-            if type_code in (REPORT, ATTEMPT) and (self.takes_reports or self.takes_attempt_counts):
-                self._on_report(frame, effects, flags)
-                return None
-            if type_code == SET_LABELS:
-                self._on_labels(payload, effects, flags)
-                return None
-            if type_code in (HOLD, PERMIT_REQUEST):
-                self._on_pool_frame(type_code, payload)
-                return None
-            if type_code == MessageType.END or (type_code == RECALLED and self.takes_reports):
-                return Recalled() if type_code == RECALLED else Ended()
-            if type_code == MessageType.SUSPENSION:
-                return Suspended(self._parse_suspension(payload))
-            if type_code == MessageType.ERROR:
-                return self._parse_error(payload)
+            if type_code == MessageType.END:
+                return Completed()
+            return self._on_other_frame(frame, received)
         except (DecodeError, msgspec.DecodeError) as error:
             raise AttemptError(f"{type_name(type_code)} can't be decoded") from error
-        what = "custom entry" if type_code >= CUSTOM_FIRST else type_name(type_code)
-        raise AttemptError(f"unexpected message from the service: {what}")
 
-    def _on_report(self, frame: Frame, effects: list[Effect], flags: list[bool]) -> None:
-        if frame.type == ATTEMPT:
-            if (attempt := decode_attempt(frame.payload)).completion == HANDLER:
-                self.handler_report = attempt
-            elif attempt.is_pending:
-                self.pending_step = attempt.completion
-            else:
-                self.step_attempts += (attempt,)
-            return
-        report = decode_report(frame.payload)
-        if self.takes_reports:
-            self.report = report
-            return
+    def _on_other_frame(self, frame: Frame, received: Received) -> Terminal | None:
+        """Handles the frames that a plain, successful attempt doesn't send."""
+        payload, offered = frame.payload, self.capabilities
+        match frame.type:
+            case MessageType.SUSPENSION:
+                return Suspended(self._parse_suspension(payload))
+            case MessageType.ERROR:
+                return self._parse_error(payload)
+            case MessageType.RECALLED if offered.step_reports:
+                return Recalled()
+            case MessageType.PUBLICATION if offered.publications:
+                received.events.append(parse_publication(frame))
+            case MessageType.STEP_REPORT if offered.step_reports:
+                received.events.append(decode_report(payload))
+            case MessageType.STEP_REPORT if offered.attempt_counts:
+                self._on_attempt_counts(decode_report(payload), received)
+            case MessageType.ATTEMPT_REPORT if offered.step_reports or offered.attempt_counts:
+                self._on_attempt_report(decode_attempt(payload), received)
+            case MessageType.SET_LABELS:
+                self._on_labels(payload, received)
+            case MessageType.HOLD:
+                received.events.append(decode_hold(payload))
+            case MessageType.PERMIT_REQUEST:
+                received.events.append(PermitRequest(_read_text(payload)))
+            case _:
+                what = "custom entry" if frame.type >= CUSTOM_FIRST else type_name(frame.type)
+                raise AttemptError(f"unexpected message from the service: {what}")
+        return None
+
+    def _on_attempt_report(self, report: AttemptReport, received: Received) -> None:
+        if report.completion == HANDLER:
+            self.handler_report = report
+        elif report.is_pending:
+            self.pending_step = report.completion
+        else:
+            received.events.append(report)
+
+    def _on_attempt_counts(self, report: StepReport, received: Received) -> None:
         # A service at an address never owns a step, so only its counts are stored.
         counts = encode_report(StepReport(failed_attempts=report.failed_attempts))
-        effects.append(ReportSteps(RunningSteps(None, counts) if report.failed_attempts else None))
-        flags.append(False)
+        steps = RunningSteps(None, counts) if report.failed_attempts else None
+        received.effects.append(ReportSteps(steps))
+        received.flags.append(False)
 
-    def _on_pool_frame(self, type_code: int, payload: bytes) -> None:
-        if type_code == HOLD:
-            self.holds += (decode_hold(payload),)
-        else:
-            self.permit_requests += (payload[:EVENT_TEXT_CHARACTERS_MAX].decode(errors="replace"),)
-
-    def _on_labels(self, payload: bytes, effects: list[Effect], flags: list[bool]) -> None:
+    def _on_labels(self, payload: bytes, received: Received) -> None:
         try:
             changes = parse_labels(payload.decode())
         except ValueError as error:
             raise CommandPrecondition(str(error)) from error
         self.labels = self._merge_labels(changes)
-        effects.append(SetLabels(changes))
-        flags.append(False)
+        received.effects.append(SetLabels(changes))
+        received.flags.append(False)
 
     def _merge_labels(self, changes: Labels) -> Labels:
         """Returns the invocation's labels with ``changes`` applied.
@@ -693,6 +693,10 @@ def _decode_future(message: pb.Future) -> Future:
         tuple(message.waiting_named_signals),
         tuple(_decode_future(nested) for nested in message.nested_futures),
     )
+
+
+def _read_text(payload: bytes) -> str:
+    return payload[:EVENT_TEXT_CHARACTERS_MAX].decode(errors="replace")
 
 
 def _status_text(status: int) -> str:

@@ -13,6 +13,7 @@ again, as for any missing result.
 import asyncio
 import re
 from collections.abc import Callable
+from enum import IntEnum
 from functools import partial
 from typing import TYPE_CHECKING
 from urllib.parse import quote
@@ -30,10 +31,6 @@ from perdure.core.limits import (
 from perdure.engine.commands.actions import Outcome, Recorded, Stale
 from perdure.engine.commands.apply_version import (
     LABELS,
-    POOL_HOLDS,
-    RATE_LIMITED_RETRIES,
-    STEP_OWNERS,
-    STREAM_WRITERS,
 )
 from perdure.engine.commands.effects import Append, AttemptFailed, Effect, HoldBack
 from perdure.engine.pools.rules import rule_of
@@ -41,7 +38,16 @@ from perdure.engine.tables.invocations import FlowControl, HandlerKind, Invoked,
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import path_of, pools_of
-from perdure.node.invoker.attempt_protocol import Attempt, Failed, Terminal, content_type_of, fail
+from perdure.node.invoker.attempt_protocol import (
+    Attempt,
+    Event,
+    Failed,
+    PermitRequest,
+    Terminal,
+    content_type_of,
+    fail,
+)
+from perdure.node.invoker.capabilities import capabilities_of
 from perdure.node.invoker.effect_batches import batches, can_wait, is_lone_sleep
 from perdure.node.invoker.interfaces import CLOSED_STREAM, Session, Stream, StreamWriters
 from perdure.node.invoker.publications import ReceivedPublication, confirm
@@ -51,8 +57,8 @@ from perdure.node.registry.catalogue import Route
 from perdure.proto import service_pb2 as pb
 from perdure.proto import stream_frames
 from perdure.proto.frames import MessageType, encode_frame
-from perdure.proto.rate_limits import PERMIT
-from perdure.proto.step_reports import StepReport
+from perdure.proto.pool_holds import Hold
+from perdure.proto.step_reports import AttemptReport, StepReport
 from perdure.web.codec_interface import Headers
 from perdure.web.request_stream import RequestStream, StreamFailure
 
@@ -76,13 +82,21 @@ _UNRESERVED = re.compile(r"[\w.~-]*", re.ASCII)
 _CALL = int(MessageType.CALL_COMMAND)
 
 
+class Phase(IntEnum):
+    """The state of an attempt's stream. It only moves forward, and may skip phases."""
+
+    OPEN = 0
+    REQUEST_ENDED = 1  # nothing more can be sent, but the response continues
+    DRAINING = 2  # the attempt has ended, and the rest of the response is discarded
+    CLOSED = 3  # the stream is gone in both directions
+
+
 class AttemptStream:
     """Drives one attempt over an HTTP request stream, acting as the stream's listener."""
 
     # Instances are slower to create and use if they have a dictionary with over 30 keys.
     __slots__ = (
         "__weakref__",
-        "_has_ended",
         "_has_response",
         "_has_steps",
         "_held_bytes",
@@ -92,7 +106,6 @@ class AttemptStream:
         "_in_flight",
         "_inactivity_ms",
         "_is_bidirectional",
-        "_is_half_closed",
         "_is_pumping",
         "_is_suspending_early",
         "_journal_length",
@@ -100,6 +113,7 @@ class AttemptStream:
         "_loop",
         "_on_settled",
         "_opened",
+        "_phase",
         "_resolver",
         "_row",
         "_stream",
@@ -109,12 +123,10 @@ class AttemptStream:
         "_worker_seen_at",
         "delivered",
         "is_busy",
-        "is_closed",
         "last_activity",
         "number",
         "protocol",
         "route",
-        "server",
         "session",
         "started",
         "started_at_ms",
@@ -137,10 +149,8 @@ class AttemptStream:
             self.protocol.labels = row.spec.labels
         elif session.ports.store.apply_version < LABELS:
             self.protocol.labels = None
-        self.is_closed = False  # the stream is gone in both directions
+        self._phase = Phase.OPEN
         self.is_busy = False  # counted by the service's concurrency limiter
-        self._is_half_closed = False  # the request has ended, but the response may continue
-        self._has_ended = False  # after a terminal frame, a failure or an abort
         self.started_at_ms = session.last_start_at_ms
         self.started = session.ports.clock.monotonic()
         self._row = row
@@ -157,7 +167,6 @@ class AttemptStream:
         self._stream: Stream
         self._on_settled: Callable[[], None] | None = None
         self.delivered = 0
-        self.server: str | None = None
         self.trace: AttemptTrace | None = None
         self.token = ""  # authorizes writes to the invocation's streams
         self._stream_writers: StreamWriters | None = None
@@ -190,27 +199,28 @@ class AttemptStream:
         ``step_report`` is the last recorded report of running steps, and may be empty. Pass None if
         the service isn't a worker, because only workers report running steps.
         """
-        if step_report is not None:
-            self.protocol.takes_reports = True
-        row = self._row
-        ports = self.session.ports
-        if self.route.takes_stream_frames and ports.store.apply_version >= STEP_OWNERS:
-            self.protocol.takes_attempt_counts = True
+        row, ports = self._row, self.session.ports
+        url = ports.streams_url()
+        can_publish = bool(url and ports.open_writers and self._is_bidirectional)
+        capabilities = self.protocol.capabilities = capabilities_of(
+            self.route.is_perdure_sdk,
+            ports.store.apply_version,
+            step_report is not None,
+            can_publish,
+        )
         target = row.spec.target
         headers = _protocol_headers(self.session.id, target.key, self.protocol.version)
         if self.trace is not None:
             headers.extend(self.trace.headers())
         headers += (*self.route.headers, *ports.additional_headers)
         headers.append((b"x-restate-cluster-name", ports.cluster_name.encode()))
-        if url := ports.streams_url():
+        if url:
             self.token = f"{ports.entropy.bits(64):x}"
             headers.append(_streams_header(url, self.session.id, self.token))
-            knows_writers = ports.store.apply_version >= STREAM_WRITERS
-            open_writers = ports.open_writers if knows_writers else None
-            if self.route.takes_stream_frames and open_writers and self._is_bidirectional:
-                headers.append(_STREAM_FRAMES_HEADER)
-                self.protocol.takes_publications = True
-                self._stream_writers = open_writers(self.session.id, self.number)
+        if capabilities.publications:
+            assert ports.open_writers is not None
+            headers.append(_STREAM_FRAMES_HEADER)
+            self._stream_writers = ports.open_writers(self.session.id, self.number)
         path = f"/invoke/{target.service}/{target.handler}"
         self._mark_active()
         self._stream = ports.caller.open(self.route, path, headers, self)
@@ -220,9 +230,11 @@ class AttemptStream:
         )
         version = self.protocol.version
         id = self.session.id
-        opening = start_frame(id, row, version, self.route, ports.store, retry, step_report)
-        if row.spec.flow is not None:
-            opening += pooled_frame(row.spec.flow, self.route, ports.store)
+        opening = start_frame(
+            id, row, version, self.route, ports.store, capabilities, retry, step_report
+        )
+        if row.spec.flow is not None and capabilities.retry_permits:
+            opening += pooled_frame(row.spec.flow, ports.store)
         self.pump(opening)
 
     @property
@@ -256,7 +268,7 @@ class AttemptStream:
 
         Nothing more can be sent to such an attempt, not even a cancellation.
         """
-        return self._has_steps and self._is_half_closed and not self._has_ended
+        return self._has_steps and self._phase is Phase.REQUEST_ENDED
 
     @property
     def can_suspend(self) -> bool:
@@ -266,7 +278,8 @@ class AttemptStream:
             and self.protocol.can_suspend
             and self.protocol.cursor >= self._journal_length
             and not (self._in_flight or self._held_effects or self._unfinished_bytes)
-            and not (self._has_steps or self._is_half_closed or self._has_ended)
+            and not self._has_steps
+            and self._phase is Phase.OPEN
         )
 
     def suspend(self) -> None:
@@ -283,8 +296,8 @@ class AttemptStream:
 
         Does nothing if the request body or the attempt has already ended.
         """
-        if not (self._is_half_closed or self._has_ended):
-            self._send([encode_frame(PERMIT, b"")])
+        if self._phase is Phase.OPEN:
+            self._send([encode_frame(MessageType.PERMIT, b"")])
 
     def pump(self, opening: bytes = b"") -> None:
         """Sends unsent journal entries to the service for as long as the stream is writable.
@@ -295,7 +308,7 @@ class AttemptStream:
         event loop iteration. The service can process one chunk while the next is being collected.
         """
         protocol = self.protocol
-        if self._is_half_closed or self._has_ended:
+        if self._phase is not Phase.OPEN:
             return
         # In request-response mode, the service gets only the entries that existed at the start.
         limit = self._journal_length if self._is_bidirectional else protocol.known_entries
@@ -355,8 +368,8 @@ class AttemptStream:
         invariant(not is_current, "journals are dense", id=self.session.id, index=index)
 
     def abort(self) -> None:
-        self._has_ended = True
-        if not self.is_closed:
+        if self._phase is not Phase.CLOSED:
+            self._phase = Phase.DRAINING
             self._stream.reset()
             self._on_closed()
 
@@ -367,19 +380,23 @@ class AttemptStream:
         notifications, so it suspends when it next has to wait.
         """
         self._is_bidirectional = False
-        if not (self._is_half_closed or self._has_ended):
+        if self._phase is Phase.OPEN:
             self.last_activity = self._loop.time()
             self.pump()
-        if self._timer is not None and not self._has_ended:
+        if self._timer is not None and self._phase < Phase.DRAINING:
             # The timer may be set for the inactivity timeout, which no longer applies.
             self._timer.cancel()
             self._timer = None
             self.arm_timer()
 
     @property
+    def is_closed(self) -> bool:
+        return self._phase is Phase.CLOSED
+
+    @property
     def is_settled(self) -> bool:
         """True if the stream is closed and all effects of the attempt are applied."""
-        return self.is_closed and self._in_flight == 0
+        return self._phase is Phase.CLOSED and self._in_flight == 0
 
     @property
     def is_recording(self) -> bool:
@@ -402,9 +419,9 @@ class AttemptStream:
         The invoker calls this a little after the attempt starts, so short attempts never need a
         timer. If the attempt is a retry, this also records its start in the attempt history.
         """
-        if not self.is_closed and self._timer is None:
+        if self._phase is not Phase.CLOSED and self._timer is None:
             self._timer = self._loop.call_later(0, self._check_time)
-            if self.session.is_retry_unrecorded and not self._has_ended:
+            if self.session.is_retry_unrecorded and self._phase < Phase.DRAINING:
                 self.session.record_retry()
 
     # --- Stream events ----------------------------------------------------------------------------
@@ -419,7 +436,7 @@ class AttemptStream:
         server = fields.get(b"x-restate-server")
         retry_after = fields.get(b"retry-after")
         if server is not None and 200 <= status < 300:
-            self.server = server.decode("latin-1")
+            self.session.last_server = server.decode("latin-1")
         failed = self.protocol.on_response(
             status,
             content_type.decode("latin-1").lower() if content_type is not None else None,
@@ -434,27 +451,20 @@ class AttemptStream:
         size = len(data)
         protocol = self.protocol
         unfinished_before = self._unfinished_bytes
-        if self._has_ended:  # an aborted attempt is retried, whatever it still sends
+        if self._phase >= Phase.DRAINING:  # an aborted attempt is retried, whatever it still sends
             self._stream.consumed(size)
             return
         received = protocol.on_bytes(data, self._resolver)
         self._mark_active()
-        if protocol.report is not None:
-            self._take_report(protocol.report)
-        if protocol.step_attempts:
-            reports, protocol.step_attempts = protocol.step_attempts, ()
-            self.session.on_step_attempts(reports)
-        if protocol.holds or protocol.permit_requests:
-            self._take_pool_frames()
-        if protocol.publications:
-            size = self._publish(size)
+        if received.events:
+            size = self._on_events(received.events, size)
         if self.trace is not None:
             self.trace.received(received.effects)
         effects = received.effects
         flags = received.flags
         if received.terminal is None:
             unfinished = protocol.reader.unfinished_bytes
-            if unfinished != self._unfinished_bytes and not self._has_ended:
+            if unfinished != self._unfinished_bytes and self._phase < Phase.DRAINING:
                 self._unfinished_bytes = unfinished
                 if not self.session.reserve_buffer(unfinished):
                     return
@@ -489,17 +499,17 @@ class AttemptStream:
             self._propose(effects, flags, size)
 
     def on_end(self) -> None:
-        failed = self.protocol.on_end() if not self._has_ended else None
+        failed = self.protocol.on_end() if self._phase < Phase.DRAINING else None
         if failed is not None:
             self._terminate(failed, [])
         self._on_closed()
 
     def on_failed(self, failure: StreamFailure) -> None:
-        if not self._has_ended:
+        if self._phase < Phase.DRAINING:
             error = ServiceUnreachable(failure.message)
             is_reached = failure.kind in ("lost", "broken")
             is_connection_loss = failure.kind in ("lost", "refused")
-            self.is_closed = True
+            self._phase = Phase.CLOSED
             self._terminate(
                 fail(error, is_reached=is_reached, is_connection_loss=is_connection_loss), []
             )
@@ -517,7 +527,7 @@ class AttemptStream:
         if self.protocol.is_waiting:
             if self.is_busy:
                 limiter.mark_idle(self)
-        elif not self.is_busy and not self._has_ended:
+        elif not self.is_busy and self._phase < Phase.DRAINING:
             limiter.mark_busy(self)
 
     def _is_sleeping(self) -> bool:
@@ -534,50 +544,59 @@ class AttemptStream:
         if self._is_sleeping():
             self.suspend()
 
-    def _take_report(self, report: StepReport) -> None:
-        self.protocol.report = None
-        self._has_steps = bool(report.step)
-        self.session.on_report(report)
+    def _on_events(self, events: list[Event], size: int) -> int:
+        """Handles the messages of protocol extensions that arrived in a chunk of ``size`` bytes.
 
-    def _take_pool_frames(self) -> None:
-        """Handles the service's requests to pause a pool or to retry a step.
-
-        Pauses are proposed first, so that they apply to retries requested at the same time.
+        For backpressure, a publication's bytes are reported as consumed only after it is written.
+        Returns the number of remaining bytes, which the caller must report.
         """
-        holds, self.protocol.holds = self.protocol.holds, ()
-        steps, self.protocol.permit_requests = self.protocol.permit_requests, ()
-        version, flow = self.session.ports.store.apply_version, self._row.spec.flow
-        if version >= POOL_HOLDS:
-            for hold in holds:
-                duration_ms = min(max(hold.duration_ms, 0), POOL_HOLD_MS_MAX)
-                self.session.propose([HoldBack(hold.pool, duration_ms)], lambda outcome: None)
-        if version >= RATE_LIMITED_RETRIES and flow is not None and not self._is_half_closed:
-            for step in steps:
-                self.session.request_permit(flow, step)
-
-    def _publish(self, size: int) -> int:
-        """Writes newly published messages to the invocation's output streams.
-
-        ``size`` is the number of bytes just received from the service. For backpressure, each
-        message's bytes are reported as consumed only after the message is written. Returns the
-        number of remaining bytes, which the caller must report.
-        """
-        publications, self.protocol.publications = self.protocol.publications, []
-        assert self._stream_writers is not None
-        for publication in publications:
-            held = publication.size if publication.size < size else size
-            size -= held
-            self._in_flight += 1
-            self._stream_writers.publish(
-                publication.content, partial(self._on_published, publication, held)
-            )
+        report: StepReport | None = None
+        attempts: list[AttemptReport] = []
+        requests: list[PermitRequest] = []
+        for event in events:
+            match event:
+                case ReceivedPublication():
+                    held = min(event.size, size)
+                    size -= held
+                    self._publish(event, held)
+                case StepReport():
+                    report = event  # each report replaces the previous one
+                case AttemptReport():
+                    attempts.append(event)  # they share a record
+                case Hold():
+                    self._hold_pool(event)
+                case PermitRequest():
+                    requests.append(event)  # the holds in this chunk must apply to them
+        if report is not None:
+            self._has_steps = bool(report.step)
+            self.session.on_report(report)
+        if attempts:
+            self.session.on_step_attempts(attempts)
+        for request in requests:
+            self._request_permit(request.step)
         return size
+
+    def _hold_pool(self, hold: Hold) -> None:
+        if self.protocol.capabilities.pool_holds:
+            duration_ms = min(max(hold.duration_ms, 0), POOL_HOLD_MS_MAX)
+            self.session.propose([HoldBack(hold.pool, duration_ms)], lambda outcome: None)
+
+    def _request_permit(self, step: str) -> None:
+        flow = self._row.spec.flow
+        if self.protocol.capabilities.retry_permits and flow and self._phase is Phase.OPEN:
+            self.session.request_permit(flow, step)
+
+    def _publish(self, publication: ReceivedPublication, size: int) -> None:
+        assert self._stream_writers is not None
+        self._in_flight += 1
+        on_stored = partial(self._on_published, publication, size)
+        self._stream_writers.publish(publication.content, on_stored)
 
     def _on_published(self, publication: ReceivedPublication, size: int, is_stored: bool) -> None:
         self._in_flight -= 1
-        if not self.is_closed:
+        if self._phase is not Phase.CLOSED:
             self._stream.consumed(size)
-            is_open = not (self._is_half_closed or self._has_ended)
+            is_open = self._phase is Phase.OPEN
             if is_open and (publication.is_awaited or not is_stored):
                 self._send([confirm(publication, is_stored)])
             self._suspend_if_sleeping()
@@ -630,7 +649,7 @@ class AttemptStream:
         restarted for the remaining time.
         """
         self._hold_timer = None
-        if not self._held_effects or self._has_ended:
+        if not self._held_effects or self._phase >= Phase.DRAINING:
             return
         remaining = self._held_since + RUN_HOLD_MS / 1000 - self._loop.time()
         if remaining > 0.001:
@@ -644,15 +663,16 @@ class AttemptStream:
 
         Closes the request body, and passes any unrecorded effects to the invocation session.
         """
-        self._has_ended = True
+        former, self._phase = self._phase, max(self._phase, Phase.DRAINING)
         self._limiter.mark_idle(self)
         if self._held_effects:
             held, size = self._take_held()
             effects = held + effects
-            if not self.is_closed:
+            if self._phase is not Phase.CLOSED:
                 self._stream.consumed(size)
-        if not self.is_closed:
-            self._half_close()
+        if self._phase is not Phase.CLOSED:
+            if former is Phase.OPEN:
+                self._stream.end()
             if self._timer is not None:
                 self._timer.cancel()
             self._timer = self._loop.call_later(DRAIN_MS / 1000, self._on_drain_timeout)
@@ -664,14 +684,14 @@ class AttemptStream:
         self, effects: list[Effect], flags: list[bool], size: int, outcome: Outcome
     ) -> None:
         self._in_flight -= 1
-        if not self.is_closed:
+        if self._phase is not Phase.CLOSED:
             self._stream.consumed(size)
         if not isinstance(outcome, Recorded):
             invariant(isinstance(outcome, Stale), "effects are recorded or stale", outcome=outcome)
             self.session.abort()
             self._check_settled()
             return
-        if not self._has_ended and not self._confirm(effects, flags, outcome):
+        if self._phase < Phase.DRAINING and not self._confirm(effects, flags, outcome):
             self.protocol.on_recorded(effects, flags, outcome)
             self.journal_grew(outcome.journal_length)
         if self.protocol.has_reported_wait:
@@ -686,7 +706,7 @@ class AttemptStream:
         Most steps take this fast path. Returns False if the stream isn't writable, or if other
         entries must be sent first. The caller must then fall back to the ``pump`` method.
         """
-        if self._is_half_closed or not self._is_bidirectional:
+        if self._phase is not Phase.OPEN or not self._is_bidirectional:
             return False
         if not (self.session.can_send() and self._stream.is_writable()):
             return False
@@ -698,20 +718,19 @@ class AttemptStream:
         return True
 
     def _half_close(self) -> None:
-        if not self._is_half_closed:
-            self._is_half_closed = True
-            if not self._has_ended:
-                self.delivered = self.protocol.cursor
+        if self._phase is Phase.OPEN:
+            self._phase = Phase.REQUEST_ENDED
+            self.delivered = self.protocol.cursor
             self._stream.end()
 
     def _on_drain_timeout(self) -> None:
         self._timer = None
-        if not self.is_closed:
+        if self._phase is not Phase.CLOSED:
             self._stream.reset()
             self._on_closed()
 
     def _on_closed(self) -> None:
-        self.is_closed = True
+        self._phase = Phase.CLOSED
         self._limiter.mark_idle(self)
         if self._unfinished_bytes:
             self.session.reserve_buffer(0)
@@ -721,7 +740,7 @@ class AttemptStream:
         self._check_settled()
 
     def _check_settled(self) -> None:
-        if not self.is_closed or self._in_flight:
+        if self._phase is not Phase.CLOSED or self._in_flight:
             return
         on_settled, self._on_settled = self._on_settled, None
         if on_settled is not None:
@@ -739,7 +758,7 @@ class AttemptStream:
         attempt then fails only if the worker stops answering pings.
         """
         self._timer = None
-        if self.is_closed or self._has_ended:
+        if self._phase >= Phase.DRAINING:
             return
         now = self._loop.time()
         idle_ms = (now - self.last_activity) * 1000
@@ -748,7 +767,7 @@ class AttemptStream:
         if self._has_steps:
             # A running step may be silent for any length of time. It is aborted only if its worker
             # stops answering pings for both timeouts combined.
-            if self.session.is_worker_responsive():
+            if self.session.is_worker_responsive(self.find_worker()):
                 self._worker_seen_at = now
             frozen_ms = min(idle_ms, (now - self._worker_seen_at) * 1000)
             limit_ms = self._inactivity_ms + effective.abort_timeout_ms
@@ -759,7 +778,7 @@ class AttemptStream:
                 self._terminate(fail(error), [])
                 return
             remaining_ms = min(self._inactivity_ms or limit_ms, limit_ms - frozen_ms)
-        elif not (self._is_half_closed or is_replaying):
+        elif self._phase is Phase.OPEN and not is_replaying:
             remaining_ms = self._inactivity_ms - idle_ms
             if self._in_flight or self._held_effects:  # the service is waiting for this node
                 remaining_ms = self._inactivity_ms

@@ -23,7 +23,6 @@ from perdure.engine.tables.journal import (
 )
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.invoker.effect_batches import batches
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType, is_command
 
@@ -73,16 +72,15 @@ def has_pending_cancel(store: PartitionStore, invocation: InvocationId, progress
 
 def end_cancelled(
     store: PartitionStore, invocation: InvocationId, failure: AttemptFailure
-) -> list[list[Effect]]:
+) -> list[Effect]:
     """Returns the effects that complete an invocation as cancelled without running its handler.
 
-    They also cancel the invocation's pending calls, as the handler would have done. The effects are
-    split into batches that each fit in one log record.
+    They also cancel the invocation's pending calls, as the handler would have done. The effects may
+    not fit in one log record.
     """
     row = store.invocations.get(invocation)
     assert isinstance(row, Invoked)
-    effects = [*_cancel_calls(store, invocation, row.progress), Fail(CANCELED, failure, True)]
-    return [batch for batch, _ in batches(effects, [False] * len(effects))]
+    return [*_cancel_calls(store, invocation, row.progress), Fail(CANCELED, failure, True)]
 
 
 def _has_command_after(

@@ -270,6 +270,7 @@ class Session(Protocol):
     retry_state: RetryState
     is_retry_unrecorded: bool
     last_start_at_ms: int
+    last_server: str | None
 
     def propose(self, effects: list[Effect], done: Callable[[Outcome], None]) -> bool:
         """Appends the attempt's effects to the log.
@@ -304,7 +305,7 @@ class Session(Protocol):
         """
         ...
 
-    def is_worker_responsive(self) -> bool: ...
+    def is_worker_responsive(self, worker: str) -> bool: ...
 
     def on_long_journal(self, length: int) -> None:
         """Warns about a long journal.

@@ -30,6 +30,17 @@ from perdure.node.invoker.interfaces import SessionPorts, Workers
 from perdure.node.invoker.invocation_session import NO_PIN, InvocationSession
 from perdure.node.invoker.missing_hosts import HostWait, MissingHosts
 from perdure.node.invoker.retries import RetryState
+from perdure.node.invoker.session_states import Queued, Running
+from perdure.node.invoker.session_statistics import (
+    is_backing_off,
+    is_failing,
+    is_held_back,
+    is_incompatible,
+    lacks_capacity,
+    lacks_handler,
+    lacks_process,
+    missing_host,
+)
 from perdure.node.invoker.slot_reclaimer import SlotReclaimer
 from perdure.node.invoker.step_owners import StepOwners
 
@@ -178,14 +189,14 @@ class Invoker:
                 self._backlog.put(queue, row.session, invocation)
                 self._start_soon()
             return
-        former = session.host_queue or session.handler
+        former = session.queue
         if queue != former:
-            session.host_queue = queue if queue != session.handler else ""
+            session.queue = queue
             if session not in self._missing.parked:
                 self._session_slots.transfer(former, queue)
             if session.has_slot:
                 self._slots.transfer(former, queue)
-            if session.missing_host:
+            if missing_host(session):
                 session.retry_now()
 
     def is_starting(self, invocation: InvocationId) -> bool:
@@ -195,7 +206,7 @@ class Invoker:
         entirely in memory.
         """
         if (session := self._sessions.get(invocation)) is not None:
-            return session.is_held_back and not session.attempt_count
+            return is_held_back(session) and not session.attempt_count
         row = self._ports.store.invocations.get(invocation)
         if not isinstance(row, Invoked):
             return False
@@ -214,9 +225,9 @@ class Invoker:
         for queue, count in self._missing.counts():
             yield HostWait(split_queue(queue)[1], count, store, queue=queue)
         for session in self._sessions.values():
-            is_counted = session.host_queue in self._missing.closed
-            if session.missing_host and not is_counted and not session.lacks_handler:
-                yield HostWait(session.missing_host, 1, store, id=session.id)
+            is_counted = session.queue in self._missing.closed
+            if missing_host(session) and not is_counted and not lacks_handler(session):
+                yield HostWait(missing_host(session), 1, store, id=session.id)
 
     def hold(self, is_held: bool) -> None:
         """Pauses the creation of sessions, or resumes it if ``is_held`` is false.
@@ -256,7 +267,7 @@ class Invoker:
         session = self._sessions.get(invocation)
         if (owners := self._owners) is not None:
             steps = owners.steps_of(invocation, None) or steps
-            worker = session.find_worker() if session is not None else None
+            worker = session.placement.find_worker() if session is not None else None
             if worker := worker or (steps.worker if steps is not None else None):
                 owners.stop_run(worker, invocation, lock)
             owners.forget(invocation)
@@ -286,8 +297,8 @@ class Invoker:
         Does nothing if the session is no longer waiting for that permission.
         """
         session = self._sessions.get(invocation)
-        if session is not None and session.permits is not None:
-            session.permits.on_granted(pool)
+        if session is not None and isinstance(session.state, Running) and session.state.permits:
+            session.state.permits.on_granted(pool)
 
     def session_of(self, invocation: InvocationId) -> InvocationSession | None:
         """Returns the invocation's current session for status reporting, or None if it has none."""
@@ -301,7 +312,8 @@ class Invoker:
         """Counts the invocations that are ready but waiting for capacity, by service."""
         waiting = Counter[str]()
         for session in self._sessions.values():
-            if session.lacks_capacity or (session.waiting_steps and session.waiting_steps.since_ms):
+            steps = session.placement.waiting_steps
+            if lacks_capacity(session) or (steps and steps.since_ms):
                 waiting[session.handler.partition("/")[0]] += 1
         for handler, retries in self._retry_queue.queues.items():
             waiting[handler.partition("/")[0]] += len(retries)
@@ -322,10 +334,14 @@ class Invoker:
         rows = [(name, backlog.oldest(name)) for name, count in backlog.counts() if count]
         held: dict[str, InvocationSession] = {}
         for session in self._sessions.values():
-            if session.handler not in held and session.lacks_capacity and not session.lacks_process:
+            if (
+                session.handler not in held
+                and lacks_capacity(session)
+                and not lacks_process(session)
+            ):
                 held[session.handler] = session
-            if session.waiting_steps and session.waiting_steps.since_ms:
-                since.append((session.handler, session.waiting_steps.since_ms))
+            if (steps := session.placement.waiting_steps) and steps.since_ms:
+                since.append((session.handler, steps.since_ms))
         for name, session in held.items():
             if session.attempt_count:
                 since.append((name, session.next_retry_at_ms))
@@ -346,7 +362,7 @@ class Invoker:
         for session in list(self._sessions.values()):
             failed = session.last_failure
             is_unreached = failed is not None and not failed.is_reached
-            if session.lacks_process or (session.is_backing_off and is_unreached):
+            if lacks_process(session) or (is_backing_off(session) and is_unreached):
                 session.retry_now()
         if self._owners is not None:
             self._missing.open_connected(self._owners.workers)
@@ -367,16 +383,16 @@ class Invoker:
         return InvokerStatistics(
             self._slots.count,
             len(sessions),
-            sum(session.is_backing_off for session in sessions),
-            sum(session.is_held_back and not session.lacks_process for session in sessions),
-            sum(session.lacks_process for session in sessions),
-            sum(session.is_incompatible or session.lacks_handler for session in sessions),
+            sum(is_backing_off(session) for session in sessions),
+            sum(is_held_back(session) and not lacks_process(session) for session in sessions),
+            sum(lacks_process(session) for session in sessions),
+            sum(is_incompatible(session) or lacks_handler(session) for session in sessions),
             self._count_queued(),
             self._enqueued,
             self._slots.acquired,
             self._slots.released,
             self._ports.attempt_stats.statistics(),
-            sum(session.is_failing for session in sessions) + self.delayed_failures.count(),
+            sum(is_failing(session) for session in sessions) + self.delayed_failures.count(),
             long_journals=self._ports.long_journals.examples(self._ports.store),
         )
 
@@ -397,6 +413,59 @@ class Invoker:
         if self._timer is not None:
             self._timer.cancel()
 
+    # --- Called by sessions -----------------------------------------------------------------------
+
+    def on_attempt(self, attempt: AttemptStream) -> None:
+        self._new_attempts.append(attempt)
+        if self._timer is None:
+            self._timer = self._loop.call_later(_TIMER_GRACE_SECONDS, self._arm_timers)
+
+    def on_back_off(self, session: InvocationSession) -> None:
+        """Releases the slot of a session that has started waiting.
+
+        If the session's required host has no worker, the handler's other invocations can't run
+        there either. Their queue is therefore closed until a worker connects.
+        """
+        self._release_slot(session)
+        host, queue = missing_host(session), session.queue
+        if host and self._owners is not None and queue == queue_name(session.handler, host):
+            self._missing.close(queue, self._owners.workers)
+            self._backlog.drop(queue)
+            self._session_slots.release(queue)
+            if (surplus := self._missing.park(session)) is not None:
+                surplus.abort()
+                self.on_queue_changed(surplus.id)  # its own queue may have reopened
+
+    def on_queued(self, session: InvocationSession) -> None:
+        if session in self._missing.parked:
+            self._unpark(session)
+        queue = session.queue
+        if self._slots.is_available(queue):
+            self._acquire_slot(session)
+            session.start()
+        else:
+            self._retry_queue.put(queue, session)
+            self._reclaimer.watch()
+
+    def on_session_end(self, session: InvocationSession, attempt: AttemptStream | None) -> None:
+        if session in self._missing.parked:
+            self._unpark(session)
+        self._session_slots.release(session.queue)
+        if self._sessions.get(session.id) is session:
+            del self._sessions[session.id]
+            if self._owners is not None:
+                self._owners.forget(session.id)
+            if session.last_failure is not None:
+                self.delayed_failures.note(
+                    session.id, self._ports.store.invocations.get(session.id)
+                )
+        self._release_slot(session)
+        if attempt is not None and not attempt.is_settled:
+            self._closing[session.id] = attempt
+            attempt.when_settled(lambda: self._on_settled(session.id, attempt))
+
+    # --- Private ----------------------------------------------------------------------------------
+
     def _run(
         self,
         queue: str,
@@ -409,20 +478,7 @@ class Invoker:
         The session takes a slot immediately, but waits for any previous attempt to finish. To save
         a lookup, pass the invocation's ``row`` if it has just been read.
         """
-        handler = split_queue(queue)[0] if "@" in queue else queue
-        session = InvocationSession(
-            self._ports,
-            handler,
-            invocation,
-            number,
-            self._on_session_end,
-            self._on_attempt,
-            self._on_back_off,
-            self._resume,
-            self._owners,
-        )
-        if queue != handler:
-            session.host_queue = queue
+        session = InvocationSession(self._ports, self, self._owners, queue, invocation, number)
         if invocation in self._counters:
             session.retry_state = RetryState(*self._counters.pop(invocation))
             session.is_retry_unrecorded = True
@@ -440,47 +496,13 @@ class Invoker:
         else:
             session.start(row=row)
 
-    def _on_back_off(self, session: InvocationSession) -> None:
-        """Releases the slot of a session that has started waiting.
-
-        If the session's required host has no worker, the handler's other invocations can't run
-        there either. Their queue is therefore closed until a worker connects.
-        """
-        self._release_slot(session)
-        host, queue = session.missing_host, session.host_queue
-        if host and self._owners is not None and queue == queue_name(session.handler, host):
-            self._missing.close(queue, self._owners.workers)
-            self._backlog.drop(queue)
-            self._session_slots.release(queue)
-            if (surplus := self._missing.park(session)) is not None:
-                surplus.abort()
-                self.on_queue_changed(surplus.id)  # its own queue may have reopened
-
     def _reopen(self, queue: str) -> None:
         self._backlog.reopen(queue)
         self._start_soon()
 
     def _unpark(self, session: InvocationSession) -> None:
         del self._missing.parked[session]
-        self._session_slots.acquire(session.host_queue or session.handler)
-
-    def _on_session_end(self, session: InvocationSession) -> None:
-        if session in self._missing.parked:
-            self._unpark(session)
-        self._session_slots.release(session.host_queue or session.handler)
-        if self._sessions.get(session.id) is session:
-            del self._sessions[session.id]
-            if self._owners is not None:
-                self._owners.forget(session.id)
-            if session.last_failure is not None:
-                self.delayed_failures.note(
-                    session.id, self._ports.store.invocations.get(session.id)
-                )
-        self._release_slot(session)
-        attempt = session.attempt
-        if attempt is not None and not attempt.is_settled:
-            self._closing[session.id] = attempt
-            attempt.when_settled(lambda: self._on_settled(session.id, attempt))
+        self._session_slots.acquire(session.queue)
 
     def _running_on(self, invocation: InvocationId) -> str | None:
         session = self._sessions.get(invocation)
@@ -517,7 +539,7 @@ class Invoker:
 
     def _acquire_slot(self, session: InvocationSession) -> None:
         session.has_slot = True
-        self._slots.acquire(session.host_queue or session.handler)
+        self._slots.acquire(session.queue)
 
     def _release_slot(self, session: InvocationSession) -> None:
         """Releases the session's slot, if it holds one, and wakes queued invocations."""
@@ -527,21 +549,10 @@ class Invoker:
                 self._is_finished.set()
         if session.has_slot:
             session.has_slot = False
-            self._slots.release(session.host_queue or session.handler)
+            self._slots.release(session.queue)
         if not self._is_stopped and (self._backlog.queues or self._retry_queue.queues):
             # Deferred, because a session that fails immediately would re-enter this method.
             self._start_soon()
-
-    def _resume(self, session: InvocationSession) -> None:
-        if session in self._missing.parked:
-            self._unpark(session)
-        queue = session.host_queue or session.handler
-        if self._slots.is_available(queue):
-            self._acquire_slot(session)
-            session.start()
-        else:
-            self._retry_queue.put(queue, session)
-            self._reclaimer.watch()
 
     def _count_contenders(self) -> int:
         """Counts the invocations waiting for a slot, excluding those that lack a worker."""
@@ -571,10 +582,8 @@ class Invoker:
             if retry := self._retry_queue.take(self._slots.is_available):
                 has_started, (_, session) = True, retry
                 # The session may have been paused or aborted while it was queued.
-                if self._sessions.get(session.id) is session and not (
-                    session.has_slot or session.is_backing_off
-                ):
-                    self._resume(session)
+                if isinstance(session.state, Queued):
+                    self.on_queued(session)
             if queued := self._backlog.take(self._can_start):
                 has_started, (handler, invocation, row) = True, queued
                 if invocation not in self._sessions:
@@ -585,11 +594,6 @@ class Invoker:
             self._start_soon()
         if self._backlog.queues:
             self._reclaimer.watch()
-
-    def _on_attempt(self, attempt: AttemptStream) -> None:
-        self._new_attempts.append(attempt)
-        if self._timer is None:
-            self._timer = self._loop.call_later(_TIMER_GRACE_SECONDS, self._arm_timers)
 
     def _arm_timers(self) -> None:
         self._timer = None

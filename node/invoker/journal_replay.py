@@ -17,6 +17,7 @@ from perdure.engine.invocations.admission import first_progress
 from perdure.engine.tables.invocations import Inboxed, Paused, Scheduled
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
+from perdure.node.invoker.capabilities import capabilities_of
 from perdure.node.invoker.start_message import start_frame
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.registry.manifest import PROTOCOL_VERSION_MAX
@@ -58,7 +59,8 @@ async def read_replay(
     version = min(route.protocol_version_max, PROTOCOL_VERSION_MAX)
     if pin is not None:
         version = pin.protocol_version
-    parts = [] if first else [start_frame(target, row, version, route, store, (0, 0))]
+    offered = capabilities_of(route.is_perdure_sdk, store.apply_version)
+    parts = [] if first else [start_frame(target, row, version, route, store, offered, (0, 0))]
     indexes = range(first - 1 if first else 0, row.progress.journal_length)
     if first is not None:
         capacity = INSPECTION_BYTES_MAX - sum(map(len, parts))

@@ -1,98 +1,183 @@
-"""Chooses the worker for an attempt that can't run on just any worker.
+"""Chooses the worker for each attempt of a session, and tracks what happens there.
 
 The first matching rule applies:
 
 1. If a worker is still running the invocation's steps, the attempt goes to that worker.
 2. An invocation that is suspected of crashing workers (a suspect) gets an isolated worker.
 3. A sticky invocation, which is bound to one host, gets a worker on that host.
-
-Most sessions match none of these rules, and never create a ``Placement``.
+4. Any other attempt gets a worker with a free slot.
 """
 
-from collections.abc import Callable
+from enum import Enum
 from functools import partial
-from typing import Protocol
+from typing import TYPE_CHECKING
 
+import msgspec
 from msgspec.structs import replace
 
-from perdure.core.errors import HandlerFailed, ServiceUnreachable
+from perdure.core.errors import AbortTimeout, HandlerFailed, ServiceUnreachable
 from perdure.core.host_names import normalize_host
 from perdure.core.ids import format_invocation_id
 from perdure.core.structured_logging import logger
 from perdure.engine.commands.actions import Outcome
 from perdure.engine.commands.apply_version import STICKY_HOSTS
-from perdure.engine.commands.effects import BindHost, CompleteRun, Effect
-from perdure.engine.tables.invocations import Invoked, Worker
-from perdure.node.invoker.attempt_protocol import Behavior, fail
+from perdure.engine.commands.effects import Attempted, BindHost, CompleteRun, Effect
+from perdure.engine.hook_events import RETRYING
+from perdure.engine.tables.invocations import Invoked, RunningSteps, Worker
+from perdure.engine.tables.journal import AttemptFailure
+from perdure.node.invoker.attempt_protocol import Behavior, Failed, fail
 from perdure.node.invoker.attempt_stats import AttemptEnd
-from perdure.node.invoker.attempt_stream import AttemptStream
-from perdure.node.invoker.concurrency_limiter import QueuedStart
-from perdure.node.invoker.interfaces import Session
+from perdure.node.invoker.cancellation import has_pending_cancel
+from perdure.node.invoker.concurrency_limiter import ConcurrencyLimiter
 from perdure.node.invoker.poison_detection import CrashHistory, IsolatedWorker, RunPermit
+from perdure.node.invoker.priority import rank_of
 from perdure.node.invoker.route_choice import route_to_worker, routes_among
-from perdure.node.invoker.session_statistics import label_text
-from perdure.node.invoker.session_waits import (
+from perdure.node.invoker.session_states import (
     AwaitingExitStatus,
     AwaitingIsolation,
+    AwaitingSlot,
     AwaitingSteps,
-    Wait,
+    Running,
 )
+from perdure.node.invoker.session_statistics import label_text
 from perdure.node.invoker.step_owners import StepOwners
+from perdure.node.invoker.waiting_steps import WaitingSteps
+from perdure.node.invoker.worker_slots import DeploymentSlots
 from perdure.node.registry.catalogue import Route
-from perdure.proto.step_reports import NO_STEPS, decode_report, encode_report
+from perdure.proto.step_reports import (
+    NO_STEPS,
+    StepFailure,
+    StepReport,
+    decode_report,
+    encode_report,
+)
 from perdure.proto.supervision import IsolatedExit
+
+if TYPE_CHECKING:
+    from perdure.node.invoker.invocation_session import InvocationSession
 
 log = logger("invoker")
 
 
-class PlacedSession(Session, Protocol):
-    """The part of ``InvocationSession`` that ``Placement`` uses."""
+class Admission(Enum):
+    """The last queue that an attempt has passed, and needn't join again."""
 
-    handler: str
-    incompatible: set[str]
-    wait: Wait | None
+    NONE = "none"
+    LIMITER = "limiter"  # the origin's concurrency limiter
+    WORKER_SLOT = "worker slot"  # the queue for a slot on a worker, which includes the limiter
 
-    @property
-    def attempt(self) -> AttemptStream | None: ...
 
-    def start(self) -> None: ...
+class AttemptPlan(msgspec.Struct):
+    """Where the next attempt will run. A ``Placement`` fills in the details."""
 
-    def start_within_limits(
-        self,
-        row: Invoked,
-        route: Route,
-        version: int,
-        step_report: bytes | None,
-        is_admitted: bool,
-        has_grant: bool,
-        host: str | None = None,
-    ) -> None: ...
-
-    def open_attempt(
-        self, row: Invoked, route: Route, version: int, step_report: bytes | None, worker: str = ""
-    ) -> None: ...
-
-    def wait_for_worker(
-        self,
-        row: Invoked,
-        enqueue: Callable[[Callable[[], None]], QueuedStart],
-        missing_host: str = "",
-    ) -> None: ...
+    row: Invoked
+    route: Route
+    version: int
+    admission: Admission
+    # The last report of running steps, which may be empty. None if the service isn't a worker.
+    step_report: bytes | None = None
+    # None unless the invocation is sticky, and empty until it is bound to a host.
+    host: str | None = None
+    # The ID of the required worker, or empty if any worker will do.
+    worker: str = ""
+    # The slots that the attempt counts against.
+    slots: DeploymentSlots | None = None
 
 
 class Placement:
+    """A session's interface to workers. This base class serves a node that accepts none."""
+
+    waiting_steps: WaitingSteps | None = None  # set once a step of the attempt waits for a slot
+
+    @property
+    def is_waiting_suspect(self) -> bool:
+        """True if the invocation is suspected of crashing workers, and awaits its turn to run."""
+        return False
+
+    def prepare(self, plan: AttemptPlan) -> bool:
+        """Adds the invocation's steps and host to ``plan``.
+
+        Returns True if the session should start the attempt within the usual limits. Otherwise, the
+        attempt is waiting, has been opened on a particular worker, or has failed.
+        """
+        return True
+
+    def choose_worker(self, plan: AttemptPlan, limiter: ConcurrencyLimiter) -> bool:
+        """Adds a worker with a free slot to ``plan``, or queues the attempt and returns False."""
+        return True
+
+    def bind_host(self, plan: AttemptPlan) -> bool:
+        """Binds a sticky invocation to its worker's host. Returns False if that isn't possible."""
+        return False
+
+    def find_worker(self) -> Worker | None:
+        """Returns the worker that is running the current attempt, if any."""
+        return None
+
+    def find_last_worker(self) -> Worker | None:
+        """Like ``find_worker``, but retains the host and PID after a disconnect."""
+        return None
+
+    def find_steps(self) -> RunningSteps | None:
+        """Returns the invocation's steps as they were last reported."""
+        return None
+
+    def is_responsive(self, worker: str) -> bool:
+        return False
+
+    def is_behind_stopping_step(self) -> bool:
+        """Returns whether a step of the object's previous invocation is still stopping."""
+        return False
+
+    def has_missed_entries(self, journal_length: int) -> bool:
+        """Returns whether the journal has grown since the last attempt was recalled."""
+        waiting = self.waiting_steps
+        return waiting is not None and waiting.has_missed_entries(journal_length)
+
+    def stop_steps(self) -> None:
+        """Stops the steps that are still running, because no attempt will adopt them."""
+
+    def on_attempt_start(self) -> None:
+        """Called before an attempt is opened."""
+
+    def on_effects(self, effects: list[Effect]) -> None:
+        """Called before effects are proposed."""
+
+    def on_report(self, running: Running, report: StepReport) -> None:
+        """Called when the worker reports its steps."""
+
+    def on_recalled(self) -> None:
+        """Called when the worker has handed the attempt back."""
+
+    def on_failed(self, failed: Failed) -> None:
+        """Called when an attempt has failed, before the failure is counted."""
+
+    def on_attempt_lost(self) -> None:
+        """Called when the attempt is cut off from a worker that may still be running its steps."""
+
+    def on_attempt_end(self, end: AttemptEnd) -> None:
+        """Called when the end of an attempt has been recorded, or the attempt is aborted."""
+
+    def on_retry(self) -> None:
+        """Called when a retry delay starts."""
+
+    def on_session_end(self) -> None:
+        """Called once, after all other events."""
+
+
+NO_WORKERS = Placement()
+
+
+class WorkerPlacement(Placement):
     """Chooses the worker for each attempt in an invocation session.
 
-    It also counts worker crashes, to detect whether the invocation is causing them. ``deaths`` is
-    the crash history from an earlier session, if any.
+    It also counts worker crashes, to detect whether the invocation is causing them.
     """
 
-    def __init__(
-        self, session: PlacedSession, owners: StepOwners, deaths: CrashHistory | None = None
-    ) -> None:
+    def __init__(self, session: "InvocationSession", owners: StepOwners) -> None:
         self._session = session
         self._owners = owners
-        self._deaths = deaths
+        self._deaths = owners.workers.suspects.culprits.pop(session.id, None)
         self._permit: RunPermit | None = None  # held while it is this suspect's turn
         self._isolated: IsolatedWorker | None = None  # the worker used for the latest turn
         self._unrecorded_host = ""  # the sticky host, until it is stored in the row
@@ -100,7 +185,6 @@ class Placement:
 
     @property
     def is_waiting_suspect(self) -> bool:
-        """True if the invocation is suspected of crashing workers, and awaits its turn to run."""
         return self._deaths is not None and self._deaths.is_suspect and self._permit is None
 
     @property
@@ -108,53 +192,76 @@ class Placement:
         """True while the invocation runs alone in a worker, so that crashes can be attributed."""
         return self._permit is not None and self._permit.isolated is not None
 
-    def start_attempt(
-        self, row: Invoked, route: Route, version: int, is_admitted: bool, has_grant: bool
-    ) -> None:
-        """Starts the next attempt on a suitable worker.
+    def prepare(self, plan: AttemptPlan) -> bool:
+        row, route, owners = plan.row, plan.route, self._owners
+        if not (owners.workers.serve(route) or row.spec.host):
+            return True
+        plan.step_report = b""
+        is_sticky = route.is_sticky or row.progress.host
+        if is_sticky or self._deaths is not None or owners.is_involved(self._session.id, row):
+            return self._apply_rules(plan)
+        return True
 
-        The session waits if the attempt can't start yet. If the invocation turns out to have
-        crashed its last worker, a failure is reported instead.
-        """
-        session, owners, is_remote = self._session, self._owners, route.origin.is_connected
-        if (entry := owners.hold_back(session.id, row, is_remote, session.start)) is not None:
-            session.wait = AwaitingSteps(entry)
-            return
-        if self._deaths is not None and self._count_death(self._deaths, row):
-            return
-        steps = owners.begin_attempt(session.id, row)
-        step_report = steps.report if steps is not None else b""
-        if self._deaths is not None and self._deaths.crash is not None:
-            report = decode_report(step_report) if step_report else NO_STEPS
-            step_report = encode_report(replace(report, crash=self._deaths.crash))
-        owner = steps.worker if steps is not None else None
-        # The owner is already running the steps, so no limit applies, even if it is draining.
-        if owner is not None and self._start_on_worker(row, owner, step_report):
-            return
-        if self._deaths is not None and self._isolate(self._deaths, row, route, step_report):
-            return
-        is_bound = not route.is_embedded if row.spec.host else row.progress.host and is_remote
-        if route.is_sticky or is_bound:
-            self._start_on_host(row, route, step_report, is_admitted, has_grant)
-            return
-        session.start_within_limits(row, route, version, step_report, is_admitted, has_grant)
+    def choose_worker(self, plan: AttemptPlan, limiter: ConcurrencyLimiter) -> bool:
+        slots = plan.slots = self._owners.workers.slots_of(plan.route.deployment_id)
+        if slots is None:
+            return True
+        if (worker := self._find_slot(plan, slots)) is not None:
+            plan.worker = worker
+            return True
+        session = self._session
+        rank = rank_of(session.ports.store, session.id, plan.row.spec)
+        start = partial(session.start, Admission.WORKER_SLOT)
+        entry = slots.enqueue(session.handler, rank, start, limiter, plan.host or "")
+        session.enter(AwaitingSlot(entry))
+        return False
 
-    def bind_host(self, route: Route, worker: str) -> bool:
-        """Binds a sticky invocation to the host that runs ``worker``.
-
-        Returns False if the binding can't be proposed now. The first attempt needn't wait for the
-        commit, because the log orders the binding before the attempt's effects.
-        """
+    def bind_host(self, plan: AttemptPlan) -> bool:
+        # The attempt needn't wait for the commit: the log orders the binding before its effects.
         if self._unrecorded_host:
             return True
         if self._session.ports.store.apply_version < STICKY_HOSTS:
             return False
-        host = self._owners.workers.describe(worker, route.deployment_id).machine
+        host = self._owners.workers.describe(plan.worker, plan.route.deployment_id).machine
         self._unrecorded_host = host
         if not self._session.propose([BindHost(host)], self._on_host_recorded):
             self._unrecorded_host = ""
             return False
         return True
+
+    def find_worker(self) -> Worker | None:
+        attempt = self._session.attempt
+        if attempt is None or not attempt.protocol.capabilities.step_reports:
+            return None
+        id = attempt.find_worker()
+        if not id and attempt.route.origin.is_connected:
+            return None  # the request is still waiting for a connection
+        return self._owners.workers.describe(id, attempt.route.deployment_id)
+
+    def find_last_worker(self) -> Worker | None:
+        worker, steps = self.find_worker(), self._owners.steps_of(self._session.id, None)
+        if worker and steps and steps.worker and steps.worker.id == worker.id:
+            return steps.worker
+        return worker
+
+    def find_steps(self) -> RunningSteps | None:
+        session = self._session
+        return self._owners.steps_of(session.id, session.ports.store.invocations.get(session.id))
+
+    def is_responsive(self, worker: str) -> bool:
+        return self._owners.workers.is_responsive(worker)
+
+    def is_behind_stopping_step(self) -> bool:
+        row = self._session.ports.store.invocations.get(self._session.id)
+        return row is not None and self._owners.is_waiting_for_stop(self._session.id, row)
+
+    def stop_steps(self) -> None:
+        self._owners.stop_remaining(self._session.id)
+
+    def on_attempt_start(self) -> None:
+        if self.waiting_steps is not None:
+            self.waiting_steps.close()
+            self.waiting_steps = None
 
     def on_effects(self, effects: list[Effect]) -> None:
         """Clears the invocation's crash history once a step completes.
@@ -166,14 +273,40 @@ class Placement:
             self._deaths = None
             self._release_permit()
 
-    def on_worker_lost(self, worker: Worker, attempt_age_ms: int) -> None:
-        """Records a lost connection, which counts as a crash unless the worker reconnects."""
-        self._deaths = self._deaths or CrashHistory(attempt_age_ms)
-        self._deaths.lost = worker
+    def on_report(self, running: Running, report: StepReport) -> None:
+        session, worker = self._session, self.find_worker()
+        assert worker is not None, "only workers send reports"
+        if (effect := self._owners.on_report(session.id, worker, report)) is not None:
+            session.propose([effect], lambda outcome: None)
+        if report.failure != running.step_failure:
+            running.step_failure = report.failure
+            running.step_failed_at_ms = session.ports.clock.now_ms()
+            self._fire_retrying_hook(report.failure)
+        if self.waiting_steps is None and (report.awaited_limit or report.has_waiting_steps):
+            self.waiting_steps = WaitingSteps(session, running.attempt, self._owners.workers)
+        if self.waiting_steps is not None:
+            self.waiting_steps.on_report(report)
+
+    def on_recalled(self) -> None:
+        if self.waiting_steps is not None:
+            self.waiting_steps.on_recalled()
+
+    def on_failed(self, failed: Failed) -> None:
+        if failed.is_connection_loss and failed.is_reached:
+            self.on_attempt_lost()
+            self._note_possible_death()
+        elif failed.failure.error_code == AbortTimeout.code and (worker := self.find_worker()):
+            self._owners.on_timeout(self._session.id, worker)
+
+    def on_attempt_lost(self) -> None:
+        if (worker := self.find_worker()) is not None:
+            self._owners.on_connection_lost(self._session.id, worker)
 
     def on_attempt_end(self, end: AttemptEnd) -> None:
         if self._permit is not None and self._permit.isolated is not None:
             self._permit.isolated.is_reusable = end in (AttemptEnd.COMPLETED, AttemptEnd.SUSPENDED)
+        if self.waiting_steps is not None:
+            self.waiting_steps.on_attempt_end()
 
     def on_retry(self) -> None:
         """Ends a crash suspect's turn to run, so that the retry has to queue again."""
@@ -183,34 +316,96 @@ class Placement:
         self._has_ended = True
         if self._deaths is not None and self._deaths.has_crashed_alone:
             self._owners.workers.suspects.remember(self._session.id, self._deaths)
+        if self.waiting_steps is not None:
+            self.waiting_steps.close()
 
-    def _start_on_worker(self, row: Invoked, worker: Worker, step_report: bytes) -> bool:
+    def _apply_rules(self, plan: AttemptPlan) -> bool:
+        """Implements ``prepare`` for an attempt that may need a particular worker or host."""
+        session, owners, row, route = self._session, self._owners, plan.row, plan.route
+        is_remote = route.origin.is_connected
+        if (entry := owners.hold_back(session.id, row, is_remote, session.start)) is not None:
+            session.enter(AwaitingSteps(entry))
+            return False
+        if self._deaths is not None and self._count_death(self._deaths, row):
+            return False
+        steps = owners.begin_attempt(session.id, row)
+        plan.step_report = steps.report if steps is not None else b""
+        if self._deaths is not None and self._deaths.crash is not None:
+            report = decode_report(plan.step_report) if plan.step_report else NO_STEPS
+            plan.step_report = encode_report(replace(report, crash=self._deaths.crash))
+        owner = steps.worker if steps is not None else None
+        # The owner is already running the steps, so no limit applies, even if it is draining.
+        if owner is not None and self._start_on_worker(plan, owner):
+            return False
+        if self._deaths is not None and self._isolate(self._deaths, plan):
+            return False
+        is_bound = not route.is_embedded if row.spec.host else row.progress.host and is_remote
+        return self._route_to_host(plan) if route.is_sticky or is_bound else True
+
+    def _find_slot(self, plan: AttemptPlan, slots: DeploymentSlots) -> str | None:
+        """Returns the ID of a worker with a free slot, "" if any worker will do, or None.
+
+        An attempt that has a cancellation or missed journal entries to deliver doesn't need a free
+        slot.
+        """
+        session, waiting, host = self._session, self.waiting_steps, plan.host
+        if waiting is not None and (reserved := waiting.take_reserved(slots, host or "")):
+            return reserved
+        has_grant = plan.admission is Admission.WORKER_SLOT
+        if host is None:
+            worker = slots.choose(session.handler, has_grant)
+        else:
+            worker = slots.choose_on(host, session.handler, has_grant)
+        if worker is None and (
+            has_pending_cancel(session.ports.store, session.id, plan.row.progress)
+            or self.has_missed_entries(plan.row.progress.journal_length)
+        ):
+            return "" if host is None else slots.any_on(host)
+        return worker
+
+    def _fire_retrying_hook(self, step: StepFailure | None) -> None:
+        session, counters = self._session, self._session.retry_state
+        if step and RETRYING in session.ports.store.ruleset.hooks and not counters.is_reported:
+            counters.is_reported = True
+            failure = AttemptFailure(500, step.message, "", HandlerFailed.code, None, step.name)
+            session.propose([Attempted(step.count, failure)], lambda outcome: None)
+
+    def _note_possible_death(self) -> None:
+        """Records a lost connection, which counts as a crash unless the worker reconnects."""
+        session, worker, attempt = self._session, self.find_worker(), self._session.attempt
+        if self.is_isolated:
+            session.retry_state.on_progress(has_commands=False)  # only a reported crash counts
+        if worker is not None and attempt is not None and not attempt.is_only_waiting:
+            age_ms = session.ports.clock.now_ms() - session.last_start_at_ms
+            self._deaths = self._deaths or CrashHistory(age_ms)
+            self._deaths.lost = worker
+
+    def _start_on_worker(self, plan: AttemptPlan, worker: Worker) -> bool:
         """Starts an attempt on ``worker``. Returns False if the worker's deployment is gone."""
-        route = route_to_worker(self._session.ports.catalogue(), row, worker)
+        route = route_to_worker(self._session.ports.catalogue(), plan.row, worker)
         if route is not None:
-            self._session.open_attempt(row, *route, step_report, worker.id)
+            plan.route, plan.version = route
+            plan.worker = worker.id
+            self._session.open_attempt(plan)
         return route is not None
 
-    def _start_on_host(
-        self, row: Invoked, preferred: Route, step_report: bytes, is_admitted: bool, has_grant: bool
-    ) -> None:
-        """Starts an attempt on the host that a sticky invocation is bound to.
+    def _route_to_host(self, plan: AttemptPlan) -> bool:
+        """Routes an attempt to the host that a sticky invocation is bound to.
 
         An unbound invocation can use any host. If no compatible worker is available, the session
-        waits for one.
+        waits for one and the result is False.
         """
-        session, workers = self._session, self._owners.workers
+        session, workers, row = self._session, self._owners.workers, plan.row
         host = row.progress.host or self._unrecorded_host
         deployments = workers.deployments_on(host)
-        routes = routes_among(session.ports.catalogue(), row, preferred, deployments)
+        routes = routes_among(session.ports.catalogue(), row, plan.route, deployments)
         for route, version in routes:
             if route.deployment_id not in session.incompatible:
-                session.start_within_limits(
-                    row, route, version, step_report, is_admitted, has_grant, host
-                )
-                return
+                plan.route, plan.version, plan.host = route, version, host
+                return True
         missing_host = "" if routes else host
         session.wait_for_worker(row, partial(workers.wait_for_host, host), missing_host)
+        return False
 
     def _on_host_recorded(self, _: Outcome) -> None:
         self._unrecorded_host = ""
@@ -230,7 +425,7 @@ class Placement:
         exit = None
         if isolated is not None and isolated.worker.id == lost.id:
             if not isolated.exit.done():
-                session.wait = AwaitingExitStatus(isolated.wait_for_exit(session.start))
+                session.enter(AwaitingExitStatus(isolated.wait_for_exit(session.start)))
                 return True
             exit = None if isolated.exit.cancelled() else isolated.exit.result()
         deaths.lost, name = None, format_invocation_id(session.id)
@@ -285,16 +480,15 @@ class Placement:
         error = ServiceUnreachable(f"{reason}. Fix the cause, then resume the invocation")
         session.finish_attempt(fail(error, behavior=Behavior.PAUSE, is_reached=False), [])
 
-    def _isolate(
-        self, deaths: CrashHistory, row: Invoked, route: Route, step_report: bytes
-    ) -> bool:
+    def _isolate(self, deaths: CrashHistory, plan: AttemptPlan) -> bool:
         """Isolates the next attempt if the invocation is suspected of crashing workers.
 
         Returns True if the attempt has started on an isolated worker or is queued for its turn.
         Returns False if the caller should choose a worker as usual.
         """
         session, workers = self._session, self._owners.workers
-        host = row.progress.host  # empty unless the invocation is sticky
+        route = plan.route
+        host = plan.row.progress.host  # empty unless the invocation is sticky
         if not deaths.is_suspect or route.deployment_id not in workers.deployments_on(host):
             self._permit = None
             return False
@@ -303,7 +497,7 @@ class Placement:
                 route.deployment_id, deaths, session.start, self._take_permit, self._is_using_permit
             )
             if entry is not None:
-                session.wait = AwaitingIsolation(entry)
+                session.enter(AwaitingIsolation(entry))
             return entry is not None
         isolated = self._permit.isolated
         if isolated is None or normalize_host(host) not in (
@@ -311,7 +505,7 @@ class Placement:
             normalize_host(isolated.worker.machine),
         ):
             return False
-        return self._start_on_worker(row, isolated.worker, step_report)
+        return self._start_on_worker(plan, isolated.worker)
 
     def _take_permit(self, permit: RunPermit) -> None:
         self._permit, self._isolated = permit, permit.isolated

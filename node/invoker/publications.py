@@ -7,9 +7,8 @@ with the messages of the service protocol.
 import msgspec
 
 from perdure.core.errors import AttemptError
-from perdure.proto.frames import HEADER_BYTES, REQUESTED_ACK, Frame, encode_frame
+from perdure.proto.frames import HEADER_BYTES, REQUESTED_ACK, Frame, MessageType, encode_frame
 from perdure.proto.stream_frames import (
-    STORED,
     Publication,
     Stored,
     decode_publication,
@@ -44,4 +43,6 @@ def parse_publication(frame: Frame) -> ReceivedPublication:
 def confirm(publication: ReceivedPublication, is_stored: bool) -> bytes:
     """Returns the frame that tells the service whether a publication was stored."""
     content = publication.content
-    return encode_frame(STORED, encode(Stored(content.number, content.sequence, not is_stored)))
+    return encode_frame(
+        MessageType.STORED, encode(Stored(content.number, content.sequence, not is_stored))
+    )

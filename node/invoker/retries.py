@@ -1,22 +1,36 @@
-"""Applies the retry policy: after a failed attempt, the invocation is retried, paused or failed.
+"""Decides what follows a failed attempt: the invocation is retried, paused or failed.
+
+``decide`` is a pure function of the facts that ``failure_facts.py`` gathers.
 
 Failures are counted in three ways, because the retry policy, the SDKs and the hooks each need a
 different count. See ``RetryState``.
 """
 
+from collections.abc import Collection, Sequence
+from copy import copy
+
 import msgspec
 
 from perdure.core.entropy import Entropy
-from perdure.core.errors import AbortTimeout, HandlerFailed
+from perdure.core.errors import AbortTimeout, HandlerFailed, JournalMismatch
 from perdure.core.limits import PERSISTENT_FAILURES
 from perdure.core.retry import with_jitter
-from perdure.engine.commands.apply_version import RATE_LIMITED_RETRIES
-from perdure.engine.commands.effects import AttemptFailed, BackOff, Effect, Fail, PauseAttempt
-from perdure.engine.pools.rules import is_rate_limited
-from perdure.engine.tables.invocations import Failure, FlowControl
+from perdure.engine.commands.effects import (
+    Append,
+    Attempted,
+    AttemptFailed,
+    BackOff,
+    CompleteRun,
+    Effect,
+    Fail,
+    PauseAttempt,
+    Yield,
+)
+from perdure.engine.hook_events import RETRYING
+from perdure.engine.tables.invocations import Failure
 from perdure.engine.tables.journal import AttemptFailure
-from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.attempt_protocol import Behavior, Failed
+from perdure.node.invoker.attempt_stats import AttemptEnd
 from perdure.node.registry.model import InvocationRetryPolicy, OnMaxAttempts
 
 # An invocation releases its slots in scopes and pools for retry delays at least this long.
@@ -121,38 +135,108 @@ class RetryState:
         return Retry(delay_ms, effects)
 
 
-def back_off(
-    store: PartitionStore,
-    flow: FlowControl,
-    failed: Failed,
-    retry: Retry,
-    state: RetryState,
-    now_ms: int,
-    known_entries: int,
-) -> BackOff | None:
-    """Decides whether an invocation should release its slots while waiting to retry.
+class PoolFacts(msgspec.Struct, frozen=True, kw_only=True):
+    """The additional facts about a failed invocation that holds slots in scopes or pools."""
 
-    The slots are released if the delay is long, or if the retry must queue for a rate limit.
-    Returns the ``BackOff`` effect that releases the slots, or None to keep them.
+    # The apply version lets retries count towards rate limits.
+    counts_retries: bool = True
+    is_rate_limited: bool = False
+    # The length of the journal when the attempt started.
+    known_entries: int = 0
+
+
+class FailureFacts(msgspec.Struct, frozen=True, kw_only=True):
+    """Everything that determines what follows a failed attempt."""
+
+    failed: Failed
+    policy: InvocationRetryPolicy
+    counters: RetryState
+    # The attempt's effects that haven't been proposed yet.
+    effects: Sequence[Effect] = ()
+    # The attempt's entry for the attempt history, if it gets one.
+    history: Sequence[Effect] = ()
+    # The number of attempts in this session.
+    attempts: int = 1
+    now_ms: int = 0
+    # The time since the invocation's row last showed progress, so a leader change doesn't reset it.
+    stalled_ms: int = 0
+    # The events that have hooks.
+    hooks: Collection[str] = ()
+    # The attempt ran on a different deployment from the one that wrote the journal.
+    is_moved: bool = False
+    # An operator has requested a pause.
+    is_pausing: bool = False
+    # The handler reached an await, where it would have seen a cancellation.
+    has_waited: bool = False
+    # If the handler failed in the same way before it was cancelled, the effects that complete the
+    # cancellation on its behalf.
+    cancellation: Sequence[Effect] = ()
+    pool: PoolFacts | None = None
+
+    @property
+    def is_incompatible(self) -> bool:
+        """True if switching to another deployment caused a journal mismatch."""
+        return self.is_moved and self.failed.failure.error_code == JournalMismatch.code
+
+
+class Decision(msgspec.Struct, frozen=True):
+    """How a failed attempt is counted and recorded, and when the next one starts."""
+
+    end: AttemptEnd
+    effects: list[Effect]
+    # None if the effects end the session.
+    delay_ms: float | None
+    counters: RetryState
+
+
+def decide(facts: FailureFacts, entropy: Entropy) -> Decision:
+    """Decides what follows a failed attempt. ``entropy`` is used only for jitter."""
+    failed, failure, counters = facts.failed, facts.failed.failure, copy(facts.counters)
+    if facts.is_incompatible:
+        # The attempt had no effect, so it isn't counted. The next one waits for compatible code.
+        return Decision(AttemptEnd.RETRIED, [AttemptFailed(failure)], 0.0, counters)
+    verdict = _apply_policy(facts, counters, entropy)
+    effects = [*facts.effects, *facts.history]
+    if facts.is_pausing and failed.behavior is not Behavior.FAIL:
+        # The delay applies if the pause is withdrawn before it takes effect.
+        delay_ms = verdict.delay_ms if isinstance(verdict, Retry) else 0.0
+        return Decision(AttemptEnd.RETRIED, [*effects, Yield(failure)], delay_ms, counters)
+    if _cannot_observe_cancellation(facts, verdict):
+        return Decision(AttemptEnd.FAILED, [*facts.cancellation], None, counters)
+    if isinstance(verdict, GiveUp):
+        effects += hook_effects_at_end(facts.hooks, facts.attempts, counters)
+        return Decision(AttemptEnd.FAILED, [*effects, verdict.effect], None, counters)
+    effects += verdict.effects
+    effects += hook_effects_at_retry(facts.hooks, facts.attempts, counters, failure)
+    if release := _release_slots(facts, verdict.delay_ms, counters):
+        return Decision(AttemptEnd.RETRIED, [*effects, *release], None, counters)
+    return Decision(AttemptEnd.RETRIED, effects, verdict.delay_ms, counters)
+
+
+def hook_effects_at_end(hooks: Collection[str], attempts: int, state: RetryState) -> list[Effect]:
+    """Returns the effects that report the attempt count to completion and pause hooks.
+
+    The list is empty if there are no hooks, or there was only one attempt. ``attempts`` covers only
+    this session. A long retry delay ends a session, so ``state`` supplies the count across
+    sessions.
     """
-    needs_start = (
-        failed.failure.error_code in _HANDLER_FAILURES
-        and store.apply_version >= RATE_LIMITED_RETRIES
-    )
-    is_short = retry.delay_ms < RETRY_DELAY_KEEPS_SLOTS_MS
-    if is_short and not (needs_start and is_rate_limited(store.ruleset, flow)):
-        return None
-    return BackOff(
-        now_ms + int(retry.delay_ms),
-        state.retries,
-        state.failures_since_command,
-        needs_start,
-        known_entries if needs_start else 0,
-    )
+    attempts = max(attempts, state.retries + 1)
+    return [Attempted(attempts)] if attempts > 1 and hooks else []
 
 
-def _fail_invocation(failure: AttemptFailure) -> Fail:
-    return Fail(Failure(failure.code, failure.message, (), failure.stacktrace), failure)
+def hook_effects_at_retry(
+    hooks: Collection[str], attempts: int, state: RetryState, failure: AttemptFailure
+) -> list[Effect]:
+    """Returns the effects that fire the ``retrying`` hook for a persistently failing invocation.
+
+    This sets ``state.is_reported``, so that further failures don't fire the hook again. The list is
+    empty if the hook isn't due.
+    """
+    failures = max(state.retries, state.failures_in_a_row)
+    if RETRYING not in hooks or state.is_reported or failures < PERSISTENT_FAILURES:
+        return []
+    state.is_reported = True
+    return [Attempted(max(attempts, failures), failure)]
 
 
 def retry_after_ms(value: bytes, now_ms: int) -> int | None:
@@ -175,3 +259,44 @@ def retry_after_ms(value: bytes, now_ms: int) -> int | None:
     except (ValueError, OverflowError):
         return None
     return delay if delay > 0 else None
+
+
+def _apply_policy(facts: FailureFacts, counters: RetryState, entropy: Entropy) -> Retry | GiveUp:
+    """Counts the attempt's progress and its failure in ``counters``."""
+    if any(isinstance(effect, Append) for effect in facts.effects):
+        counters.on_progress(has_commands=True)
+    has_progress = any(isinstance(effect, Append | CompleteRun) for effect in facts.effects)
+    stalled_ms = 0 if has_progress else facts.stalled_ms
+    return counters.on_failed(facts.failed, facts.policy, entropy, stalled_ms)
+
+
+def _cannot_observe_cancellation(facts: FailureFacts, verdict: Retry | GiveUp) -> bool:
+    """Returns whether a cancelled handler keeps failing before it can see the cancellation."""
+    if facts.effects or facts.has_waited or facts.failed.is_connection_loss:
+        return False
+    is_ending = isinstance(verdict, GiveUp) and isinstance(verdict.effect, Fail)
+    return bool(facts.cancellation) and not is_ending
+
+
+def _release_slots(facts: FailureFacts, delay_ms: float, counters: RetryState) -> list[Effect]:
+    """Returns the effects that release the invocation's pool slots until its retry, if any.
+
+    The slots are released if the delay is long, or if the retry must queue for a rate limit.
+    """
+    if (pool := facts.pool) is None:
+        return []
+    needs_start = pool.counts_retries and facts.failed.failure.error_code in _HANDLER_FAILURES
+    if delay_ms < RETRY_DELAY_KEEPS_SLOTS_MS and not (needs_start and pool.is_rate_limited):
+        return []
+    back_off = BackOff(
+        facts.now_ms + int(delay_ms),
+        counters.retries,
+        counters.failures_since_command,
+        needs_start,
+        pool.known_entries if needs_start else 0,
+    )
+    return [back_off]
+
+
+def _fail_invocation(failure: AttemptFailure) -> Fail:
+    return Fail(Failure(failure.code, failure.message, (), failure.stacktrace), failure)

@@ -7,13 +7,6 @@ front, so that the handler can read them without a round trip.
 from perdure.core.hashing import random_seed
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.labels import format_labels
-from perdure.engine.commands.apply_version import (
-    HOST_QUEUES,
-    POOL_HOLDS,
-    RATE_LIMITED_RETRIES,
-    RUNS,
-    STEP_OWNERS,
-)
 from perdure.engine.invocations.workflow_uses import NO_OBJECT, is_superseded
 from perdure.engine.objects import first_state_entries, get_state
 from perdure.engine.outcomes import cancellation_of, is_expired
@@ -28,11 +21,12 @@ from perdure.engine.tables.invocations import (
 )
 from perdure.engine.tables.objects import StateEntry
 from perdure.engine.tables.partition_store import PartitionStore
+from perdure.node.invoker.capabilities import Capabilities
 from perdure.node.registry.catalogue import Effective, Route
 from perdure.proto import runs
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType, encode_frame
-from perdure.proto.rate_limits import POOLED, RATE_LIMITED
+from perdure.proto.rate_limits import RATE_LIMITED
 
 _FIRST_VERSION_WITH_SCOPES = 7  # This version also adds the idempotency key.
 
@@ -43,6 +37,7 @@ def start_frame(
     version: int,
     route: Route,
     store: PartitionStore,
+    capabilities: Capabilities,
     retry: tuple[int, int],
     step_report: bytes | None = None,
 ) -> bytes:
@@ -67,28 +62,7 @@ def start_frame(
         start.key = target.key
         is_late = target.kind == HandlerKind.WORKFLOW_SHARED and is_superseded(store, id, row.spec)
         _add_state(start, route.effective, store, NO_OBJECT if is_late else object_of(row.spec))
-    declared = route.declared_input(row.spec.created_at_ms)
-    if route.takes_stream_frames and store.apply_version >= RUNS:
-        run = row.spec.run
-        start.run = b"" if run is None else runs.encode(run)
-        if run is not None and run.declared_input is not None:
-            declared = run.declared_input
-    if declared is not None:
-        start.declared_input = declared
-    if step_report is not None:
-        start.step_report = step_report
-    if route.takes_stream_frames and store.apply_version >= STEP_OWNERS:
-        steps = row.progress.steps if step_report is None else None
-        start.attempts_report = b"" if steps is None else steps.report
-    if route.takes_stream_frames:
-        start.labels = format_labels(row.spec.labels) if row.spec.labels else ""
-        start.supports_hosts = store.apply_version >= HOST_QUEUES
-        if row.spec.deadline_ms and _will_expire(store, id, row):
-            start.deadline_ms = row.spec.deadline_ms
-    if row.spec.unique:
-        start.is_unique = True
-    if row.spec.flow is not None and row.spec.flow.pools and store.apply_version >= POOL_HOLDS:
-        start.holdable_pools = " ".join(row.spec.flow.pools)
+    _add_extensions(start, id, row, route, store, capabilities, step_report)
     if version >= _FIRST_VERSION_WITH_SCOPES:
         if row.spec.idempotency_key is not None:
             start.idempotency_key = row.spec.idempotency_key
@@ -99,15 +73,48 @@ def start_frame(
     return encode_frame(MessageType.START, start.SerializeToString())
 
 
-def pooled_frame(flow: FlowControl, route: Route, store: PartitionStore) -> bytes:
+def pooled_frame(flow: FlowControl, store: PartitionStore) -> bytes:
     """Encodes the frame that marks an invocation as belonging to a pool.
 
-    The SDK then asks for permission before retrying a step. Returns ``b""`` if the SDK or the
-    partition doesn't support such requests.
+    The SDK then asks for permission before retrying a step.
     """
-    if not route.takes_stream_frames or store.apply_version < RATE_LIMITED_RETRIES:
-        return b""
-    return encode_frame(POOLED, RATE_LIMITED if is_rate_limited(store.ruleset, flow) else b"")
+    return encode_frame(
+        MessageType.POOLED, RATE_LIMITED if is_rate_limited(store.ruleset, flow) else b""
+    )
+
+
+def _add_extensions(
+    start: pb.StartMessage,
+    id: InvocationId,
+    row: Started | Completed,
+    route: Route,
+    store: PartitionStore,
+    capabilities: Capabilities,
+    step_report: bytes | None,
+) -> None:
+    """Sets perdure's own fields, from which the SDK also learns the server's capabilities."""
+    declared = route.declared_input(row.spec.created_at_ms)
+    if capabilities.runs:
+        run = row.spec.run
+        start.run = b"" if run is None else runs.encode(run)
+        if run is not None and run.declared_input is not None:
+            declared = run.declared_input
+    if declared is not None:
+        start.declared_input = declared
+    if step_report is not None:
+        start.step_report = step_report
+    if capabilities.attempt_counts:
+        steps = row.progress.steps if step_report is None else None
+        start.attempts_report = b"" if steps is None else steps.report
+    if capabilities.labels:
+        start.labels = format_labels(row.spec.labels) if row.spec.labels else ""
+        start.supports_hosts = capabilities.hosts
+        if row.spec.deadline_ms and _will_expire(store, id, row):
+            start.deadline_ms = row.spec.deadline_ms
+    if row.spec.unique:
+        start.is_unique = True
+    if row.spec.flow is not None and row.spec.flow.pools and capabilities.pool_holds:
+        start.holdable_pools = " ".join(row.spec.flow.pools)
 
 
 def _will_expire(store: PartitionStore, id: InvocationId, row: Started | Completed) -> bool:

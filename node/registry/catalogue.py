@@ -113,8 +113,8 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     effective: Effective
     # If set, ``origin``, ``path_prefix`` and ``query`` are unused.
     function: Function | None = None
-    # True if the service uses perdure's SDK. See ``proto/stream_frames.py``.
-    takes_stream_frames: bool = False
+    # True if the service uses perdure's SDK. See ``node/invoker/capabilities.py``.
+    is_perdure_sdk: bool = False
     # True if that SDK is too old to give each run its own identity. See ``proto/runs.py``.
     ignores_runs: bool = False
     # The history of input declarations, from ``accepted_inputs``.
@@ -326,7 +326,7 @@ class Catalogue:
             handler=handler,
             effective=effective(defaults, service, handler),
             function=deployment.function,
-            takes_stream_frames=(deployment.sdk_version or "").startswith(_SDK),
+            is_perdure_sdk=(deployment.sdk_version or "").startswith(_SDK),
             ignores_runs=deployment.sdk_version == _SDK_BEFORE_0_6,
             inputs=accepted_inputs(self.registry, service_name, handler_name),
             is_sticky=origin.is_connected and STICKY in handler.metadata,

@@ -401,7 +401,7 @@ class PartitionStreams:
         if row is None or isinstance(row, Completed):
             return False
         session = self._leader.invoker.session_of(owner)
-        return session is None or session.attempt is None or session.is_backing_off
+        return session is None or session.attempt is None
 
     def _publish(self, append: StreamAppend, respond: Respond) -> None:
         def on_done(outcome: StreamOutcome | PerdureError) -> None:

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping
 from functools import lru_cache
 
 from perdure.node.tracing.spans import Span, Value
+from perdure.proto.varints import encode_varint
 
 _SCOPE_NAME = b"perdure"
 # The fields trace_id, span_id, kind, start_time_unix_nano, end_time_unix_nano and flags.
@@ -18,6 +19,7 @@ _TIME = struct.Struct("<cQ")
 _FLAGS_OF_ROOT, _FLAGS_OF_CHILD = 0x100, 0x300  # whether the parent is remote
 _STATUS_ERROR = b"\x18\x02"
 _ATTRIBUTES_CACHED = 2_048
+_varint = lru_cache(maxsize=_ATTRIBUTES_CACHED)(encode_varint)
 
 
 def encode_request(resource: Mapping[str, Value], spans: Iterable[Span]) -> bytes:
@@ -93,12 +95,3 @@ def _text(tag: bytes, text: str) -> bytes:
 
 def _field(tag: bytes, content: bytes) -> bytes:
     return tag + _varint(len(content)) + content
-
-
-@lru_cache(maxsize=_ATTRIBUTES_CACHED)
-def _varint(number: int) -> bytes:
-    encoded = bytearray()
-    while number > 0x7F:
-        encoded.append(number & 0x7F | 0x80)
-        number >>= 7
-    return bytes((*encoded, number))

@@ -90,9 +90,7 @@ class Workers:
 
     def serve(self, route: Route) -> bool:
         origin = route.origin
-        return route.takes_stream_frames and (
-            origin.is_connected or self._client.is_in_process(origin)
-        )
+        return route.is_perdure_sdk and (origin.is_connected or self._client.is_in_process(origin))
 
     def slots_of(self, deployment: str) -> DeploymentSlots | None:
         return self._slots.get(deployment)

@@ -69,6 +69,10 @@ from perdure.engine.tables.invocations import (
 )
 from perdure.engine.tables.keys import index_suffix
 from perdure.node.access.permissions import Permission
+from perdure.node.invoker.session_statistics import (
+    is_backing_off,
+    is_incompatible,
+)
 from perdure.node.registry.catalogue import Route
 from perdure.node.registry.manifest import PROTOCOL_VERSION_MAX
 from perdure.node.registry.rerun_options import options_for_rerun
@@ -163,7 +167,7 @@ async def resume(context: Context, target: InvocationId, deployment: str) -> int
     if verdict is not OperatorResult.DONE:
         raise _rejection(target, "resume", verdict)
     run = context.gateway.session_of(target)
-    if run is not None and (run.is_backing_off or run.is_incompatible):
+    if run is not None and (is_backing_off(run) or is_incompatible(run)):
         run.force_retry()
     return 200
 
@@ -229,7 +233,7 @@ async def restart(
         serving = _serving_route(context, spec.target, replay_pin) or route
         options = _current_options(context, target, spec, route)
         command = msgspec.structs.replace(
-            command, keeps_awakeables=serving.takes_stream_frames, options=options
+            command, keeps_awakeables=serving.is_perdure_sdk, options=options
         )
     outcome = await context.propose(command, partition_key_of(target))
     if outcome is OperatorResult.NOT_RESTARTABLE:
@@ -322,7 +326,7 @@ def _plan_rerun(
         *(target, spec.accepted_lsn, new_id, cut, pin),
         *route.effective.retention(spec.target.kind, False),
         declared_input=declared or route.declared_input(spec.created_at_ms),
-        keeps_awakeables=serving.takes_stream_frames,
+        keeps_awakeables=serving.is_perdure_sdk,
         options=_current_options(context, target, spec, route),
         interrupts=interrupts,
     )

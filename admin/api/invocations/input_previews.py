@@ -29,6 +29,7 @@ from perdure.core.limits import INSPECTION_BYTES_PER_ITERATION
 from perdure.node.access.caller import Caller
 from perdure.node.access.permissions import Permission
 from perdure.proto.input_values import ENCODED_PREFIXES
+from perdure.proto.varints import read_varint
 
 # This is more than a row in the list can display.
 PREVIEW_BYTES_MAX = 200
@@ -159,24 +160,12 @@ def _find_field(message: memoryview, number: int) -> memoryview:
     """Returns a length-prefixed protobuf field, or an empty view if the field is absent."""
     position = 0
     while position < len(message):
-        tag, position = _read_varint(message, position)
+        tag, position = read_varint(message, position)
         if tag & 7 not in (_VARINT, _LENGTH_PREFIXED):
             break
-        length, position = _read_varint(message, position)
+        length, position = read_varint(message, position)
         if tag & 7 == _LENGTH_PREFIXED:
             if tag >> 3 == number:
                 return message[position : position + length]
             position += length
     return message[:0]
-
-
-def _read_varint(message: memoryview, position: int) -> tuple[int, int]:
-    """Decodes a varint, and returns its value and the position after it."""
-    value = shift = 0
-    for byte in message[position:]:
-        value |= (byte & 0x7F) << shift
-        shift += 7
-        position += 1
-        if byte < 0x80:
-            break
-    return value, position

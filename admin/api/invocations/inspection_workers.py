@@ -45,7 +45,7 @@ def choose_worker(
     if route is None:
         message = f"No deployment serves {target.handler_name()}."
         return NoReport("no-worker", message, suggest_debugger(invocation))
-    if route.is_builtin or not route.takes_stream_frames:
+    if route.is_builtin or not route.is_perdure_sdk:
         message = (
             f"{target.service} isn't written with perdure's Python SDK, which inspection needs."
         )

@@ -25,7 +25,7 @@ from perdure.engine.tables.journal import Entry
 from perdure.node.invoker.attempt_protocol import (
     Attempt,
     Behavior,
-    Ended,
+    Completed,
     Failed,
     Suspended,
     content_type_of,
@@ -320,7 +320,7 @@ def test_end_of_the_response() -> None:
     assert failed is not None
     assert "middle" in failed.failure.message
     done = attempt()
-    assert receive(done, encode_frame(T.END, b"")) == Ended()
+    assert receive(done, encode_frame(T.END, b"")) == Completed()
     assert done.on_end() is None
 
 
@@ -328,7 +328,8 @@ def test_frames_after_a_terminal_one_are_ignored() -> None:
     protocol = attempt()
     error_payload = pb.ErrorMessage(code=500).SerializeToString()
     assert (
-        receive(protocol, encode_frame(T.END, b""), encode_frame(T.ERROR, error_payload)) == Ended()
+        receive(protocol, encode_frame(T.END, b""), encode_frame(T.ERROR, error_payload))
+        == Completed()
     )
     assert receive(protocol, encode_frame(T.ERROR, error_payload)) is None
     assert receive(protocol, b"\xff" * 100) is None
@@ -355,7 +356,7 @@ def test_frames_split_anywhere(sizes: list[int]) -> None:
         terminals.append(received.terminal)
         position += size
     assert found == effects
-    assert [t for t in terminals if t is not None] == [Ended()]
+    assert [t for t in terminals if t is not None] == [Completed()]
 
 
 # --- To the service ------------------------------------------------------------------------------

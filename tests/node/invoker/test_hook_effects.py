@@ -12,8 +12,7 @@ from perdure.engine.tables.journal import AttemptFailure
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.ruleset import Hook, hook_key
 from perdure.node.invoker.attempt_protocol import Failed
-from perdure.node.invoker.invocation_session import hook_effects_at_end, hook_effects_at_retry
-from perdure.node.invoker.retries import RetryState
+from perdure.node.invoker.retries import RetryState, hook_effects_at_end, hook_effects_at_retry
 from perdure.node.registry.model import InvocationRetryPolicy
 
 FAILURE = AttemptFailure(500, "try again")
@@ -42,11 +41,11 @@ def store_with_hook() -> PartitionStore:
 
 def test_sessions_before_long_delays_count() -> None:
     store = store_with_hook()
-    assert hook_effects_at_end(store, 5, RetryState(1)) == [Attempted(5)]
-    assert hook_effects_at_end(store, 1, RetryState(4)) == [Attempted(5)]
+    assert hook_effects_at_end(store.ruleset.hooks, 5, RetryState(1)) == [Attempted(5)]
+    assert hook_effects_at_end(store.ruleset.hooks, 1, RetryState(4)) == [Attempted(5)]
     state = RetryState(2)
     state.on_failed(HANDLER, POLICY, SystemEntropy())
-    assert hook_effects_at_retry(store, 1, state, FAILURE) == [Attempted(3, FAILURE)]
+    assert hook_effects_at_retry(store.ruleset.hooks, 1, state, FAILURE) == [Attempted(3, FAILURE)]
 
 
 def fired_at(store: PartitionStore, state: RetryState, failures: list[Failed]) -> list[int]:
@@ -54,7 +53,7 @@ def fired_at(store: PartitionStore, state: RetryState, failures: list[Failed]) -
     fired = []
     for attempt, failed in enumerate(failures, 1):
         state.on_failed(failed, POLICY, SystemEntropy())
-        if hook_effects_at_retry(store, attempt, state, FAILURE):
+        if hook_effects_at_retry(store.ruleset.hooks, attempt, state, FAILURE):
             fired.append(attempt)
     return fired
 

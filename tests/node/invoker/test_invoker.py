@@ -17,6 +17,9 @@ from perdure.engine.tables.futures import Combinator, Future
 from perdure.node.invoker.attempt_stream import ENTRY_CHUNK_BYTES, KEY_HEADER_BYTES_MAX
 from perdure.node.invoker.concurrency_limiter import QueuedStart
 from perdure.node.invoker.effect_batches import HELD_EFFECTS_MAX
+from perdure.node.invoker.session_statistics import (
+    is_held_back,
+)
 from perdure.node.registry.catalogue import Defaults
 from perdure.proto.frames import MessageType
 
@@ -156,7 +159,7 @@ def test_session_that_waited_for_its_turn_leaves_no_cycle() -> None:
         book.run("deploy dp_1 S/h", [])
         book.run("invoke a S/h", [])
         book.run("invoke b S/h", [])
-        (gone,) = [weakref.ref(run) for run in book.harness.invoker.sessions() if run.is_held_back]
+        (gone,) = [weakref.ref(run) for run in book.harness.invoker.sessions() if is_held_back(run)]
         gc.disable()
         try:
             for name in "ab":
