@@ -72,7 +72,7 @@ from perdure.sdk.errors import (
 from perdure.sdk.retries import Retry
 from perdure.sdk.runtime.handler_attempt import current, is_in_handler
 from perdure.sdk.steps.current_step import current_step
-from perdure.sdk.steps.step_execution import IN_HANDLER
+from perdure.sdk.steps.library_threads import IN_HANDLER
 
 errors.results += (AgentRunError, FallbackExceptionGroup)
 

@@ -18,7 +18,6 @@ from perdure.embed.testing.runs import Run
 from perdure.embed.testing.stubs import Replaceable, Stub
 from perdure.sdk.api.handlers import BoundHandler, Handler
 from perdure.sdk.client.async_client import Client
-from perdure.sdk.steps import step_execution
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -207,5 +206,5 @@ class AsyncDurable:
         async def run_there(step: Coroutine[Any, Any, Any]) -> Any:
             return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(step, loop))
 
-        self._durable.patch.setattr(step_execution, "run_async", run_there)
+        self._durable._hooks.run_async = run_there
         return await loop.run_in_executor(self._thread, copy_context().run, work)

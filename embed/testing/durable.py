@@ -3,7 +3,6 @@
 import asyncio
 import gc
 import inspect
-from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -18,8 +17,9 @@ import msgspec
 
 from perdure.core.limits import FRAME_BYTES_MAX
 from perdure.embed.check.journals import Comparison, describe, load, load_file
-from perdure.embed.testing.engine_in_test import FAILURES_MAX, EngineInTest
+from perdure.embed.testing.engine_in_test import EngineInTest
 from perdure.embed.testing.fixture_client import FixtureClient, run_here
+from perdure.embed.testing.fixture_hooks import FixtureHooks
 from perdure.embed.testing.limit_rules import LimitOptions, encode_rule
 from perdure.embed.testing.outside_waits import RunId, Wait
 from perdure.embed.testing.patches import Patches
@@ -40,18 +40,15 @@ from perdure.sdk.api.resources import (
     close_resources_of_test,
     find_prepared_stopper,
 )
-from perdure.sdk.api.steps import Step
 from perdure.sdk.client.sync_client import InlineRunner, SyncClient
 from perdure.sdk.errors import Failure, JournalMismatch, TerminalError, Unreachable
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol import wire
-from perdure.sdk.runtime import guard
-from perdure.sdk.runtime.failures import describe_error
-from perdure.sdk.runtime.handler_attempt import HandlerAttempt
+from perdure.sdk.runtime import guard, retry_delays
 from perdure.sdk.serialization.payloads import decode_text
 from perdure.sdk.serialization.untyped import encode_untyped
 from perdure.sdk.serving.replay import Recording
-from perdure.sdk.steps import step_execution
+from perdure.sdk.steps.runners import run_async
 
 if TYPE_CHECKING:
     import pytest
@@ -89,7 +86,7 @@ class Durable:
         """Creates the fixture. In a ``TestCase``, write ``self.enterContext(Durable())``.
 
         Args:
-            patch: A ``MonkeyPatch`` that undoes the fixture's patches when the test ends. Without
+            patch: A ``MonkeyPatch`` that undoes the test's stubs when the test ends. Without
                 one, ``close`` undoes them.
             seed: Shuffles the order in which steps and calls complete. 0 leaves it unchanged.
             module: The test's module, whose service is preferred if two have the same name.
@@ -103,7 +100,6 @@ class Durable:
         self._open_runs: list[Run[Any]] = []
         self._stubs: list[Stub] = []
         self._replayed = set[RunId]()
-        self._failing_steps: list[str] = []  # steps that fail on every attempt
         self._limits: dict[str, bytes] = {}  # rules by pattern, for every engine of the test
         self._calls = 0
         self._called: asyncio.Future[str]  # the id of the invocation to interrupt
@@ -111,18 +107,13 @@ class Durable:
         self._ways: set[Any] | None = None  # the shapes of journals already replayed
         self._meanwhile: Callable[..., Any] | None = None  # passed to `crashes` or `cancels`
         self._answered = set[Wait]()  # the waits for which `_meanwhile` has been called
-        self.tries = defaultdict[str, Counter[str]](Counter)  # by invocation id, then by step
+        self._hooks = self._services.hooks = FixtureHooks(self._engine, seed)
+        self.tries = self._hooks.tries
         self._watchdog = Watchdog(self._engine, self._services, terminal)
         guard.install()
         patch.setattr(transitions, "on_end", self._engine.keeping_results(transitions.on_end))
-        patch.setattr(step_execution, "pause", self._pause)
-        patch.setattr(step_execution, "STEP_WAIT_MS", float("inf"))
-        patch.setattr(step_execution, "on_try", self._count_try)
-        redirect_clients(self)
-        if seed:
-            patch.setattr(
-                HandlerAttempt, "end_step", self._engine.shuffled(HandlerAttempt.end_step, seed)
-            )
+        patch.setattr(retry_delays, "STEP_WAIT_MS", float("inf"))
+        self._restore_clients = redirect_clients(self)
 
     # --- Public API -------------------------------------------------------------------------------
 
@@ -443,7 +434,7 @@ class Durable:
     def find_reasons(self) -> list[str]:
         """Explains why invocations aren't making progress, for use in a ``Stuck`` error."""
         page = self._do(self._read("/perdure/invocations?limit=1000"))
-        failures = self._failing_steps + [
+        failures = self._hooks.describe_endless_steps() + [
             (f"{row['target']} is stuck: ")
             + decode_text(row["last_failure"]["message"], self._services.app.payloads.codec)
             for row in page["invocations"]
@@ -505,6 +496,7 @@ class Durable:
         self._do(close_resources())
         self._engine.loop.close()
         self._watchdog.close()
+        self._restore_clients()
         self._own_patches.undo()
         if stop_prepared := find_prepared_stopper():
             stop_prepared()
@@ -666,7 +658,7 @@ class Durable:
         self._open_runs.clear()
         self._replayed.clear()
         self._answered.clear()
-        self.tries.clear()
+        self._hooks.reset()
         for stub in self._stubs:
             stub.reset()
         self._interruption = interruption
@@ -700,7 +692,7 @@ class Durable:
             known |= waits
             returned = meanwhile(run) if inspect.signature(meanwhile).parameters else meanwhile()
             if inspect.iscoroutine(returned):
-                self._do(step_execution.run_async(returned))
+                self._do((self._hooks.run_async or run_async)(returned))
 
     def _crash(self) -> None:
         restart = partial(self._services.restart, self._engine.link, self._engine.clock)
@@ -723,30 +715,6 @@ class Durable:
         except TerminalError as error:
             if error.code != HTTPStatus.CONFLICT:  # it has already completed
                 raise
-
-    async def _pause(
-        self, seconds: float, step: Step[Any, Any], tries: int, error: BaseException
-    ) -> None:
-        """Waits for a step's retry delay, normally by skipping virtual time.
-
-        Once a step with unlimited retries has failed more than ``FAILURES_MAX`` times, its delays
-        no longer advance the clock. Otherwise the test would retry it forever.
-        """
-        retry = step.options.retry
-        if retry.tries is not None or retry.total is not None or tries <= FAILURES_MAX:
-            await self._engine.pause(seconds)
-            return
-        failure = f"step {step.name} has failed {tries} times: {describe_error(error)}"
-        self._failing_steps.append(failure)
-        try:
-            await asyncio.sleep(seconds)
-            await self._engine.wait_for_other_events()
-        finally:
-            self._failing_steps.remove(failure)
-
-    def _count_try(self, invocation_id: str, step: str) -> None:
-        self.tries[invocation_id][step] += 1
-        self._engine.note_repeat(f"a handler has run step {step}", invocation_id)
 
     async def _replay_ended(self) -> None:
         """Checks that newly completed invocations are deterministic by replaying them.

@@ -7,7 +7,6 @@ import sys
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from contextlib import suppress
-from functools import partial
 from typing import Any
 
 from perdure.admin.metrics.listener_statistics import Listener
@@ -215,18 +214,13 @@ class EngineInTest:
         if self._quiet is not None and not self._quiet.done():
             self._quiet.set_exception(Stuck(reason))
 
-    def shuffled(self, function: Callable[..., None], seed: int) -> Callable[..., None]:
-        """Wraps ``function`` so that its calls run in random order.
+    def shuffle(self, seed: int) -> Callable[[Callable[[], None]], None]:
+        """Returns a function that defers callbacks, to be run in an order that ``seed`` determines.
 
-        Each call is deferred. Whenever the engine is idle, one deferred call runs. ``seed``
-        determines the order.
+        Whenever the engine is idle, one deferred callback runs.
         """
         self._dice = random.Random(seed)
-
-        def delay(*args: Any) -> None:
-            self._delayed.append(partial(function, *args))
-
-        return delay
+        return self._delayed.append
 
     def has_completed(self, invocation_id: str) -> bool:
         """Returns whether an invocation has a result."""

@@ -24,14 +24,19 @@ _ASGIREF_VARIABLES = (
 )
 
 
-def redirect_clients(durable: "Durable") -> None:
+def redirect_clients(durable: "Durable") -> Callable[[], None]:
     """Routes requests from ``perdure.django.client`` and ``aclient`` to the test's engine.
 
-    The redirection lasts until the test ends. This also clears ``client.sent``.
+    Returns a function that ends the redirection. This also clears ``client.sent``.
     """
     if delivery := sys.modules.get("perdure.django.delivery"):
         delivery.sent.clear()
-    durable.patch.setattr(redirection, "engine", _Engine(durable))
+    previous, redirection.engine = redirection.engine, _Engine(durable)
+
+    def restore() -> None:
+        redirection.engine = previous
+
+    return restore
 
 
 class _Engine:

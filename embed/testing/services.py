@@ -23,12 +23,13 @@ from perdure.sdk.api.calls import target_of
 from perdure.sdk.api.context import running
 from perdure.sdk.api.handlers import Handler, Service, declared
 from perdure.sdk.client.async_client import Client
+from perdure.sdk.runtime.step_hooks import DEFAULT_HOOKS
 from perdure.sdk.serialization.payloads import PayloadCodec
 from perdure.sdk.serving.app import App
 from perdure.sdk.serving.endpoint import Endpoint
 from perdure.sdk.serving.replay import Recording
 from perdure.sdk.source_location import describe_function
-from perdure.sdk.steps import step_execution
+from perdure.sdk.steps.running import are_running, end_all
 from perdure.web.exchange import Application, Exchange
 
 OnHead = Callable[[Exchange], None]
@@ -55,6 +56,7 @@ class ServicesInTest:
     def __init__(self, seed: int, module: str) -> None:
         self.app = App(_helper)
         self.replay = "once"
+        self.hooks = DEFAULT_HOOKS
         self._seed = seed
         # The name of the test's module, whose services take precedence if names collide.
         self._module = module
@@ -149,7 +151,7 @@ class ServicesInTest:
 
     def restart(self, link: ServiceLink, clock: VirtualClock) -> None:
         """Simulates a worker crash by stopping all running steps and restarting the services."""
-        step_execution.end_all()
+        end_all()
         self.app = self.app.copy()
         link.restart(*self._start(clock))
 
@@ -167,13 +169,14 @@ class ServicesInTest:
 
     def are_working(self) -> bool:
         """Returns whether a service is computing or waiting for I/O."""
-        return step_execution.are_running() or (self._asgi is not None and self._asgi.is_working)
+        return are_running() or (self._asgi is not None and self._asgi.is_working)
 
     def _start(self, clock: VirtualClock) -> tuple[Application, OnHead | None]:
         if self._asgi is not None:
             return self._asgi, None
         endpoint = Endpoint(self.app, clock)
         endpoint.is_worker = True
+        endpoint.step_hooks = self.hooks
         return endpoint, endpoint.on_head if self.replay != "each" else None
 
 

@@ -18,7 +18,7 @@ from perdure.sdk.runtime.handler_attempt import is_in_handler, running_invocatio
 from perdure.sdk.runtime.threads import wait
 from perdure.sdk.steps import process_context
 from perdure.sdk.steps.current_step import qualified_name
-from perdure.sdk.steps.step_execution import reload_functions
+from perdure.sdk.steps.running import reload_functions
 
 if TYPE_CHECKING:
     import pytest

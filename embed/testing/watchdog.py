@@ -76,7 +76,7 @@ class Watchdog:
     def _describe_work(self) -> Iterator[str]:
         for step in [*executing]:
             yield (
-                f"step {step.name} ({describe_function(step._step.function)}) of "
+                f"step {step.name} ({describe_function(step.call.step.function)}) of "
                 f"{step.invocation.description} is in attempt {step.failed_attempts + 1}"
             )
         for name, count in self._engine.calls.most_common(_HANDLERS_MAX):

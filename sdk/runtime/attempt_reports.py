@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from perdure.proto.step_reports import ATTEMPT, HANDLER, AttemptReport, encode_report
+from perdure.proto.frames import MessageType
+from perdure.proto.step_reports import HANDLER, AttemptReport, encode_report
 from perdure.sdk.runtime.failures import encode_description
 from perdure.sdk.runtime.step_errors import shorten
 from perdure.sdk.source_location import skip_to_users
@@ -27,11 +28,11 @@ def send_handler_report(invocation: "HandlerAttempt", error: BaseException | Non
 
     Does nothing if no logs were captured, or if the server keeps no attempt history.
     """
-    if invocation.logs is not None and invocation.has_attempt_history:
+    if invocation.logs is not None and invocation.start.capabilities.has_attempt_history:
         with invocation.loop.hidden():
             logs = invocation.logs.text()
             report = complete_report(AttemptReport(HANDLER), invocation, error, logs)
-        invocation.journal.send(ATTEMPT, encode_report(report))
+        invocation.journal.send(MessageType.ATTEMPT_REPORT, encode_report(report))
 
 
 def complete_report(
@@ -42,7 +43,9 @@ def complete_report(
     Both are passed through the payload codec. If the codec fails, the report's message says so
     instead. The current host name and PID are added too, unless the server already knows them.
     """
-    if invocation.start.step_report is None:  # the server only knows the host and PID of workers
+    if (
+        not invocation.start.capabilities.is_worker_connection
+    ):  # the server only knows the host and PID of workers
         host = os.environ.get("PERDURE_HOSTNAME") or socket.gethostname()
         report = replace(report, host=host, pid=os.getpid())
     payloads = invocation.payloads

@@ -44,7 +44,7 @@ from perdure.sdk.runtime.failures import (
 )
 from perdure.sdk.runtime.handler_output import make_output
 from perdure.sdk.runtime.labels import LabelState
-from perdure.sdk.runtime.live_steps import LiveStep, LiveSteps, Registry
+from perdure.sdk.runtime.live_steps import LiveSteps, Registry
 from perdure.sdk.runtime.loop import DurableFuture, DurableLoop
 from perdure.sdk.runtime.payloads import UNCHANGED, Payloads
 from perdure.sdk.runtime.pool_holds import hold_pool
@@ -173,30 +173,6 @@ class HandlerAttempt:
         """True if the deadline has passed, and the server's cancellation has yet to arrive."""
         is_expired = 0 < self.start.deadline_ms <= self.clock.now_ms()
         return is_expired and not (self.cancellation.is_requested or self.is_over)
-
-    @property
-    def is_cancelling(self) -> bool:
-        return self.cancellation.is_requested
-
-    @property
-    def keeps_retry_times(self) -> bool:
-        return self.start.capabilities.keeps_retry_times
-
-    @property
-    def has_attempt_history(self) -> bool:
-        return self.start.capabilities.has_attempt_history
-
-    def report_steps(self) -> None:
-        self.reporter.send()
-
-    def update_report(self) -> None:
-        self.reporter.update_soon()
-
-    def on_progress(self, step: LiveStep, value: bytes) -> None:
-        self.reporter.on_progress(step, value)
-
-    def on_failed_attempts(self, step: LiveStep, command: int) -> None:
-        self.reporter.on_failed_attempts(step, command)
 
     @property
     def awaits_only_running_steps(self) -> bool:

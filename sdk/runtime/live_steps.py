@@ -8,7 +8,7 @@ import asyncio
 import weakref
 from collections.abc import Callable
 from functools import partial
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from perdure.core.limits import RECORDED_ATTEMPTS_MAX, STEP_LASTING_MS
 from perdure.proto.step_reports import (
@@ -20,6 +20,9 @@ from perdure.proto.step_reports import (
 )
 from perdure.sdk.errors import Failure
 from perdure.sdk.runtime.slots import Limit
+
+if TYPE_CHECKING:
+    from perdure.sdk.runtime.step_reporter import StepReporter
 
 # How long the result of a step that outlived its attempt is retained for the next attempt.
 STEP_RESULT_KEPT_MS = 300_000
@@ -81,7 +84,8 @@ class Attempt(Protocol):
 
     def on_steps_stopped(self) -> None: ...
 
-    def on_progress(self, step: LiveStep, value: bytes) -> None: ...
+    @property
+    def reporter(self) -> "StepReporter": ...
 
     def stop(self) -> None: ...
 

@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
 
-from perdure.proto.rate_limits import PERMIT_REQUEST
+from perdure.proto.frames import MessageType
 
 if TYPE_CHECKING:
     from perdure.sdk.runtime.handler_attempt import HandlerAttempt
@@ -95,7 +95,7 @@ class RetryPermits:
             step = self._waiters[0].step if self._waiters else ""
             if step != self._requested:
                 self._requested = step
-                invocation.send_frame(PERMIT_REQUEST, step.encode())
+                invocation.send_frame(MessageType.PERMIT_REQUEST, step.encode())
         elif not invocation.journal.is_rate_limited:
             self._release_all(is_permitted=True)
         elif self._waiters and len(self._waiters) >= invocation.steps.running_count:

@@ -32,6 +32,7 @@ from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.live_steps import Registry
 from perdure.sdk.runtime.shutdown import watch_signals
 from perdure.sdk.runtime.slots import HandlerSlots, Slots
+from perdure.sdk.runtime.step_hooks import DEFAULT_HOOKS
 from perdure.sdk.runtime.stream_address import HEADER
 from perdure.sdk.serving.identity import RequestVerifier
 from perdure.sdk.serving.manifest import PROTOCOL_MAX, PROTOCOL_MIN, find_sticky
@@ -109,6 +110,7 @@ class Endpoint:
         self._reservations: Reservations | None = None
         self._publishing = Batcher(STREAM_EVENT_PAUSE_MS)
         self.credentials: Callable[[Exchange], Headers] | None = None
+        self.step_hooks = DEFAULT_HOOKS
         self.is_worker = False
         """True if requests arrive only over outbound connections, rather than on a port."""
         self.on_drain: Callable[[bool], None] | None = None
@@ -394,6 +396,7 @@ class Endpoint:
         attempt = _Attempt(exchange, version, self)
         self._attempts.add(attempt)
         attempt.invocation = self._app.invoke(handler, version, attempt, self._clock)
+        attempt.invocation.steps.hooks = self.step_hooks
         if b"traceparent" in fields:
             attempt.invocation.traceparent = fields[b"traceparent"].decode("latin-1")
         streams = attempt.invocation.steps.streams

@@ -18,7 +18,7 @@ from perdure.core.supervisor_link import Report, SupervisorLink
 from perdure.core.worker_process import WorkerProcess
 from perdure.proto.supervision import IsolatedExit, IsolationRequest, RunningStep
 from perdure.sdk.serving.endpoint import Endpoint
-from perdure.sdk.steps import step_execution
+from perdure.sdk.steps.running import watch_running
 from perdure.web.exchange import Exchange
 
 # An isolated worker exits after it has been idle for this long.
@@ -118,9 +118,7 @@ async def serve_isolated(
     Also reports the running steps to the parent process, so that the parent can name them after a
     crash.
     """
-    step_execution.watch_running(
-        lambda steps: link.report(Report.RUNNING, msgspec.json.encode(steps).decode())
-    )
+    watch_running(lambda steps: link.report(Report.RUNNING, msgspec.json.encode(steps).decode()))
     await connected.wait()
     idle_ms = 0
     while idle_ms < ISOLATED_IDLE_MS:

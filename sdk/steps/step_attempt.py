@@ -67,6 +67,7 @@ class StepAttempt(CurrentStep):
     is_committing = False
     logs: "LogTail | None" = None  # created by the first log record, if log capture is enabled
     on_close: "Callable[[StepAttempt], None] | None" = None
+    on_thread: Callable[[], None] | None = None  # called once the function has got a thread
     _has_begun = False  # the function has started in its thread
     _outcome: "asyncio.Future[Any] | None" = None  # the result from the function's thread or task
     _interrupt: Callable[[], object] | None = None
@@ -225,6 +226,7 @@ class StepAttempt(CurrentStep):
 
     def close(self) -> None:
         self._is_over = True
+        self.on_thread = None
         self._outcome = None  # breaks a reference cycle through the error's traceback
         for timer in self._timers:
             timer.cancel()
@@ -247,6 +249,8 @@ class StepAttempt(CurrentStep):
         with lock:
             self.raise_if_cancelled()
             self._has_begun = True
+        if (on_thread := self.on_thread) is not None:
+            self._loop.call_soon_threadsafe(on_thread)
         if self._limits is not None:
             self._loop.call_soon_threadsafe(self.start_clock)
         close_connections(only_old=True)

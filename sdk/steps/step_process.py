@@ -33,7 +33,7 @@ from perdure.sdk.steps.step_child import CANCEL, LENGTH, MAIN_ALIAS, Job, Reply
 from perdure.sdk.steps.step_forks import Fork, fork
 
 if TYPE_CHECKING:
-    from perdure.sdk.api.steps import Step
+    from perdure.sdk.steps.step_call import Declaration
 
 _RunAsync = Callable[[Coroutine[Any, Any, Any]], Coroutine[Any, Any, Any]]
 _MAIN = "from perdure.sdk.steps.step_child import main; main()"
@@ -43,7 +43,7 @@ _slots = WeakKeyDictionary[asyncio.AbstractEventLoop, asyncio.Semaphore]()
 
 
 async def run_in_process(
-    attempt: StepAttempt, step: "Step[..., Any]", call: partial[Any], run_async: _RunAsync
+    attempt: StepAttempt, step: "Declaration", call: partial[Any], run_async: _RunAsync
 ) -> Any:
     """Runs one attempt of a step in a new process, and returns the step's result.
 

@@ -10,7 +10,7 @@ import pytest
 from perdure import Pool, Retry, RetryLater, Service, StepFailed, current_step, step, sync
 from perdure.core.limits import STEP_WAIT_MS
 from perdure.node.invoker.attempt_stream import AttemptStream
-from perdure.sdk.steps import step_execution
+from perdure.sdk.runtime import retry_delays
 from perdure.testing import Durable, Stuck
 
 model = Service("RateLimitedModel", elsewhere=True)
@@ -87,7 +87,7 @@ def served(durable: Durable) -> None:
 @pytest.fixture
 def as_in_production(monkeypatch: pytest.MonkeyPatch) -> None:
     """A single step leaves its retries to the server. The fixture would wait within the attempt."""
-    monkeypatch.setattr(step_execution, "STEP_WAIT_MS", STEP_WAIT_MS)
+    monkeypatch.setattr(retry_delays, "STEP_WAIT_MS", STEP_WAIT_MS)
 
 
 def check_three_attempts_each(errors: list[str], count: int) -> None:

@@ -13,8 +13,8 @@ from perdure.core.limits import STEP_WAIT_MS
 from perdure.node.invoker.attempt_stream import AttemptStream
 from perdure.node.invoker.invocation_session import InvocationSession
 from perdure.node.workers.workers import Workers
+from perdure.sdk.runtime import retry_delays
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
-from perdure.sdk.steps import step_execution
 from perdure.testing import Durable
 
 api = Service("DelayedApi", elsewhere=True)
@@ -76,7 +76,7 @@ def sessions(durable: Durable, monkeypatch: pytest.MonkeyPatch) -> list[Invocati
 
     monkeypatch.setattr(InvocationSession, "open_attempt", open_attempt)
     # As in production, a long delay ends the attempt. The fixture would wait within it.
-    monkeypatch.setattr(step_execution, "STEP_WAIT_MS", STEP_WAIT_MS)
+    monkeypatch.setattr(retry_delays, "STEP_WAIT_MS", STEP_WAIT_MS)
     attempts.clear()
     durable.serve(api)
     return sessions
@@ -197,7 +197,7 @@ def test_draining_worker_finishes_a_running_step_but_starts_no_retry(
 def test_status_says_when_a_waiting_step_is_retried(
     durable: Durable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(step_execution, "STEP_WAIT_MS", inf)  # the steps wait in the worker
+    monkeypatch.setattr(retry_delays, "STEP_WAIT_MS", inf)  # the steps wait in the worker
     run = durable.client.send(call_all, [30, 20])
     durable.advance(seconds=5)
     detail = durable._do(durable._read(f"/perdure/invocations/{run.id}"))

@@ -11,8 +11,7 @@ from perdure.core.limits import STEP_WAIT_MS
 from perdure.node.workers.workers import Workers
 from perdure.proto.step_reports import StepReport
 from perdure.sdk.protocol import journal
-from perdure.sdk.runtime import step_reporter
-from perdure.sdk.steps import step_execution
+from perdure.sdk.runtime import retry_delays, step_reporter
 from perdure.testing import Durable
 
 shop = Service("AttemptsShop", elsewhere=True)
@@ -67,7 +66,7 @@ def with_method() -> None:
 @pytest.fixture(autouse=True)
 def served(durable: Durable, monkeypatch: pytest.MonkeyPatch) -> None:
     # As in production, a long delay ends the attempt. The fixture would wait within it.
-    monkeypatch.setattr(step_execution, "STEP_WAIT_MS", STEP_WAIT_MS)
+    monkeypatch.setattr(retry_delays, "STEP_WAIT_MS", STEP_WAIT_MS)
     attempts.clear()
     durable.serve(shop, sync_shop)
 

@@ -22,7 +22,7 @@ from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.protocol.wire import read_value
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
-from perdure.sdk.steps.step_execution import StepResult
+from perdure.sdk.steps.step_call import StepResult
 
 Plan = tuple[Any, ...]
 _LEAVES = ("step", "call", "sleep", "signal", "chance", "calls", "fail")

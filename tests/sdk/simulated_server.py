@@ -11,7 +11,7 @@ from perdure.proto.frames import REQUESTED_ACK, Frame, FrameReader, MessageType,
 from perdure.sdk.protocol import wire
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.loop import DurableFuture
-from perdure.sdk.steps import step_execution
+from perdure.sdk.steps.running import are_running
 
 Main = Callable[[HandlerAttempt], Coroutine[Any, Any, bytes]]
 _RUN, _SLEEP, _CALL = 0x8011, 0x800C, 0x800D
@@ -93,7 +93,7 @@ class SimulatedServer:
         while self.output is None:
             moved: asyncio.Future[bool] = loop.create_future()
             loop.call_soon(self._advance_into, moved)  # as the real world does, not in a task
-            if not await moved or step_execution.are_running():
+            if not await moved or are_running():
                 await asyncio.sleep(0.0005)
         return self.output
 

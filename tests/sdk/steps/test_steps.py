@@ -11,7 +11,7 @@ from tests.sdk.handler_runs import make, run
 from perdure import Retry, RetryLater, current_step, step
 from perdure.core.limits import STEPS_AT_ONCE_MAX
 from perdure.sdk.runtime import tracing
-from perdure.sdk.steps import step_execution
+from perdure.sdk.runtime.step_hooks import DEFAULT_HOOKS
 
 _user = ContextVar("user", default="nobody")
 
@@ -55,7 +55,7 @@ def test_error_can_set_the_delay_before_the_next_try(
     async def wait() -> str:
         return await call()
 
-    monkeypatch.setattr(step_execution, "pause", pause)
+    monkeypatch.setattr(DEFAULT_HOOKS, "back_off", pause)
     assert run(wait, cut=0, close=0).value.content == b'"done"'
     assert delays == [0.25, 1.0]
     assert tries == [(1, False), (2, False), (3, True)]

@@ -22,7 +22,8 @@ from perdure.node.workers import workers
 from perdure.sdk.client import async_client
 from perdure.sdk.runtime.stream_address import local_servers
 from perdure.sdk.serving import connecting, endpoint, server_route
-from perdure.sdk.steps import current_step, step_attempt, step_execution
+from perdure.sdk.steps import current_step, step_attempt
+from perdure.sdk.steps import running as running_steps
 from perdure.server import startup
 from perdure.web import connection_pool, upgrade
 from perdure.web.client_connection import ClientConnection
@@ -60,8 +61,8 @@ def simulated_environment(dice: random.Random, clock: Clock) -> Iterator[None]:
         (async_client, "SystemClock", lambda: clock),
         (connection_pool, "SystemClock", lambda: clock),
         (step_attempt, "_threads", lambda: cast(WorkerProcess, OWNER.get()).threads),
-        (step_execution, "_running", set()),
-        (step_execution, "_trying", set()),
+        (running_steps, "unfinished", set()),
+        (running_steps, "executing", set()),
         (server_route, "send_alone", send_alone),
         (upgrade, "send_alone", send_alone),
         # Leaders are rebalanced right after a fault, rather than in the middle of a quiet period.

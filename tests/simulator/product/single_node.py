@@ -29,7 +29,7 @@ from perdure.node.workers.connections import WorkerInfo
 from perdure.sdk.client import async_client
 from perdure.sdk.serving import connecting
 from perdure.sdk.serving.endpoint import Endpoint
-from perdure.sdk.steps import step_execution
+from perdure.sdk.steps import running as running_steps
 from perdure.server.host_process import HostProcess
 from perdure.storage.memory import MemoryStorage
 from perdure.storage.wal import WalSizes
@@ -181,7 +181,7 @@ class SingleNode:
             patch.object(embedded_node, "_NUMBERS", iter(range(1, 1000))),
             patch.object(async_client, "SystemClock", lambda: self.clock),
             patch.object(connecting, "random", self._dice),
-            patch.object(step_execution, "_running", _OrderedSet()),
+            patch.object(running_steps, "unfinished", _OrderedSet()),
         ):
             yield
 
@@ -257,7 +257,7 @@ class SingleNode:
             self._draining.pop().cancel()
         for worker in self._workers:
             worker.exit()
-        step_execution.end_all()
+        running_steps.end_all()
         await self._crash_node()
 
     async def _crash_node(self) -> None:

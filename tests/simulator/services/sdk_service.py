@@ -30,7 +30,7 @@ from perdure.proto import stream_frames
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.stream_address import HEADER
 from perdure.sdk.serving.endpoint import SERVER
-from perdure.sdk.steps import step_execution
+from perdure.sdk.steps.running import end_all
 from perdure.web.buffered_response import WholeResponse
 from perdure.web.codec_interface import Headers
 from perdure.web.request_stream import StreamFailure, StreamListener
@@ -54,7 +54,7 @@ class SdkProcess:
         """Ends the process, and starts another one."""
         for attempt in [*self.attempts]:
             attempt.lose()
-        step_execution.end_all()
+        end_all()
         self.app = self._program.copy()
 
 

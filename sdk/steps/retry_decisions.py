@@ -1,0 +1,121 @@
+"""Decides what happens after an attempt of a step has failed. This module does no I/O."""
+
+from math import inf
+from typing import NamedTuple
+
+from perdure.sdk.errors import (
+    NeedsCorrection,
+    PauseForPeople,
+    RetryLater,
+    StepFailed,
+    TerminalError,
+)
+from perdure.sdk.retries import TRIES_OF_MISTAKES
+from perdure.sdk.runtime.causes import find_fault, find_result, name_error, without_results
+from perdure.sdk.runtime.failures import describe_error
+from perdure.sdk.steps.once.transactions import TasksUnsent
+from perdure.sdk.steps.step_options import StepOptions
+
+
+class FailedAttempt(NamedTuple):
+    """Everything that a decision depends on, apart from the error and the step's options."""
+
+    step: str
+    number: int
+    # The time until ``Retry(total=...)`` runs out.
+    time_left_s: float = inf
+    # The random addition to the delay, as a fraction of it.
+    jitter: float = 0
+    # Longer delays are left to the server.
+    wait_s_max: float = inf
+    # True if a ``once`` step may have committed.
+    is_in_doubt: bool = False
+
+
+class Record(NamedTuple):
+    """The step fails permanently, and the handler receives ``result``."""
+
+    result: TerminalError
+    error: BaseException | None = None  # the error to log; None if the step failed deliberately
+
+
+class Pause(NamedTuple):
+    """The invocation pauses until an operator resumes it."""
+
+    error: BaseException
+    wait_s: float
+
+
+class RetryHere(NamedTuple):
+    """The step backs off in the worker, which may still hand the delay over to the server."""
+
+    error: BaseException
+    wait_s: float
+
+
+class RetryOnServer(NamedTuple):
+    """The invocation's attempt ends, and the server starts another after the delay."""
+
+    error: BaseException
+    wait_s: float
+
+
+Decision = Record | Pause | RetryHere | RetryOnServer
+
+
+def classify(error: BaseException, attempt: FailedAttempt, options: StepOptions) -> Decision:
+    """Applies a step's retry policy to an error. The first rule that matches decides."""
+    retry, requested = options.retry, find_fault(error)
+    delay_s = (
+        requested.seconds if isinstance(requested, RetryLater) else retry.delay(attempt.number)
+    )
+    wait_s = delay_s * (1 + attempt.jitter)
+    is_last = wait_s > attempt.time_left_s or attempt.number >= (retry.tries or inf)
+    result = find_result(error, options.final, is_replayed=False)
+    is_deliberate = isinstance(error, TerminalError | PauseForPeople | TasksUnsent)
+
+    if attempt.is_in_doubt and not is_deliberate and (is_last or result is not None):
+        return Pause(_ask_for_database(attempt, error), wait_s)
+    if result is not None:
+        return Record(result)
+    error = without_results(error, options.final, is_replayed=False)
+    fault = find_fault(error)
+    if isinstance(fault, PauseForPeople):
+        return Pause(error, wait_s)
+    if retry.is_mistake(fault) and (is_last or attempt.number >= TRIES_OF_MISTAKES):
+        return Pause(_ask_for_correction(attempt, error), wait_s)
+    if is_last and not isinstance(fault, TasksUnsent):
+        return Record(give_up(attempt, name_error(fault), fault), error)
+    if delay_s > attempt.wait_s_max:
+        return RetryOnServer(error, wait_s)
+    return RetryHere(error, wait_s)
+
+
+def give_up(attempt: FailedAttempt, reason: str, cause: BaseException | None = None) -> StepFailed:
+    """Builds the error for a step that won't be attempted again."""
+    error = StepFailed(f"{_describe_failures(attempt)}: {reason}")
+    error.__cause__ = cause
+    return error
+
+
+def _ask_for_database(attempt: FailedAttempt, cause: BaseException) -> NeedsCorrection:
+    error = NeedsCorrection(
+        f"step {attempt.step} may have committed, and its row couldn't be read: "
+        f"{describe_error(cause)}. Resume the invocation when the database is available"
+    )
+    error.__cause__ = cause
+    return error
+
+
+def _ask_for_correction(attempt: FailedAttempt, cause: BaseException) -> NeedsCorrection:
+    error = NeedsCorrection(
+        f"{_describe_failures(attempt)}: {describe_error(cause)}. This error isn't listed in "
+        "Retry(on=...), so it is treated as a bug. Fix the code, then resume the invocation"
+    )
+    error.__cause__ = cause
+    return error
+
+
+def _describe_failures(attempt: FailedAttempt) -> str:
+    times = "once" if attempt.number == 1 else f"{attempt.number} times"
+    return f"step {attempt.step} failed {times}"

@@ -1,0 +1,91 @@
+"""Chooses where a step's function runs, and calls it there.
+
+The choice is made when the step is declared, and again if a test replaces the function.
+"""
+
+import asyncio
+import inspect
+from collections.abc import Callable, Coroutine
+from enum import Enum, auto
+from functools import partial
+from typing import TYPE_CHECKING, Any, assert_never
+
+from perdure.sdk.steps.django_connections import is_django_used, run_like_request
+from perdure.sdk.steps.step_attempt import StepAttempt
+from perdure.sdk.steps.step_loops import run_on, step_loops
+from perdure.sdk.steps.step_options import StepOptions
+
+if TYPE_CHECKING:
+    from perdure.sdk.steps.step_call import StepCall
+
+
+class Runner(Enum):
+    # On the event loop, without a task unless the step has to wait for something.
+    INLINE = auto()
+    # On the event loop, in the step's task.
+    TASK = auto()
+    THREAD = auto()
+    PROCESS = auto()
+
+
+def choose_runner(function: Callable[..., Any], options: StepOptions, has_process: bool) -> Runner:
+    """Returns the runner for a function. ``has_process`` is false for a process step's stub."""
+    if has_process:
+        return Runner.PROCESS
+    if inspect.iscoroutinefunction(function):
+        return Runner.TASK
+    if options.thread:
+        return Runner.THREAD
+    needs = options.timeout, options.stall_timeout, options.retry.total, options.once
+    return Runner.INLINE if all(each is None for each in needs) else Runner.TASK
+
+
+async def run_attempt(
+    call: "StepCall", attempt: StepAttempt, inline: Callable[[], Any] | None
+) -> Any:
+    """Calls the step's function once, within its middleware and timeouts.
+
+    If the function has already been called inline, ``inline`` reproduces its outcome instead.
+    """
+    step, options = call.step, call.step.options
+    has_limits = options.timeout is not None or options.stall_timeout is not None
+    if has_limits:
+        attempt.limit(options.timeout, options.stall_timeout)
+    match call.runner:
+        case _ if inline is not None:
+            value = inline()
+        case Runner.INLINE | Runner.TASK:
+            value = call.wrap(attempt, call.function, is_async=step.is_coroutine_function)()
+        case Runner.THREAD:
+            value = await attempt.run_in_thread(call.wrap(attempt, call.function, is_async=False))
+        case Runner.PROCESS:
+            from perdure.sdk.steps.step_process import run_in_process  # it needs Unix
+
+            run = partial(run_in_process, attempt, step, call.function, partial(_await, attempt))
+            value = await call.wrap(attempt, run, is_async=True)()
+        case _:
+            assert_never(call.runner)
+    # A wrapper or a callable object may be a plain function and still return a coroutine.
+    if not inspect.iscoroutine(value):
+        return value
+    if has_limits or step.is_once:
+        return await attempt.run_in_task(_await(attempt, value))
+    return await _await(attempt, value)
+
+
+async def run_async(work: Coroutine[Any, Any, Any]) -> Any:
+    """Runs an async step's coroutine and returns its result.
+
+    The coroutine runs on the current event loop, unless the ``step_loops`` dictionary names a
+    separate loop for steps. If Django is in use, its database connections are managed as in a
+    request.
+    """
+    if is_django_used():
+        work = run_like_request(work)
+    if step_loops and (loop := step_loops.get(asyncio.get_running_loop())) is not None:
+        return await run_on(loop, work)
+    return await work
+
+
+def _await(attempt: StepAttempt, work: Coroutine[Any, Any, Any]) -> Coroutine[Any, Any, Any]:
+    return (attempt.invocation.steps.hooks.run_async or run_async)(work)

@@ -1,0 +1,129 @@
+"""The data of one call of a step: its function, its arguments and its result."""
+
+from collections.abc import Callable, Sized
+from functools import partial
+from typing import Any, Protocol, TypeVar
+
+from perdure.sdk import strict_mode
+from perdure.sdk.protocol.journal import Notification
+from perdure.sdk.protocol.sizes import check_size
+from perdure.sdk.runtime.loop import DurableFuture
+from perdure.sdk.runtime.payloads import Payloads
+from perdure.sdk.serialization.codec_interface import ONE_TYPE, Ambiguous, Codec
+from perdure.sdk.serialization.copies import copy_call, find_change
+from perdure.sdk.serialization.signature import advise
+from perdure.sdk.steps.runners import Runner
+from perdure.sdk.steps.step_attempt import StepAttempt
+from perdure.sdk.steps.step_options import StepOptions
+
+R = TypeVar("R")
+_NOTHING: Any = object()
+
+
+class Declaration(Protocol):
+    """The interface that a call needs from a declared ``Step``."""
+
+    name: str
+    options: StepOptions
+    runner: Runner
+    scope: Any
+    is_once: bool
+    is_coroutine_function: bool
+    has_values: bool
+
+    @property
+    def function(self) -> Callable[..., Any]: ...
+
+    @property
+    def middleware(self) -> Sized: ...
+
+    @property
+    def wrap(self) -> Callable[..., Callable[[], Any]]: ...
+
+
+class StepCall:
+    """Gives each attempt its own copy of the arguments, and serializes the result."""
+
+    def __init__(
+        self, step: Declaration, bound: partial[Any], codec: Codec, has_copies: bool
+    ) -> None:
+        self.step = step
+        self.runner = step.runner
+        self.function = bound  # with copies of the arguments, for one attempt
+        self.has_copies = has_copies  # false if all arguments are immutable
+        self._bound = bound
+        self._before: partial[Any] | None = None  # a second copy, to detect mutations
+        self._codec = codec
+
+    def copy_arguments(self) -> None:
+        step = self.step
+        self.function = copy_call(self._bound, has_values=step.has_values, scope=step.scope)
+        if strict_mode.is_enabled:  # during development and in tests
+            self._before = copy_call(self.function, has_values=step.has_values, scope=step.scope)
+
+    def reload(self) -> None:
+        """Switches to the step's current function and runner, which a test may have replaced."""
+        if (function := self.step.function) != self._bound.func:
+            self._bound = partial(function, *self._bound.args, **self._bound.keywords)
+            self.runner = self.step.runner
+            self.copy_arguments()
+
+    def wrap(
+        self, attempt: StepAttempt, function: Callable[[], Any], *, is_async: bool
+    ) -> Callable[[], Any]:
+        """Wraps ``function`` in any registered step middleware."""
+        if not self.step.middleware:
+            return function
+        return self.step.wrap(attempt.invocation, attempt, function, is_async=is_async)
+
+    def encode(self, value: Any, payloads: Payloads) -> tuple[bytes, Any]:
+        """Validates and serializes the step's result.
+
+        Returns the bytes to record, and the value that they deserialize to.
+
+        Raises:
+            ValueError: The result isn't serializable, or the step has modified an argument.
+            NeedsCorrection: The result is too large.
+        """
+        if self._before is not None and (
+            changed := find_change(self._before, self.function, value)
+        ):
+            raise ValueError(
+                f"it modified {changed}, which the handler won't see. Steps receive copies of "
+                "their arguments, because they are skipped on replay. Return the new value instead"
+            )
+        try:
+            written, returned = self._codec.record(value)
+            content = payloads.encode(written)
+        except Exception as error:  # bulkhead: codecs and classes may run the program's code
+            usual = "Return a JSON-serializable value that matches the return annotation"
+            advice = advise(self.step.function, ONE_TYPE if isinstance(error, Ambiguous) else usual)
+            raise ValueError(f"its result can't be serialized: {error}. {advice}") from error
+        check_size(content, "its result")
+        return content, returned
+
+
+class StepResult(DurableFuture[R]):
+    """The future for a step's result. Cancelling it cancels the step."""
+
+    # The value from this attempt after a serialization round trip. The handler therefore sees the
+    # same value as in a replay, without decoding it twice.
+    returned: Any = _NOTHING
+    read_recorded: "Callable[[StepResult[R], Notification], R] | None" = None
+
+    def receive(self, notification: Notification) -> None:
+        """Resolves the future once the server has recorded the step's result."""
+        if self.returned is _NOTHING:
+            assert self.read_recorded is not None, "the step has set it"
+            self.settle(partial(self.read_recorded, self), notification)
+        elif not self.done():
+            self.set_result(self.returned)
+
+    def cancel(self, msg: Any = None) -> bool:
+        if not super().cancel(msg):
+            return False
+        invocation = self.durable_loop.invocation
+        if invocation is not None:  # otherwise the attempt is over, and the step keeps running
+            assert self.completion is not None
+            invocation.steps.drop(self.completion)
+        return True

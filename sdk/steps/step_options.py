@@ -1,0 +1,72 @@
+"""The options of a step, and their validation."""
+
+from collections.abc import Callable
+from typing import Any, Literal
+
+import msgspec
+
+from perdure.core.limits import STOP_GRACE_MS, STOP_GRACE_MS_MAX
+from perdure.sdk.options import Duration, check_duration, to_exceptions, to_seconds
+from perdure.sdk.retries import Retry
+
+
+class StepOptions(msgspec.Struct, frozen=True, kw_only=True):
+    """Keyword options for ``step``.
+
+    Args:
+        name: The name under which the step is recorded in the journal. Defaults to the name of the
+            function.
+        retry: The ``Retry`` policy. By default, a failing step is retried forever with exponential
+            backoff.
+        final: Exception classes that fail the step immediately, without a retry. Empty by default;
+            ``TerminalError`` is never retried.
+        timeout: How long each attempt may run before it fails with ``TimeoutError`` and is retried.
+            Unlimited by default.
+        stall_timeout: How long an attempt may run without calling ``CurrentStep.progress`` before
+            it times out. Unlimited by default.
+        stop_grace: How long to wait for the function to stop after a cancellation or timeout.
+            Defaults to 30 seconds.
+        thread: Whether a synchronous function runs in a thread. Defaults to True. Set it to False
+            only for quick functions that never block the event loop.
+        process: If True, each attempt runs in a new process, which can be killed. The step must be
+            declared at import time, and can't be a method of an object or workflow. The arguments
+            and result must be picklable. This option can't be combined with ``once`` or
+            ``thread=False``. ``"fork"`` starts attempts much faster, by copying a process that has
+            already imported the step's module. Defaults to False.
+        once: A function that opens a session or connection to your database. The step's result is
+            then committed in the same transaction as your own rows, so the rows are written exactly
+            once. Off by default.
+    """
+
+    name: str | None = None
+    retry: Retry = Retry()
+    final: type[BaseException] | tuple[type[BaseException], ...] = ()
+    timeout: Duration | None = None
+    stall_timeout: Duration | None = None
+    stop_grace: Duration = STOP_GRACE_MS / 1000
+    thread: bool = True
+    process: bool | Literal["fork"] = False
+    once: Callable[[], Any] | None = None
+
+    def __post_init__(self) -> None:
+        if not isinstance(self.retry, Retry):
+            raise TypeError(f"retry must be a Retry such as Retry(tries=5), not {self.retry!r}")
+        to_exceptions("final", self.final)
+        if self.process not in (True, False, "fork"):
+            raise TypeError(f'process must be True, False or "fork", not {self.process!r}')
+        if self.process and (self.once is not None or not self.thread):
+            raise TypeError(f"process={self.process!r} can't be combined with once or thread=False")
+        if self.timeout is not None:
+            check_duration("timeout", self.timeout)
+            if not self.timeout:
+                raise TypeError("timeout=0 would fail every attempt. Use None for no timeout")
+        if (
+            self.stall_timeout is not None
+            and not to_seconds("stall_timeout", self.stall_timeout) > 0
+        ):
+            raise TypeError(f"stall_timeout must be positive or None, not {self.stall_timeout!r}")
+        if not 0 <= to_seconds("stop_grace", self.stop_grace) * 1000 <= STOP_GRACE_MS_MAX:
+            raise TypeError(
+                f"stop_grace must be between 0 and {STOP_GRACE_MS_MAX // 1000} seconds, not "
+                f"{self.stop_grace!r}"
+            )
