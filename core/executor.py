@@ -191,20 +191,6 @@ def start_thread(name: str, job: Callable[[], None]) -> None:
     threading.Thread(target=job, name=name, daemon=True).start()
 
 
-def watch_thread_starts(on_start: Callable[[threading.Thread], None]) -> None:
-    """Monkey-patches ``Thread.start`` to call ``on_start(thread)`` before any thread is started.
-
-    The callback runs in the thread that calls ``start``, not in the new one.
-    """
-    start = threading.Thread.start
-
-    def start_watched(thread: threading.Thread) -> None:
-        on_start(thread)
-        start(thread)
-
-    setattr(threading.Thread, "start", start_watched)  # noqa: B010
-
-
 async def run_in_executor(executor: Executor, job: Callable[[], T]) -> T:
     """Runs a job in an executor and returns its result."""
     return await submit_to_executor(executor, job)

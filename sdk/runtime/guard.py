@@ -17,11 +17,11 @@ from importlib.resources import _common as resources
 from types import FrameType
 from typing import Any, NoReturn
 
-from perdure.core.executor import watch_thread_starts
 from perdure.sdk import strict_mode
 from perdure.sdk.errors import OutsideStep
 from perdure.sdk.runtime.awaited import WatchedTask
 from perdure.sdk.runtime.loop import DurableLoop, DurableTask
+from perdure.sdk.runtime.stdlib_patches import thread_observers
 from perdure.sdk.source_location import find_user_code, is_users
 
 # The interpreter's audit events, with their descriptions. These are rejected even in libraries.
@@ -55,7 +55,7 @@ _FILE_MODULES = (
     *("gzip", "io", "lzma", "multiprocessing", "os", "pathlib", "posixpath", "shelve", "shutil"),
     *("tarfile", "tempfile", "threading", "xml", "zipfile"),
 )
-_THREAD_WRAPPERS = ("start_watched", "submit_for_step")  # see ``steps/step_threads.py``
+_THREAD_WRAPPERS = ("start_observed", "submit_wrapped")  # see ``stdlib_patches``
 _WRITES = os.O_WRONLY | os.O_RDWR | os.O_CREAT
 _QUIET_MODULES = ("logging", "platform")  # their I/O doesn't affect the handler
 # Functions that have no audit event. These too are rejected only if user code calls them.
@@ -138,7 +138,7 @@ def _add_hook() -> None:
 
 @cache
 def _add_thread_hook() -> None:
-    watch_thread_starts(_check_thread_start)  # before Python 3.12, there is no audit event
+    thread_observers.append(_check_thread_start)  # before Python 3.12, there is no audit event
 
 
 def _check_thread_start(_: object) -> None:

@@ -51,6 +51,7 @@ from perdure.sdk.runtime.pool_holds import hold_pool
 from perdure.sdk.runtime.runs import RunState
 from perdure.sdk.runtime.signal_inbox import SignalInbox
 from perdure.sdk.runtime.slots import HandlerSlots
+from perdure.sdk.runtime.stdlib_patches import install_patches
 from perdure.sdk.runtime.step_reporter import StepReporter, inherit_steps, queue_attempt_history
 from perdure.sdk.runtime.step_table import StepTable
 from perdure.sdk.runtime.timers import Timers
@@ -114,6 +115,7 @@ class HandlerAttempt:
         ``live_steps`` is the process-wide registry of running steps, which includes steps started
         by earlier attempts.
         """
+        install_patches()
         self.clock = clock
         self.payloads = payloads
         self._registry = live_steps if live_steps is not None else {}

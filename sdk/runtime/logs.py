@@ -4,7 +4,6 @@ import asyncio
 import logging
 from collections.abc import Callable
 from contextvars import ContextVar
-from functools import cache, wraps
 
 from perdure.sdk.runtime.labels import current_labels
 from perdure.sdk.runtime.loop import DurableLoop
@@ -57,27 +56,10 @@ def logger(name: str) -> logging.Logger:
 def observe_records(new_observer: Callable[[logging.LogRecord], None] | None) -> None:
     """Sets a callback that receives every emitted log record, or removes it if given None.
 
-    This works by wrapping ``Logger.callHandlers``. Adding a log handler instead would miss loggers
-    that don't propagate, and make ``logging.basicConfig`` a no-op. A record factory would see
-    records before filters have redacted them.
+    It takes effect when the next handler or step runs. See ``stdlib_patches``.
     """
     global observer
     observer = new_observer
-    if observer is not None:
-        _wrap_call_handlers()
-
-
-@cache
-def _wrap_call_handlers() -> None:
-    call_handlers = logging.Logger.callHandlers
-
-    @wraps(call_handlers)
-    def call_and_observe(self: logging.Logger, record: logging.LogRecord) -> None:
-        call_handlers(self, record)
-        if observer is not None:
-            observer(record)
-
-    setattr(logging.Logger, "callHandlers", call_and_observe)  # noqa: B010
 
 
 def filter_all_handlers() -> None:

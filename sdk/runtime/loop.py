@@ -16,7 +16,7 @@ import asyncio
 import sys
 from asyncio import events
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterable, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import Executor
 from contextlib import contextmanager
 from contextvars import Context, copy_context
@@ -28,7 +28,6 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 from perdure.sdk.errors import AttemptOver, OutsideStep, TerminalError
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.runtime.causes import drop_failure, drop_tracebacks
-from perdure.sdk.runtime.coroutines import pass_as_coroutine
 from perdure.sdk.runtime.pending import guard_gather
 from perdure.sdk.runtime.profile_function import set_profile
 from perdure.sdk.source_location import (
@@ -139,9 +138,6 @@ class DurableFuture(NumberedFuture[T]):
         coroutine that it is given.
         """
         self.cancel()
-
-
-pass_as_coroutine(DurableFuture)
 
 
 class _Handle(asyncio.Handle):
@@ -575,20 +571,3 @@ def _refusal(name: str) -> Callable[..., NoReturn]:
 
 for _name in _IO_METHODS:
     setattr(DurableLoop, _name, _refusal(_name))
-
-
-def _ordered(items: Iterable[Any] = ()) -> Any:
-    """Builds a set-like collection that keeps a handler's coroutines in order.
-
-    This function replaces ``set`` in the ``asyncio.tasks`` module. Coroutines are hashed by memory
-    address, so their order in a real set would differ between replays.
-    """
-    if not isinstance(events._get_running_loop(), DurableLoop):
-        return set(items)
-    found = list(items)
-    return dict.fromkeys(found) if any(map(asyncio.iscoroutine, found)) else set(found)
-
-
-# ``asyncio.as_completed`` puts its arguments in a set and starts them in that set's order, which
-# would differ between replays. Shadowing ``set`` in its module makes the order deterministic.
-setattr(asyncio.tasks, "set", _ordered)  # noqa: B010

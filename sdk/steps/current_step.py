@@ -14,6 +14,7 @@ from perdure.core.limits import STEP_PROGRESS_BYTES_MAX
 from perdure.sdk.errors import OutsideStep, PauseForPeople
 from perdure.sdk.options import Duration, to_seconds
 from perdure.sdk.runtime.handler_attempt import is_in_handler
+from perdure.sdk.runtime.stdlib_patches import install_patches
 from perdure.sdk.serialization.untyped import encode_message
 
 lock = threading.Lock()
@@ -192,6 +193,7 @@ class DirectCall:
     """
 
     def __enter__(self) -> None:
+        install_patches()
         self._token = stand_in.set(stand_in.get() or CurrentStep())
 
     def __exit__(self, *_: object) -> None:

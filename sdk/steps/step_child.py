@@ -30,6 +30,7 @@ from perdure.core.executor import start_thread
 from perdure.sdk.errors import PauseForPeople
 from perdure.sdk.runtime.propagation import set_variables
 from perdure.sdk.runtime.shutdown import STOP_SIGNALS
+from perdure.sdk.runtime.stdlib_patches import install_patches
 from perdure.sdk.runtime.tracing import export_spans
 from perdure.sdk.source_location import find_raising_line
 from perdure.sdk.steps.current_step import CurrentStep, executing, running_step
@@ -197,6 +198,7 @@ def load_program(job: Job) -> ModuleType:
 def _call(job: Job, step: _Step, module: ModuleType) -> Any:
     function = find(module, Location(job.module, job.function, job.index_in_module))
     args, kwargs = pickle.loads(job.arguments)
+    install_patches()
     running_step.set(step)
     executing.add(step)
     set_variables(job.context or {})

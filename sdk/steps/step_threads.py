@@ -6,15 +6,14 @@ thread.
 """
 
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
-from functools import cache, partial, wraps
+from functools import cache, partial
 from typing import Any
 from weakref import ref
 
-from perdure.core.executor import watch_thread_starts
 from perdure.sdk.runtime.labels import current_labels
 from perdure.sdk.runtime.logs import invocation_id
+from perdure.sdk.runtime.stdlib_patches import Job, job_wrappers, thread_observers
 from perdure.sdk.runtime.stream_address import step_pieces
 from perdure.sdk.steps.current_step import find_starter, running_step, stand_in, starters
 
@@ -32,21 +31,15 @@ _POOL_PACKAGES = ("anyio.", "concurrent.futures.")
 
 @cache
 def track_threads() -> None:
-    """Patches ``ThreadPoolExecutor.submit`` and ``Thread.start`` to link threads to steps.
+    """Starts linking threads to steps. This takes effect once ``install_patches`` has run."""
+    job_wrappers.append(_wrap_job)
+    thread_observers.append(_note_starter)
 
-    Code outside steps is unaffected.
-    """
-    submit: Callable[..., Any] = ThreadPoolExecutor.submit
 
-    @wraps(submit)
-    def submit_for_step(pool: Any, function: Any, /, *args: Any, **kwargs: Any) -> Any:
-        is_pickled = type(pool).__module__ == "concurrent.futures.interpreter"
-        if (running_step.get() or stand_in.get()) and not is_pickled:
-            function = partial(_run_with, [each.get() for each in _INHERITED], function)
-        return submit(pool, function, *args, **kwargs)
-
-    setattr(ThreadPoolExecutor, "submit", submit_for_step)  # noqa: B010
-    watch_thread_starts(_note_starter)
+def _wrap_job(job: Job) -> Job:
+    if running_step.get() or stand_in.get():
+        return partial(_run_with, [each.get() for each in _INHERITED], job)
+    return job
 
 
 def _note_starter(thread: Any) -> None:

@@ -19,7 +19,6 @@ from pydantic import BaseModel, Field
 from tests.sdk.handler_runs import make, run
 
 from perdure.sdk.runtime import guard
-from perdure.sdk.steps.step_threads import track_threads
 
 
 @pytest.fixture(autouse=True)
@@ -115,7 +114,6 @@ def test_what_a_replay_does_in_another_way_is_refused(
     async def main() -> None:
         function()
 
-    track_threads()  # as declaring any step does
     for kind in (main, function):  # one without ``await`` has a thread
         with pytest.raises(AssertionError) as found:
             run(make(kind), cut=0, close=0)

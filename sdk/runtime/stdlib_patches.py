@@ -1,0 +1,121 @@
+"""Every change that the SDK makes to the standard library.
+
+Nothing is patched until a handler or step runs, so a process that only sends calls is unaffected.
+Each patch keeps the original behaviour outside handlers and steps. docs/python/execution.md lists
+them for users.
+"""
+
+import asyncio
+import logging
+import threading
+from collections.abc import Callable, Coroutine, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from functools import wraps
+from typing import Any
+
+from perdure.sdk.runtime import logs
+from perdure.sdk.runtime.loop import DurableFuture, DurableLoop
+
+Job = Callable[..., Any]
+
+thread_observers: list[Callable[[Any], None]] = []
+"""Called with each thread that is about to start, in the thread that starts it."""
+job_wrappers: list[Callable[[Job], Job]] = []
+"""Called with each ``ThreadPoolExecutor`` job, in the submitting thread. Returns what to run."""
+
+_installed = set[Callable[[], None]]()
+_installing = threading.Lock()
+
+
+def install_patches() -> None:
+    """Applies the patches that this process doesn't have yet. They are never removed."""
+    patches = [_patch_as_completed, _patch_iscoroutine, _patch_thread_start, _patch_submit]
+    if logs.observer is not None:
+        patches.append(_patch_call_handlers)
+    for patch in patches:
+        if patch not in _installed:
+            with _installing:
+                if patch not in _installed:  # another thread may have been faster
+                    patch()
+                    _installed.add(patch)
+
+
+def _patch_as_completed() -> None:
+    """Makes ``asyncio.as_completed`` start a handler's coroutines in order.
+
+    It puts them in a set, where they are hashed by memory address, so their order would differ
+    between replays. This shadows ``set`` in its module.
+    """
+
+    def ordered_set(items: Iterable[Any] = ()) -> Any:
+        if not isinstance(asyncio._get_running_loop(), DurableLoop):
+            return set(items)
+        members = list(items)
+        return dict.fromkeys(members) if any(map(asyncio.iscoroutine, members)) else set(members)
+
+    vars(asyncio.tasks)["set"] = ordered_set
+
+
+def _patch_iscoroutine() -> None:
+    """Makes the futures of steps and calls count as coroutines everywhere except in asyncio.
+
+    anyio's task groups accept only coroutines, but ``asyncio.wait`` rejects them.
+    """
+
+    class ExcludingFutures(type):
+        def __instancecheck__(cls, value: object) -> bool:
+            return isinstance(value, Coroutine) and not asyncio.isfuture(value)
+
+    class AsyncioCoroutine(metaclass=ExcludingFutures):
+        pass
+
+    names = vars(asyncio.coroutines)
+    names["_COROUTINE_TYPES"] = tuple(
+        AsyncioCoroutine if kind is Coroutine else kind
+        for kind in names.get("_COROUTINE_TYPES", ())
+    )
+    Coroutine.register(DurableFuture)
+
+
+def _patch_thread_start() -> None:
+    thread_class: Any = threading.Thread  # noqa: TID251 - no thread is created here
+    start = thread_class.start
+
+    @wraps(start)
+    def start_observed(thread: Any) -> None:
+        for observe in thread_observers:
+            observe(thread)
+        start(thread)
+
+    thread_class.start = start_observed
+
+
+def _patch_submit() -> None:
+    submit: Callable[..., Any] = ThreadPoolExecutor.submit
+
+    @wraps(submit)
+    def submit_wrapped(pool: Any, job: Job, /, *args: Any, **kwargs: Any) -> Any:
+        if type(pool).__module__ != "concurrent.futures.interpreter":  # that pool pickles its jobs
+            for wrap in job_wrappers:
+                job = wrap(job)
+        return submit(pool, job, *args, **kwargs)
+
+    setattr(ThreadPoolExecutor, "submit", submit_wrapped)  # noqa: B010
+
+
+def _patch_call_handlers() -> None:
+    """Passes every emitted log record to ``logs.observer``.
+
+    Adding a log handler instead would miss loggers that don't propagate, and make
+    ``logging.basicConfig`` a no-op. A record factory would see records before filters have redacted
+    them.
+    """
+    call_handlers = logging.Logger.callHandlers
+
+    @wraps(call_handlers)
+    def call_and_observe(self: logging.Logger, record: logging.LogRecord) -> None:
+        call_handlers(self, record)
+        if logs.observer is not None:
+            logs.observer(record)
+
+    setattr(logging.Logger, "callHandlers", call_and_observe)  # noqa: B010
