@@ -13,6 +13,7 @@ from contextvars import Context
 from functools import cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from perdure.proto.frames import MessageType
 from perdure.sdk import strict_mode
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.runtime.discards import is_discarded
@@ -200,7 +201,10 @@ async def check_unawaited(invocation: "HandlerAttempt") -> None:
         for future, text in loop.unawaited.values()
         if isinstance(future, _Guarded) and future.is_discarded
     }
-    if unfinished := [future for future in discarded if not future.done()]:
+    unfinished = [future for future in discarded if not future.done()]
+    # Earlier releases detected fewer discarded results, so a journal may end without this wait.
+    recorded = invocation.journal.peek()
+    if unfinished and (recorded is None or recorded.kind != MessageType.OUTPUT_COMMAND):
         invocation.steps.check_awaited(invocation.completions_before)
         await asyncio.wait(unfinished, timeout=UNAWAITED_WAIT_MS / 1000)
     # asyncio keeps ``_log_traceback`` set until a future's exception has been retrieved.
