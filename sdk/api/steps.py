@@ -52,6 +52,7 @@ from perdure.sdk.steps.step_call import StepCall, StepResult
 from perdure.sdk.steps.step_execution import StepExecution
 from perdure.sdk.steps.step_options import StepOptions as StepOptions
 from perdure.sdk.steps.step_threads import track_threads
+from perdure.sdk.steps.unrecorded_steps import check_not_delegated
 
 P = ParamSpec("P")
 Q = ParamSpec("Q")
@@ -162,6 +163,7 @@ class Step(Generic[P, R]):
         invocation = current_if_any()
         if invocation is None:
             check_not_stubbed(self)
+            check_not_delegated(self.name)
             return _run_plainly(self.function, args, kwargs)
         return self._record(invocation, args, kwargs)  # type: ignore[return-value]
 

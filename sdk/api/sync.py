@@ -42,6 +42,7 @@ from perdure.sdk.runtime.threads import wait
 from perdure.sdk.source_location import find_user_code
 from perdure.sdk.steps.current_step import DirectCall, check_not_stubbed
 from perdure.sdk.steps.once.opening import run_blocking
+from perdure.sdk.steps.unrecorded_steps import check_not_delegated
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
@@ -332,6 +333,7 @@ class SyncStep(steps.Step[P, R]):
         if is_in_handler():
             return wait(super().__call__(*args, **kwargs))
         check_not_stubbed(self)
+        check_not_delegated(self.name)
         with DirectCall():
             result: R = self.function(*args, **kwargs)
             if inspect.iscoroutine(result) and hasattr(self.function, "is_stub"):

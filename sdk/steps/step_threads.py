@@ -2,7 +2,7 @@
 
 A ``ThreadPoolExecutor`` job inherits the context of the submitting step. Other threads may serve
 several steps through a queue, so they inherit nothing. We only record which step started each
-thread.
+thread. Threads that work for a handler are recorded too, for ``unrecorded_steps``.
 """
 
 from collections.abc import Callable
@@ -16,6 +16,7 @@ from perdure.sdk.runtime.logs import invocation_id
 from perdure.sdk.runtime.stdlib_patches import Job, job_wrappers, thread_observers
 from perdure.sdk.runtime.stream_address import step_pieces
 from perdure.sdk.steps.current_step import find_starter, running_step, stand_in, starters
+from perdure.sdk.steps.unrecorded_steps import delegations, find_delegation, run_delegated
 
 # The program's own variables are left out: they may hold connections that belong to one thread.
 _INHERITED: tuple[ContextVar[Any], ...] = (
@@ -39,15 +40,18 @@ def track_threads() -> None:
 def _wrap_job(job: Job) -> Job:
     if running_step.get() or stand_in.get():
         return partial(_run_with, [each.get() for each in _INHERITED], job)
-    return job
+    delegation = find_delegation()
+    return job if delegation is None else partial(run_delegated, delegation, job)
 
 
 def _note_starter(thread: Any) -> None:
-    step = running_step.get() or stand_in.get() or find_starter()
-    if step is not None:
-        owner = getattr(thread, "_target", None) or thread
-        if not str(getattr(owner, "__module__", "")).startswith(_POOL_PACKAGES):
-            starters[thread] = ref(step)
+    owner = getattr(thread, "_target", None) or thread
+    if str(getattr(owner, "__module__", "")).startswith(_POOL_PACKAGES):
+        return
+    if step := running_step.get() or stand_in.get() or find_starter():
+        starters[thread] = ref(step)
+    elif delegation := find_delegation():
+        delegations[thread] = delegation
 
 
 def _run_with(values: list[Any], function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
