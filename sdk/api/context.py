@@ -23,6 +23,7 @@ from perdure.sdk.runtime.pending import guarded
 from perdure.sdk.runtime.results import read_result, read_signal
 from perdure.sdk.serialization.codecs import Use, codec_for
 from perdure.sdk.serialization.untyped import encode_message, encode_untyped
+from perdure.sdk.source_location import find_user_code
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
@@ -184,6 +185,7 @@ def signal(name: str, kind: "TypeForm[T]") -> "DurableFuture[T]":
     """
     invocation = current()
     made: DurableFuture[T] = DurableFuture(invocation.loop, None, name)
+    made.place = find_user_code()
     read = partial(read_signal, codec_for(kind, Use.SIGNAL), f"signal {name}")
     invocation.signals.expect(made, read)
     watch_value(made, f"signal {name}")

@@ -634,6 +634,8 @@ class HandlerAttempt:
                 break
             self._deliver(self.journal.take_notification())
         self.journal.check_complete("the code waits without it")
+        if self.signals.contested and self.runs_steps:
+            self.signals.report_abandoned(self, self._task)
         if self.journal.arguments is not None and self.runs_steps:
             warn_of_changed_arguments(self.start.name, self.journal.arguments)
 
@@ -747,7 +749,7 @@ class HandlerAttempt:
         # Break reference cycles, so that payloads are freed without waiting for the garbage
         # collector.
         self._results.clear()
-        self.signals.waiting.clear()
+        self.signals.release()
         self.timers.completions.clear()
         self.on_idle.clear()
         loop.release(self._task)

@@ -58,6 +58,8 @@ _process_numbers = count()
 class DurableTask(asyncio.Task[T]):
     """A task with a deterministic hash: its sequence number within the invocation."""
 
+    has_lost_race = False  # ``asyncio.wait`` or ``shield`` has stopped waiting for it
+
     def __init__(
         self,
         coroutine: Coroutine[Any, Any, T],
@@ -76,11 +78,16 @@ class DurableTask(asyncio.Task[T]):
     def __hash__(self) -> int:
         return self._number
 
+    def remove_done_callback(self, fn: Callable[..., object], /) -> int:
+        self.has_lost_race = not self.done()
+        return super().remove_done_callback(fn)
+
 
 class NumberedFuture(asyncio.Future[T]):
     """A future with a deterministic hash: its sequence number within the invocation."""
 
     is_for_children = False  # a task group uses it to wait for its tasks
+    has_lost_race = False  # ``asyncio.wait`` or ``shield`` has stopped waiting for it
 
     def __init__(self, loop: "DurableLoop") -> None:
         super().__init__(loop=loop)
@@ -89,6 +96,10 @@ class NumberedFuture(asyncio.Future[T]):
 
     def __hash__(self) -> int:
         return self._number
+
+    def remove_done_callback(self, fn: Callable[..., object], /) -> int:
+        self.has_lost_race = not self.done()
+        return super().remove_done_callback(fn)
 
 
 class DurableFuture(NumberedFuture[T]):
@@ -418,11 +429,13 @@ class DurableLoop(asyncio.AbstractEventLoop):
         if isinstance(coro, asyncio.Future):  # steps and calls are typed as coroutines
             coro = _wait_for(coro)
         task = self.task_kind(coro, loop=self, name=name, context=context)
-        number = task._number
-        self.tasks[number] = task
+        self.tasks[task._number] = task
         # Bypass ``WatchedTask.add_done_callback``, which would count as awaiting the task.
-        asyncio.Task.add_done_callback(task, lambda _: self.tasks.pop(number, None))
+        asyncio.Task.add_done_callback(task, self._forget_task)
         return task
+
+    def _forget_task(self, task: Any) -> None:
+        self.tasks.pop(task._number, None)
 
     def get_task_factory(self) -> None:
         return None

@@ -24,6 +24,8 @@ _ALL_COMPLETED = 2
 _Future = asyncio.Future[Any]
 _TASKS = asyncio.gather.__code__.co_filename
 _GROUP_CALLBACKS = ("_on_task_done", "task_done")  # used by asyncio and anyio task groups
+# ``DurableLoop`` and ``shield`` add these for their own bookkeeping.
+_PASSIVE_CALLBACKS = ("_forget_task", "_log_on_exception", "_outer_done_callback")
 
 
 class Condition:
@@ -167,6 +169,31 @@ def is_awaited(future: "asyncio.Future[Any]") -> bool:
         if outer is None or outer.done() or is_awaited(outer):
             return True
     return False
+
+
+def find_unattended(future: _Future) -> _Future | None:
+    """Returns the end of the chain of tasks, ``gather`` and ``shield`` calls that await a future.
+
+    That is ``future`` itself if nothing awaits it. Returns None if the chain branches, or leads to
+    any other callback, such as that of ``asyncio.wait``.
+    """
+    visited = set[int]()  # deadlocked tasks may be awaiting each other
+    while id(future) not in visited:
+        visited.add(id(future))
+        dependents = list[_Future]()
+        for callback in _waiters(future):
+            if getattr(callback, "__name__", "") in _PASSIVE_CALLBACKS:
+                continue
+            owner = getattr(callback, "__self__", None)
+            dependent = owner if isinstance(owner, asyncio.Task) else _outer_of(callback)
+            if dependent is None or dependents:
+                return None
+            if not dependent.done():
+                dependents.append(dependent)
+        if not dependents:
+            return future
+        future = dependents[0]
+    return None
 
 
 def _waiters(future: "asyncio.Future[Any]") -> list[Any]:

@@ -236,6 +236,16 @@ def test_signal_times_out(durable: Durable, open_guide: Open) -> None:
     assert run.result == 0
 
 
+def test_loop_notices_a_signal_in_a_later_round(durable: Durable, open_guide: Open) -> None:
+    guide = open_guide("signals.md")
+    guide.run("def count_hours")
+    durable.serve(guide.shop)
+    run = durable.start(guide.count_hours)
+    durable.advance(hours=3.5)
+    run.signal("halt", True)
+    assert run.result == 3
+
+
 async def test_client_sends_a_signal(open_guide: Open) -> None:
     guide = open_guide("signals.md")
     guide.run("def collect")
