@@ -198,7 +198,7 @@ class HandlerAttempt:
 
         The handler doesn't start until all recorded journal entries have arrived.
         """
-        if self.is_over:
+        if self.journal.is_ended:
             return
         try:
             self.journal.feed(data)
@@ -393,7 +393,7 @@ class HandlerAttempt:
 
     def check_open(self) -> None:
         """Raises ``AttemptOver`` if the attempt has ended. Every durable operation checks this."""
-        if self.is_over:
+        if self.journal.is_ended:
             raise AttemptOver
 
     def abort(self, error: Exception) -> NoReturn:
@@ -769,7 +769,7 @@ class HandlerAttempt:
             self.steps.delays.update_soon()
         if data := self.journal.take_output():
             self.output.write(data)
-        if self.is_over:
+        if self.journal.is_ended:
             self.output.close()
             self.output = ClosedOutput()  # breaks the reference cycle with the output
             self._detach()
