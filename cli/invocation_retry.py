@@ -76,6 +76,9 @@ def retry(
         print_message(f"retry: {len(found['succeeded'])} of {len(chosen)} started")
         for reason, count in Counter(row["reason"] for row in found["skipped"]).items():
             print_message(f"{count} skipped: {reason}")
+            for row in found["skipped"]:
+                if row["reason"] == reason and row.get("needs_review"):
+                    print_message(f"  {row['invocation_id']}")
         if unselected:
             print_message("Some calls are repeated only if you also retry their callers:")
             print_message(f"perdure invocations retry {' '.join(unselected)}")

@@ -791,6 +791,12 @@ class SelfCall(AttemptError):
     http_status = 409
 
 
+class UnreadSignal(AttemptError):
+    code = "CALL0002"
+    title = "a signal was delivered to an abandoned wait"
+    http_status = 409
+
+
 def catalogue() -> dict[str, type[PerdureError]]:
     """Returns a mapping from each error code to its class."""
     classes: dict[str, type[PerdureError]] = {}

@@ -5,6 +5,8 @@ second field, ``attempts_report``, says that the server also stores reports of f
 Services that are registered by URL report their attempts, but not their running steps.
 
 Payloads are MessagePack arrays, so new fields must be appended and must have a default.
+``StepReport`` can change only with a new apply version, because ``without_delays`` encodes it
+again. Its next position is taken by the wake index (``node/invoker/wakeups.py``).
 """
 
 from typing import Annotated

@@ -8,7 +8,13 @@ import msgspec
 
 from perdure.core.clock import Clock, SystemClock
 from perdure.core.executor import Executor, SingleThreadExecutor
+from perdure.core.ids import InvocationId
+from perdure.engine.commands.actions import Action, InvocationEnded
+from perdure.engine.commands.commands import Command
+from perdure.engine.tables.invocations import Completed, Result
+from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.node_storage import NodeStorage
+from perdure.node.partition.leader_ports import Observe
 from perdure.server.listeners import HttpListeners
 from perdure.storage.wal import WalSizes
 
@@ -27,6 +33,7 @@ class HostProcess(msgspec.Struct, frozen=True):
         is_embedded: Whether the node runs inside an application, and so needs no admin socket.
         sibling_sockets: The admin sockets of the other engine processes behind the same ports.
         machine: The status table shared with those processes, in a multi-machine cluster.
+        on_unretained: Receives the result of each invocation that ends without being retained.
     """
 
     clock: Clock = msgspec.field(default_factory=SystemClock)
@@ -38,6 +45,7 @@ class HostProcess(msgspec.Struct, frozen=True):
     is_embedded: bool = False
     sibling_sockets: tuple[Path, ...] = ()
     machine: "MachineStatus | None" = None
+    on_unretained: Callable[[InvocationId, Result], None] | None = None
 
     @property
     def has_operators(self) -> bool:
@@ -46,3 +54,19 @@ class HostProcess(msgspec.Struct, frozen=True):
         This is False if the node is embedded in an application or uses injected storage.
         """
         return self.storage is None and not self.is_embedded
+
+    def extend_observer(self, observe: Observe | None) -> Observe | None:
+        """Returns an observer of applied records that calls ``observe`` and ``on_unretained``."""
+        if (on_unretained := self.on_unretained) is None:
+            return observe
+
+        def extended(
+            store: PartitionStore, command: Command, actions: list[Action], is_leading: bool
+        ) -> None:
+            for ended in (each for each in actions if isinstance(each, InvocationEnded)):
+                if not isinstance(store.invocations.get(ended.id), Completed):
+                    on_unretained(ended.id, ended.result)
+            if observe is not None:
+                observe(store, command, actions, is_leading)
+
+        return extended

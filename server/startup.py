@@ -497,7 +497,9 @@ class Startup:
             workers=workers,
             tracer=tracer,
             streams_url=stores.streams.url,
-            observe=stores.activity.observe if self._listeners.is_wanted(Listener.ADMIN) else None,
+            observe=host.extend_observer(
+                stores.activity.observe if self._listeners.is_wanted(Listener.ADMIN) else None
+            ),
             rule_source=stores.rule_store,
         )
 

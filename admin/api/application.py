@@ -81,6 +81,7 @@ from perdure.admin.api.invocations import (
     queue_position,
     repeated_calls,
     replay,
+    started_steps,
     times,
 )
 from perdure.admin.api.invocations.actions import FROM_ENTRY, FROM_STEP
@@ -145,6 +146,7 @@ ROUTES: tuple[Route[Endpoint], ...] = (
     *actions.ROUTES,
     *batches.ROUTES,
     *repeated_calls.ROUTES,
+    *started_steps.ROUTES,
     *jobs.ROUTES,
     *erase.ROUTES,
     *progress.ROUTES,

@@ -29,7 +29,6 @@ from perdure.embed.testing.service_link import Interruption
 from perdure.embed.testing.services import ServicesInTest, call_by_name, send_signals
 from perdure.embed.testing.stubs import Replaceable, Stub
 from perdure.embed.testing.watchdog import Watchdog
-from perdure.engine.invocations import transitions
 from perdure.engine.tables.invocations import Success
 from perdure.node.ingress.invoke_request import QUERY_HEADER
 from perdure.proto.automatic_keys import PREFIX
@@ -111,7 +110,6 @@ class Durable:
         self.tries = self._hooks.tries
         self._watchdog = Watchdog(self._engine, self._services, terminal)
         guard.install()
-        patch.setattr(transitions, "on_end", self._engine.keeping_results(transitions.on_end))
         patch.setattr(retry_delays, "STEP_WAIT_MS", float("inf"))
         self._restore_clients = redirect_clients(self)
 

@@ -18,13 +18,13 @@ from perdure.embed.testing.outside_waits import RunId, Wait, find_outside_waits,
 from perdure.embed.testing.runs import Stuck
 from perdure.embed.testing.service_link import ServiceLink
 from perdure.embed.testing.virtual_time import InlineExecutor, VirtualClock, VirtualLoop
-from perdure.engine.invocations.transition_types import Termination
 from perdure.engine.tables.invocations import Completed, Result
 from perdure.engine.tables.keys import split_timer_key
 from perdure.engine.tables.schedules import split_schedule_time_key
 from perdure.engine.tables.timers import TimerKind
 from perdure.node.config.model import Config, RetentionConfig, RetryConfig, WorkerConfig
 from perdure.node.invoker.journal_replay import read_replay
+from perdure.node.invoker.session_statistics import is_backing_off
 from perdure.node.partition.gateway import LocalPartition
 from perdure.node.registry.model import OnMaxAttempts
 from perdure.sdk.client.async_client import Client
@@ -92,7 +92,13 @@ class EngineInTest:
         """Starts the engine, which will call the test's services through ``link``."""
         self.link = link
         link.on_call = self._note_call
-        parts = HostProcess(self.clock, InlineExecutor, storage=self._storage, wal_sizes=_WAL_SIZES)
+        parts = HostProcess(
+            self.clock,
+            InlineExecutor,
+            storage=self._storage,
+            wal_sizes=_WAL_SIZES,
+            on_unretained=self._keep_result,
+        )
         node = EmbeddedNode(
             _CONFIG, link, host_process=parts, has_schedules=self.has_schedules, allows_private=True
         )
@@ -107,20 +113,9 @@ class EngineInTest:
         self.calls[handler] += 1
         self.note_repeat(f"{handler} was called")
 
-    def keeping_results(self, on_end: Callable[[Termination], None]) -> Callable[..., None]:
-        """Wraps ``on_end`` so that the test can read results after the engine discards them.
-
-        The engine calls ``on_end`` whenever an invocation finishes. If the result won't be
-        retained, the wrapper first saves it in ``self.unretained``.
-        """
-
-        def keep(end: Termination) -> None:
-            partitions = self._node.node.partitions if self._node and not end.is_retained else ()
-            if any(local.processor.store is end.context.store for local in partitions):
-                self.unretained.setdefault(format_invocation_id(end.id), end.result)
-            on_end(end)
-
-        return keep
+    def _keep_result(self, id: InvocationId, result: Result) -> None:
+        """Saves a result that the engine discards, so that the test can still read it."""
+        self.unretained.setdefault(format_invocation_id(id), result)
 
     async def crash(self) -> None:
         """Simulates a process crash, and starts a new engine with the same data."""
@@ -331,7 +326,8 @@ def _next_event_at_ms(
         moments += [
             session.next_retry_at_ms
             for session in local.leader.invoker.sessions()
-            if session.is_backing_off and session.retry_state.failures_since_command <= failures_max
+            if is_backing_off(session)
+            and session.retry_state.failures_since_command <= failures_max
         ]
         if has_schedules:
             times = local.processor.store.schedule_times.scan(b"", 1)

@@ -76,6 +76,12 @@ class NotificationsAppended(msgspec.Struct, frozen=True):
     journal_length: int
 
 
+class CheckBackOff(msgspec.Struct, frozen=True):
+    """Asks the leader whether a notification should end a queued invocation's retry delay."""
+
+    id: InvocationId
+
+
 class InvocationEnded(msgspec.Struct, frozen=True, eq=False):
     """Tells the leader to return an invocation's result to waiting clients."""
 
@@ -217,6 +223,7 @@ Action = (
     | AbortAttempt
     | FinishAttempt
     | NotificationsAppended
+    | CheckBackOff
     | InvocationEnded
     | SetTimer
     | SendMessage

@@ -14,7 +14,7 @@ from perdure.core.limits import (
     EVENTS_PER_INVOCATION_MAX,
 )
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.commands.actions import NotificationsAppended, StartAttempt
+from perdure.engine.commands.actions import CheckBackOff, NotificationsAppended, StartAttempt
 from perdure.engine.commands.apply_version import CODE_MOVES, INVOKED_INDEX
 from perdure.engine.invocations.await_tree import Arrival, Lookup, evaluate_notification, node_count
 from perdure.engine.invocations.host_queues import update_queue
@@ -214,6 +214,8 @@ def deliver_notification(
             context.store.invocations.put(target, Paused(row.spec, progress))
         case Queued():
             context.store.invocations.put(target, msgspec.structs.replace(row, progress=progress))
+            if row.retry_at_ms and progress.steps is not None:
+                context.actions.append(CheckBackOff(target))
         case Suspended():
             arrival = _arrival(*key)
             pending_tree = evaluate_notification(row.awaiting, arrival)

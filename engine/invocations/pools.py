@@ -11,7 +11,7 @@ from perdure.core.ids import INVOCATION_ID_BYTES, InvocationId
 from perdure.core.invariant import invariant
 from perdure.core.limits import POOL_STARTS_PER_RECORD_MAX, POOLS_PER_RECORD_MAX
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.commands.actions import ScanPools
+from perdure.engine.commands.actions import CheckBackOff, ScanPools
 from perdure.engine.commands.apply_version import RATE_LIMITED_RETRIES
 from perdure.engine.commands.effects import BackOff
 from perdure.engine.commands.pool_commands import RefreshPools
@@ -72,6 +72,8 @@ def back_off(
     store.invocations.put(target, row)
     update_indexes(context.store, target, spec, Status.INVOKED, Status.QUEUED)
     context.set_timer(retry_at_ms, TimerKind.RETRY, target, spec)
+    if progress.steps is not None:  # A notification may have crossed the failure.
+        context.actions.append(CheckBackOff(target))
     assert spec.flow is not None
     context.leave_pools(target, spec.flow)
 

@@ -29,6 +29,7 @@ from perdure.core.errors import (
     PayloadRefused,
     RateLimited,
     ServiceUnreachable,
+    UnreadSignal,
     VersionRefused,
 )
 from perdure.core.labels import Labels, check_label_count, merge_labels, parse_labels
@@ -44,6 +45,7 @@ from perdure.node.invoker.capabilities import Capabilities
 from perdure.node.invoker.command_validation import check_command
 from perdure.node.invoker.effect_batches import count_commands
 from perdure.node.invoker.publications import ReceivedPublication, parse_publication
+from perdure.node.invoker.step_starts import is_mark_entry
 from perdure.node.registry.call_options import LABELS_NEED_UPGRADE
 from perdure.node.registry.callee import Resolver
 from perdure.proto import service_pb2 as pb
@@ -60,6 +62,7 @@ from perdure.proto.frames import (
 )
 from perdure.proto.journal_commands import COMMANDS, type_name
 from perdure.proto.pool_holds import Hold, decode_hold
+from perdure.proto.step_marks import MARK_BASE
 from perdure.proto.step_reports import (
     HANDLER,
     AttemptReport,
@@ -107,6 +110,10 @@ class Failed(msgspec.Struct, frozen=True, kw_only=True):
     is_reached: bool = True
     # True if the connection closed. The first few consecutive losses are retried immediately.
     is_connection_loss: bool = False
+    # True if nothing new has failed: the attempt ended only because a step can't run yet.
+    is_pending: bool = False
+    # If set, a notification at or after this journal index ends the retry delay early.
+    wake_index: int | None = None
 
 
 class Suspended(msgspec.Struct, frozen=True):
@@ -138,7 +145,7 @@ class PermitRequest(msgspec.Struct, frozen=True):
     step: str
 
 
-Event = StepReport | AttemptReport | Hold | PermitRequest | ReceivedPublication
+Event = StepReport | AttemptReport | Hold | PermitRequest | ReceivedPublication | UnreadSignal
 
 
 class Received(msgspec.Struct):
@@ -165,6 +172,8 @@ class Attempt:
     pending_step = 0  # the completion id of the step whose retry delay ends this attempt
     # The invocation's labels, including this attempt's changes. None until all nodes are upgraded.
     labels: Labels | None = ()
+    wake_index: int | None = None  # as in the ``Failed`` that ends this attempt
+    counted_steps: RunningSteps | None = None  # the latest counts of a service that isn't a worker
     _timers: dict[int, int] | None = None  # wake-up times by completion id
     # True if the SDK reported a wait with no step running, and nothing has happened since.
     has_reported_wait = False
@@ -185,6 +194,8 @@ class Attempt:
         self._awaiting_on: pb.Future | Future | None = None
         self.is_waiting = False
         """True if the service is probably idle until it receives another message."""
+        self.marked_steps: set[int] = set()  # at-most-once steps, by completion id
+        self._notifications_sent = 0  # including the acknowledgements that replace them
         self._runs_open = 0  # runs whose completion hasn't been sent yet
         self.has_commands = self.has_calls = False  # in this attempt only
         self._commands_received = command_count
@@ -257,7 +268,7 @@ class Attempt:
         self.cursor = index + 1
         is_own = COMMAND_FIRST <= entry.type < NOTIFICATION_FIRST
         if not is_own:
-            self._on_sent(entry.type)
+            self._on_sent(entry.type, self.capabilities.retry_times and is_mark_entry(entry))
         if index < self.known_entries:
             if entry.type == _RUN_COMMAND:
                 self._runs_open += 1
@@ -277,8 +288,9 @@ class Attempt:
             parts.append(_command_ack(command_index))
         return parts
 
-    def _on_sent(self, type_code: int) -> None:
-        if type_code == _RUN_COMPLETION and self._runs_open:
+    def _on_sent(self, type_code: int, is_mark: bool) -> None:
+        self._notifications_sent += 1
+        if type_code == _RUN_COMPLETION and self._runs_open and not is_mark:
             self._runs_open -= 1
         # A call's invocation id arrives immediately, but the handler still awaits the result.
         if type_code != _CALL_INVOCATION_ID_COMPLETION:
@@ -308,7 +320,7 @@ class Attempt:
         parts: list[bytes] = []
         for effect, wants_ack in zip(effects, flags, strict=True):
             if isinstance(effect, CompleteRun):
-                self._on_sent(_RUN_COMPLETION)
+                self._on_sent(_RUN_COMPLETION, effect.completion_id >= MARK_BASE)
                 if wants_ack and self._acks_runs:
                     parts.append(_run_ack(effect.completion_id))
                 else:
@@ -455,7 +467,9 @@ class Attempt:
         try:
             if type_code == _PROPOSE_RUN_COMPLETION:
                 self.is_waiting = self.has_reported_wait = False
-                effects.append(_read_run_result(payload))
+                effects.append(result := _read_run_result(payload))
+                if result.completion_id >= MARK_BASE:
+                    self.marked_steps.add(result.completion_id - MARK_BASE)
                 flags.append(frame.flags & REQUESTED_ACK != 0)
                 return None
             if type_code == _AWAITING_ON and self.version >= _FIRST_VERSION_WITH_FUTURES:
@@ -487,6 +501,8 @@ class Attempt:
                 self._on_attempt_report(decode_attempt(payload), received)
             case MessageType.SET_LABELS:
                 self._on_labels(payload, received)
+            case MessageType.UNREAD_SIGNAL if offered.retry_times:
+                received.events.append(UnreadSignal(_read_text(payload)))
             case MessageType.HOLD:
                 received.events.append(decode_hold(payload))
             case MessageType.PERMIT_REQUEST:
@@ -507,8 +523,8 @@ class Attempt:
     def _on_attempt_counts(self, report: StepReport, received: Received) -> None:
         # A service at an address never owns a step, so only its counts are stored.
         counts = encode_report(StepReport(failed_attempts=report.failed_attempts))
-        steps = RunningSteps(None, counts) if report.failed_attempts else None
-        received.effects.append(ReportSteps(steps))
+        self.counted_steps = RunningSteps(None, counts) if report.failed_attempts else None
+        received.effects.append(ReportSteps(self.counted_steps))
         received.flags.append(False)
 
     def _on_labels(self, payload: bytes, received: Received) -> None:
@@ -571,7 +587,18 @@ class Attempt:
         )
         delay = message.next_retry_delay if has("next_retry_delay") else None
         behavior = _BEHAVIORS.get(message.behavior, Behavior.RETRY)
-        return Failed(failure=failure, behavior=behavior, retry_after_ms=delay)
+        is_delayed = behavior is Behavior.RETRY and delay is not None
+        if is_delayed and delay and self.capabilities.retry_times and has("seen_notifications"):
+            # If one was still in transit, index 0 makes any notification in the journal count.
+            has_seen_all = message.seen_notifications >= self._notifications_sent
+            self.wake_index = self.cursor if has_seen_all else 0
+        return Failed(
+            failure=failure,
+            behavior=behavior,
+            retry_after_ms=delay,
+            is_pending=is_delayed and self.pending_step > 0,
+            wake_index=self.wake_index,
+        )
 
     def _describe(self, error: AttemptError) -> Failed:
         if isinstance(error, FutureTooDeep):

@@ -64,14 +64,16 @@ def record_of_handler(
     report: AttemptReport | None,
     failure: AttemptFailure | None = None,
     *,
+    number: int = 0,
     is_disconnected: bool = False,
 ) -> RecordAttempt:
     """Returns the effect that adds an attempt to the handler's attempt history.
 
-    ``report`` holds any details that the SDK sent about the attempt.
+    ``report`` holds any details that the SDK sent about the attempt. ``number`` is the session's
+    count, which includes the attempts that never reached the service.
     """
     effect = record_of_report(report or AttemptReport(HANDLER), worker)
-    attempt = replace(effect.attempt, started_at_ms=started_at_ms)
+    attempt = replace(effect.attempt, number=number, started_at_ms=started_at_ms)
     if failure is None:
         return replace(effect, attempt=attempt)
     attempt = replace(

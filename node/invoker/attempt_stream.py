@@ -18,7 +18,13 @@ from functools import partial
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 
-from perdure.core.errors import AbortTimeout, SelfCall, ServiceUnreachable
+from perdure.core.errors import (
+    AbortTimeout,
+    AttemptError,
+    SelfCall,
+    ServiceUnreachable,
+    UnreadSignal,
+)
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.invariant import invariant
 from perdure.core.limits import (
@@ -126,6 +132,7 @@ class AttemptStream:
         "last_activity",
         "number",
         "protocol",
+        "reserved_steps",
         "route",
         "session",
         "started",
@@ -145,6 +152,7 @@ class AttemptStream:
             kind=row.spec.target.kind,
             frame_bytes_max=session.ports.frame_bytes_max,
         )
+        self.protocol.counted_steps = row.progress.steps
         if row.spec.labels:
             self.protocol.labels = row.spec.labels
         elif session.ports.store.apply_version < LABELS:
@@ -167,6 +175,7 @@ class AttemptStream:
         self._stream: Stream
         self._on_settled: Callable[[], None] | None = None
         self.delivered = 0
+        self.reserved_steps: tuple[int, ...] = ()  # marked by the previous attempt for this one
         self.trace: AttemptTrace | None = None
         self.token = ""  # authorizes writes to the invocation's streams
         self._stream_writers: StreamWriters | None = None
@@ -231,7 +240,15 @@ class AttemptStream:
         version = self.protocol.version
         id = self.session.id
         opening = start_frame(
-            id, row, version, self.route, ports.store, capabilities, retry, step_report
+            id,
+            row,
+            version,
+            self.route,
+            ports.store,
+            capabilities,
+            retry,
+            step_report,
+            self.reserved_steps,
         )
         if row.spec.flow is not None and capabilities.retry_permits:
             opening += pooled_frame(row.spec.flow, ports.store)
@@ -563,6 +580,8 @@ class AttemptStream:
                     report = event  # each report replaces the previous one
                 case AttemptReport():
                     attempts.append(event)  # they share a record
+                case UnreadSignal():
+                    self._warn(event)
                 case Hold():
                     self._hold_pool(event)
                 case PermitRequest():
@@ -575,6 +594,10 @@ class AttemptStream:
         for request in requests:
             self._request_permit(request.step)
         return size
+
+    def _warn(self, warning: AttemptError) -> None:
+        """Records a warning as a failure so that operators see it. The attempt keeps running."""
+        self.session.propose([AttemptFailed(fail(warning).failure)], lambda outcome: None)
 
     def _hold_pool(self, hold: Hold) -> None:
         if self.protocol.capabilities.pool_holds:
@@ -619,8 +642,7 @@ class AttemptStream:
         if self.protocol.has_calls:
             warning = _find_self_call(self.session.id, self._row.spec.target, effects)
             if warning is not None:
-                # Recorded as a failure so that operators see it. The attempt keeps running.
-                self.session.propose([AttemptFailed(fail(warning).failure)], lambda outcome: None)
+                self._warn(warning)
         return True
 
     def _hold(self, effects: list[Effect], size: int) -> None:

@@ -17,7 +17,8 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     step_reports: bool = False
     # The server stores how often each step has failed, even for a service that isn't a worker.
     attempt_counts: bool = False
-    # The SDK enforces the stored retry times of steps, so an early attempt is harmless.
+    # The SDK enforces the stored retry times of steps, so an early attempt is harmless. Wakeups,
+    # at-most-once steps and reports of unread signals are offered along with this.
     retry_times: bool = False
     # The attempt may publish to streams over its own connection.
     publications: bool = False

@@ -11,12 +11,14 @@ from perdure.engine.commands.apply_version import ATTEMPT_HISTORIES, RATE_LIMITE
 from perdure.engine.commands.effects import Effect
 from perdure.engine.pools.rules import is_rate_limited
 from perdure.engine.tables.invocations import Invoked
+from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.attempt_protocol import Failed
 from perdure.node.invoker.attempt_records import record_of_handler, restore_step_error
 from perdure.node.invoker.cancellation import end_cancelled, fails_as_before_cancel
 from perdure.node.invoker.retries import FailureFacts, PoolFacts
 from perdure.node.invoker.session_statistics import label_text
+from perdure.node.invoker.wakeups import wake_index_of
 
 if TYPE_CHECKING:
     from perdure.node.invoker.invocation_session import InvocationSession
@@ -29,7 +31,7 @@ def gather_facts(
 ) -> FailureFacts:
     """Describes a session's failed attempt, whose unrecorded ``effects`` preceded the failure."""
     ports, attempt, route = session.ports, session.attempt, session.route
-    history = history_of(session, failed)
+    history = [] if failed.is_pending else history_of(session, failed)
     if attempt is not None and (completion := attempt.protocol.pending_step):
         failure = restore_step_error(ports.store, session.id, completion, failed.failure)
         failed = replace(failed, failure=failure)
@@ -63,6 +65,7 @@ def history_of(session: "InvocationSession", failed: Failed | None) -> list[Effe
         session.placement.find_last_worker(),
         attempt.protocol.handler_report,
         failed.failure if failed is not None else None,
+        number=session.attempt_count,
         is_disconnected=failed is not None and failed.is_connection_loss,
     )
     return [record]
@@ -98,16 +101,24 @@ def _add_row(facts: FailureFacts, session: "InvocationSession", row: Invoked) ->
     store, attempt, progress = session.ports.store, session.attempt, row.progress
     failure, pin, pool = facts.failed.failure, progress.pin, None
     if row.spec.flow is not None:
+        steps = progress.steps
+        if attempt is not None:  # Its latest report may not have been applied yet.
+            is_worker = attempt.protocol.capabilities.step_reports
+            steps = session.placement.find_steps() if is_worker else attempt.protocol.counted_steps
         pool = PoolFacts(
+            steps=steps,
+            has_wake_index=wake_index_of(progress.steps) is not None,
             counts_retries=store.apply_version >= RATE_LIMITED_RETRIES,
             is_rate_limited=is_rate_limited(store.ruleset, row.spec.flow),
             known_entries=attempt.protocol.known_entries if attempt is not None else 0,
         )
+    event = store.events.get(session.id, index_suffix(max(progress.event_count - 1, 0)))
     is_recording = attempt is not None and attempt.is_recording
     is_repeated = fails_as_before_cancel(store, session.id, progress, failure)
     return replace(
         facts,
         stalled_ms=0 if is_recording else facts.now_ms - progress.modified_at_ms,
+        recorded_message=event.failure.message if event and event.failure else None,
         is_moved=pin is not None and pin.deployment_id != session.last_deployment_id,
         is_pausing=row.session == session.session and row.is_pausing,
         cancellation=end_cancelled(store, session.id, failure) if is_repeated else (),

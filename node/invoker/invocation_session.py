@@ -89,6 +89,8 @@ from perdure.node.invoker.session_states import (
 )
 from perdure.node.invoker.session_statistics import SessionStatistics, statistics_of
 from perdure.node.invoker.step_owners import StepOwners
+from perdure.node.invoker.step_starts import Reservations
+from perdure.node.invoker.wakeups import has_unseen_notification
 from perdure.node.registry.catalogue import Route
 from perdure.proto.step_reports import AttemptReport, StepReport
 
@@ -112,6 +114,8 @@ def _ignore(_: Outcome) -> None:
 
 class Scheduler(Protocol):
     """The part of the invoker that its sessions report to."""
+
+    reservations: Reservations
 
     def on_attempt(self, attempt: AttemptStream) -> None: ...
 
@@ -173,10 +177,6 @@ class InvocationSession:
     @property
     def last_deployment_id(self) -> str | None:
         return self.route.deployment_id if self.route is not None else None
-
-    @property
-    def is_backing_off(self) -> bool:
-        return isinstance(self.state, BackingOff)
 
     def statistics(self) -> SessionStatistics:
         return statistics_of(self)
@@ -329,6 +329,7 @@ class InvocationSession:
         self.route = route
         attempt = AttemptStream(self, row, route, plan.version)
         attempt.worker = plan.worker
+        attempt.reserved_steps = self._scheduler.reservations.take(self.id)
         running = Running(attempt, Pin(route.deployment_id, plan.version))
         self.enter(running)
         self.ports.attempt_stats.started += 1
@@ -474,7 +475,7 @@ class InvocationSession:
         is still running, the attempt may be restarted instead.
 
         Between attempts, a cancellation cuts short the retry delay, which could otherwise last an
-        hour or more.
+        hour or more. So does any other notification, if the SDK has asked for that.
         """
         if (attempt := self.state.attempt) is not None:
             attempt.journal_grew(journal_length)
@@ -488,7 +489,7 @@ class InvocationSession:
         if isinstance(self.state, AwaitingSlot):
             if is_cancel or self.placement.has_missed_entries(journal_length):
                 self._wait_until(0.0)
-        elif is_cancel:
+        elif is_cancel or (isinstance(self.state, BackingOff) and self.state.is_wakeable):
             self.retry_now()
 
     def _restart_if_cancelled(self) -> None:
@@ -551,10 +552,17 @@ class InvocationSession:
         self.placement.on_failed(failed)
         facts = gather_facts(self, failed, effects)
         decision = decide(facts, self.ports.entropy)
-        self.last_failure, self.retry_state = facts.failed, decision.counters
+        self.retry_state = decision.counters
+        if failed.retry_after_ms or not failed.is_pending:
+            self.last_failure = facts.failed
         if facts.is_incompatible:
             assert self.route is not None, "its deployment has reported the mismatch"
             self.incompatible.add(self.route.deployment_id)
+        elif failed.is_pending:
+            assert self.state.attempt is not None, "it has reported the pending step"
+            self.attempt_count -= 1
+            marked_steps = tuple(self.state.attempt.protocol.marked_steps)
+            self._scheduler.reservations.add(self.id, marked_steps)
         else:
             self.failed_attempts.append((self.last_start_at_ms, facts.now_ms))
             del self.failed_attempts[:-FAILED_ATTEMPTS_MAX]
@@ -630,11 +638,17 @@ class InvocationSession:
     def _retry_in(self, delay_ms: float) -> None:
         if isinstance(self.state, Ended):
             return
-        if self._may_have_missed_cancel() or (self._is_winding_down and self._is_pausing()):
+        attempt = self.state.attempt
+        wake_index = attempt.protocol.wake_index if attempt is not None else None
+        if (
+            has_unseen_notification(self.ports.store, self.id, wake_index)
+            or self._may_have_missed_cancel()
+            or (self._is_winding_down and self._is_pausing())
+        ):
             delay_ms = 0.0
         self.placement.on_retry()
         self.next_retry_at_ms = self.ports.clock.now_ms() + int(delay_ms)
-        self._wait_until(self.ports.clock.monotonic() + delay_ms / 1000)
+        self._wait_until(self.ports.clock.monotonic() + delay_ms / 1000, wake_index is not None)
         if delay_ms > 0:
             self._scheduler.on_back_off(self)
 
@@ -653,17 +667,17 @@ class InvocationSession:
         signal_index = cancelled_at(store, self.id)
         return signal_index is not None and signal_index >= attempt.protocol.known_entries
 
-    def _wait_until(self, due: float) -> None:
+    def _wait_until(self, due: float, is_wakeable: bool = False) -> None:
         """Schedules the backoff to end at the monotonic time ``due``.
 
         Long delays are split into several timers, because timers stop while the system is asleep.
         """
         remaining = max(due - self.ports.clock.monotonic(), 0.0)
         if remaining > _TIMER_SECONDS_MAX:
-            timer = self._loop.call_later(_TIMER_SECONDS_MAX, self._wait_until, due)
+            timer = self._loop.call_later(_TIMER_SECONDS_MAX, self._wait_until, due, is_wakeable)
         else:
             timer = self._loop.call_later(remaining, self._end_wait)
-        self.enter(BackingOff(timer))
+        self.enter(BackingOff(timer, is_wakeable))
 
     def _end_wait(self) -> None:
         """Starts the next attempt, now or when the invoker has a slot for it."""

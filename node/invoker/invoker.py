@@ -43,6 +43,7 @@ from perdure.node.invoker.session_statistics import (
 )
 from perdure.node.invoker.slot_reclaimer import SlotReclaimer
 from perdure.node.invoker.step_owners import StepOwners
+from perdure.node.invoker.step_starts import Reservations
 
 # Maximum number of sessions per partition that may be backing off, in addition to the running ones.
 # Each uses a few KiB. Beyond this limit, sessions start only within their handler's share.
@@ -120,6 +121,7 @@ class Invoker:
         self._is_start_due = False  # ``_start_queued`` is already scheduled.
         self._enqueued = 0
         self._took_over_at_ms = self._takeover_lsn = self._leader_seen_at_ms = 0
+        self.reservations = Reservations()
         self.delayed_failures = DelayedFailures(ports.store)
 
     def take_over(self, leader_seen_at_ms: int = 0) -> int:

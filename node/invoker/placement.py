@@ -44,6 +44,7 @@ from perdure.node.invoker.step_owners import StepOwners
 from perdure.node.invoker.waiting_steps import WaitingSteps
 from perdure.node.invoker.worker_slots import DeploymentSlots
 from perdure.node.registry.catalogue import Route
+from perdure.proto.step_marks import is_mark
 from perdure.proto.step_reports import (
     NO_STEPS,
     StepFailure,
@@ -269,7 +270,9 @@ class WorkerPlacement(Placement):
         The invocation is then no longer suspected of crashing workers, and gives up its
         ``RunPermit``.
         """
-        if self._deaths is not None and any(isinstance(each, CompleteRun) for each in effects):
+        if self._deaths is not None and any(
+            isinstance(each, CompleteRun) and not is_mark(each.completion_id) for each in effects
+        ):
             self._deaths = None
             self._release_permit()
 

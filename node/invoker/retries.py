@@ -24,13 +24,15 @@ from perdure.engine.commands.effects import (
     Effect,
     Fail,
     PauseAttempt,
+    ReportSteps,
     Yield,
 )
 from perdure.engine.hook_events import RETRYING
-from perdure.engine.tables.invocations import Failure
+from perdure.engine.tables.invocations import Failure, RunningSteps
 from perdure.engine.tables.journal import AttemptFailure
 from perdure.node.invoker.attempt_protocol import Behavior, Failed
 from perdure.node.invoker.attempt_stats import AttemptEnd
+from perdure.node.invoker.wakeups import with_wake_index
 from perdure.node.registry.model import InvocationRetryPolicy, OnMaxAttempts
 
 # An invocation releases its slots in scopes and pools for retry delays at least this long.
@@ -143,6 +145,10 @@ class PoolFacts(msgspec.Struct, frozen=True, kw_only=True):
     is_rate_limited: bool = False
     # The length of the journal when the attempt started.
     known_entries: int = 0
+    # The steps as last reported.
+    steps: RunningSteps | None = None
+    # The row still has the wake index of an earlier delay.
+    has_wake_index: bool = False
 
 
 class FailureFacts(msgspec.Struct, frozen=True, kw_only=True):
@@ -160,6 +166,8 @@ class FailureFacts(msgspec.Struct, frozen=True, kw_only=True):
     now_ms: int = 0
     # The time since the invocation's row last showed progress, so a leader change doesn't reset it.
     stalled_ms: int = 0
+    # The error message in the invocation's latest event, if any.
+    recorded_message: str | None = None
     # The events that have hooks.
     hooks: Collection[str] = ()
     # The attempt ran on a different deployment from the one that wrote the journal.
@@ -208,9 +216,10 @@ def decide(facts: FailureFacts, entropy: Entropy) -> Decision:
         return Decision(AttemptEnd.FAILED, [*effects, verdict.effect], None, counters)
     effects += verdict.effects
     effects += hook_effects_at_retry(facts.hooks, facts.attempts, counters, failure)
+    end = AttemptEnd.SUSPENDED if failed.is_pending else AttemptEnd.RETRIED
     if release := _release_slots(facts, verdict.delay_ms, counters):
-        return Decision(AttemptEnd.RETRIED, [*effects, *release], None, counters)
-    return Decision(AttemptEnd.RETRIED, effects, verdict.delay_ms, counters)
+        return Decision(end, [*effects, *release], None, counters)
+    return Decision(end, effects, verdict.delay_ms, counters)
 
 
 def hook_effects_at_end(hooks: Collection[str], attempts: int, state: RetryState) -> list[Effect]:
@@ -265,15 +274,22 @@ def _apply_policy(facts: FailureFacts, counters: RetryState, entropy: Entropy) -
     """Counts the attempt's progress and its failure in ``counters``."""
     if any(isinstance(effect, Append) for effect in facts.effects):
         counters.on_progress(has_commands=True)
+    if (failed := facts.failed).is_pending:
+        # The failure isn't new, but the latest event has to explain the delay.
+        delay_ms = float(min(failed.retry_after_ms or 0, RETRY_DELAY_MS_MAX))
+        is_explained = not delay_ms or failed.failure.message == facts.recorded_message
+        return Retry(delay_ms, [] if is_explained else [AttemptFailed(failed.failure)])
     has_progress = any(isinstance(effect, Append | CompleteRun) for effect in facts.effects)
     stalled_ms = 0 if has_progress else facts.stalled_ms
-    return counters.on_failed(facts.failed, facts.policy, entropy, stalled_ms)
+    return counters.on_failed(failed, facts.policy, entropy, stalled_ms)
 
 
 def _cannot_observe_cancellation(facts: FailureFacts, verdict: Retry | GiveUp) -> bool:
     """Returns whether a cancelled handler keeps failing before it can see the cancellation."""
     if facts.effects or facts.has_waited or facts.failed.is_connection_loss:
         return False
+    if facts.failed.is_pending or facts.failed.wake_index is not None:
+        return False  # The handler is waiting for a step, which may be part of its cleanup.
     is_ending = isinstance(verdict, GiveUp) and isinstance(verdict.effect, Fail)
     return bool(facts.cancellation) and not is_ending
 
@@ -288,6 +304,10 @@ def _release_slots(facts: FailureFacts, delay_ms: float, counters: RetryState) -
     needs_start = pool.counts_retries and facts.failed.failure.error_code in _HANDLER_FAILURES
     if delay_ms < RETRY_DELAY_KEEPS_SLOTS_MS and not (needs_start and pool.is_rate_limited):
         return []
+    wake_index = facts.failed.wake_index
+    if wake_index is not None:
+        # A timer or signal mustn't queue for the rate limit, so the step asks for a permit instead.
+        needs_start = False
     back_off = BackOff(
         facts.now_ms + int(delay_ms),
         counters.retries,
@@ -295,7 +315,9 @@ def _release_slots(facts: FailureFacts, delay_ms: float, counters: RetryState) -
         needs_start,
         pool.known_entries if needs_start else 0,
     )
-    return [back_off]
+    if wake_index is None and not pool.has_wake_index:
+        return [back_off]
+    return [ReportSteps(with_wake_index(pool.steps, wake_index)), back_off]
 
 
 def _fail_invocation(failure: AttemptFailure) -> Fail:

@@ -79,6 +79,8 @@ class BackingOff(_Idle, frozen=True):
     """Waiting for the retry delay to pass."""
 
     timer: asyncio.TimerHandle
+    # True if a new notification ends the delay early.
+    is_wakeable: bool
 
     def cancel(self) -> None:
         self.timer.cancel()

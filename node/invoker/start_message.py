@@ -22,6 +22,7 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.objects import StateEntry
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.capabilities import Capabilities
+from perdure.node.invoker.wakeups import wake_index_of
 from perdure.node.registry.catalogue import Effective, Route
 from perdure.proto import runs
 from perdure.proto import service_pb2 as pb
@@ -40,12 +41,13 @@ def start_frame(
     capabilities: Capabilities,
     retry: tuple[int, int],
     step_report: bytes | None = None,
+    reserved_steps: tuple[int, ...] = (),
 ) -> bytes:
     """Encodes the ``Start`` frame that opens an attempt.
 
     ``retry`` is (failures since the last stored command, milliseconds since the last stored entry).
     ``step_report`` is the last report of running steps, and may be empty. Pass None if the service
-    isn't a worker.
+    isn't a worker. ``reserved_steps`` are the at-most-once steps that this attempt may start.
     """
     target = row.spec.target
     start = pb.StartMessage(
@@ -63,6 +65,11 @@ def start_frame(
         is_late = target.kind == HandlerKind.WORKFLOW_SHARED and is_superseded(store, id, row.spec)
         _add_state(start, route.effective, store, NO_OBJECT if is_late else object_of(row.spec))
     _add_extensions(start, id, row, route, store, capabilities, step_report)
+    if capabilities.retry_times:
+        start.wakes_on_notifications = True
+        start.marked_steps = " ".join(map(str, reserved_steps)) if reserved_steps else ""
+        if row.spec.flow is not None:
+            start.needs_retry_permit = wake_index_of(row.progress.steps) is not None
     if version >= _FIRST_VERSION_WITH_SCOPES:
         if row.spec.idempotency_key is not None:
             start.idempotency_key = row.spec.idempotency_key

@@ -1,8 +1,9 @@
-"""Ends long retry delays early when a new deployment may fix the failure.
+"""Ends long retry delays early, after a new deployment or a notification.
 
 For invocations in a scope, the ``BackOff`` effect stores long delays as timers in the tables. The
 invoker doesn't control these timers, so this module scans the queued invocations instead. An
-invocation's timer is fired early if the last attempt couldn't reach a suitable deployment.
+invocation's timer is fired early if the last attempt couldn't reach a suitable deployment, or if
+its handler has a notification to react to (see ``node/invoker/wakeups.py``).
 """
 
 from collections.abc import Callable
@@ -24,6 +25,7 @@ from perdure.engine.tables.invocations import Invocation, Queued, Status, split_
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import TimerKind
+from perdure.node.invoker.wakeups import has_unseen_notification, wake_index_of
 
 _HELPED_BY_DEPLOYMENT = frozenset(
     error.code
@@ -72,6 +74,15 @@ class DelayScan:
         self._is_stopped = True
         self._timer.cancel()
 
+    def check(self, id: InvocationId) -> None:
+        """Ends one invocation's retry delay if a notification has arrived for its handler."""
+        row = self._store.invocations.get(id)
+        if isinstance(row, Queued) and row.retry_at_ms and self._is_notified(id, row):
+            try:
+                self._propose(FireTimers([self._timer_of(id, row)]), lambda _: None)
+            except PerdureError:
+                self.start()  # A scan keeps retrying until the log accepts records again.
+
     def _step(self, lower: bytes) -> None:
         queued = Status.QUEUED
         rows = self._store.scan_statuses(queued, queued, lower, TIMERS_PER_RECORD_MAX)
@@ -99,17 +110,23 @@ class DelayScan:
     def _delay_of(self, status_key: bytes) -> list[bytes]:
         """Returns the keys of the timers to fire early for a queued invocation.
 
-        The list contains the retry timer if a new deployment could fix the last error, and is empty
-        otherwise. The invocation is also passed to the ``on_row`` callback.
+        The list contains the retry timer or nothing. The invocation is also passed to ``on_row``.
         """
         id = split_status_key(status_key)[2]
         row = self._store.invocations.get(id)
         self._on_row(id, row)
-        if not isinstance(row, Queued) or not row.retry_at_ms or not row.progress.event_count:
+        if not isinstance(row, Queued) or not row.retry_at_ms:
             return []
-        event = self._store.events.get(id, index_suffix(row.progress.event_count - 1))
-        if event is None or event.failure is None:
-            return []
-        if event.failure.error_code not in _HELPED_BY_DEPLOYMENT:
-            return []
-        return [self._store.timers.key_of(row.retry_at_ms, TimerKind.RETRY, id, row.spec)]
+        is_due = self._needs_deployment(id, row) or self._is_notified(id, row)
+        return [self._timer_of(id, row)] if is_due else []
+
+    def _needs_deployment(self, id: InvocationId, row: Queued) -> bool:
+        event = self._store.events.get(id, index_suffix(max(row.progress.event_count - 1, 0)))
+        failure = event.failure if event is not None else None
+        return failure is not None and failure.error_code in _HELPED_BY_DEPLOYMENT
+
+    def _is_notified(self, id: InvocationId, row: Queued) -> bool:
+        return has_unseen_notification(self._store, id, wake_index_of(row.progress.steps))
+
+    def _timer_of(self, id: InvocationId, row: Queued) -> bytes:
+        return self._store.timers.key_of(row.retry_at_ms, TimerKind.RETRY, id, row.spec)

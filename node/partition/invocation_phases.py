@@ -10,6 +10,7 @@ from typing import Any, Literal, NamedTuple, get_args
 
 import msgspec
 
+from perdure.core.errors import UnreadSignal
 from perdure.engine.invocations.await_tree import Arrival, evaluate_notification
 from perdure.engine.invocations.notifications import CANCEL_SIGNAL
 from perdure.engine.tables.attempt_history import EndedAttempt
@@ -94,6 +95,10 @@ def phases_of(course: InvocationTimeline) -> list[Phase]:
     phases = [Phase("turn", due_at_ms, at_ms)]
     if events and row.progress.event_count > len(events):
         at_ms = events[0].appended_at_ms  # Earlier events are no longer available.
+    # This warning is stored like a failure, but its attempt continues.
+    events = [
+        each for each in events if not each.failure or each.failure.error_code != UnreadSignal.code
+    ]
     for number, event in enumerate(events):
         ended_at_ms = event.appended_at_ms
         phases.append(Phase("work" if event.failure is None else "failed", at_ms, ended_at_ms))

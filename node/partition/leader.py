@@ -22,6 +22,7 @@ from perdure.engine.commands.actions import (
     AbortAttempt,
     Action,
     CallDecided,
+    CheckBackOff,
     FinishAttempt,
     InvocationEnded,
     LeaderAnnounced,
@@ -431,6 +432,8 @@ class Leader:
                     service.add(action.key)
                 case NotificationsAppended():
                     self.invoker.journal_grew(action.id, action.journal_length)
+                case CheckBackOff():
+                    self.delay_scan.check(action.id)
                 case FinishAttempt():
                     self.invoker.wind_down(action.id, action.session)
                 case SendMessage():

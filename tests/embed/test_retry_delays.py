@@ -12,6 +12,7 @@ from perdure import Retry, RetryLater, Service, current_step, step
 from perdure.core.limits import STEP_WAIT_MS
 from perdure.node.invoker.attempt_stream import AttemptStream
 from perdure.node.invoker.invocation_session import InvocationSession
+from perdure.node.invoker.session_statistics import is_backing_off
 from perdure.node.workers.workers import Workers
 from perdure.sdk.runtime import retry_delays
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
@@ -96,7 +97,7 @@ def test_early_attempt_of_the_invocation_keeps_the_delays(
     durable.client.send(call_all, delays)
     for _ in range(3):
         durable.advance(seconds=100)
-        assert sessions[-1].is_backing_off
+        assert is_backing_off(sessions[-1])
         durable.loop.call_soon(sessions[-1].retry_now)  # as a new leader would
     durable.advance(seconds=299)
     assert attempts == {delay: [1] for delay in delays}

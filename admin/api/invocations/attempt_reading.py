@@ -45,6 +45,8 @@ def count_attempts(
         return known
     if (history := store.attempt_histories.get(id, index_suffix(HANDLER))) is None:
         return known
+    if session is not None and session.is_backing_off:
+        return max(known, history.latest.number)
     has_another = (
         history.latest.retried_at_ms > 0
         or row.progress.command_count > history.command_count

@@ -88,11 +88,16 @@ class BatchRestarts(msgspec.Struct):
     failed: list[FailedInvocation]
 
 
-class SkippedInvocation(msgspec.Struct):
-    """An invocation that was skipped because it doesn't need to be retried."""
+class SkippedInvocation(msgspec.Struct, omit_defaults=True):
+    """An invocation that was skipped by a retry.
+
+    `needs_review` is true if a retry could repeat an at-most-once step. Otherwise, the invocation
+    doesn't need to be retried.
+    """
 
     invocation_id: str
     reason: str
+    needs_review: bool = False
 
 
 class PendingCaller(msgspec.Struct):
@@ -241,7 +246,7 @@ def _merge(verb: str, outcomes: Sequence[Outcome]) -> BatchOutcome:
     for local in (each for each in done if isinstance(each, Retry)):
         id = format_invocation_id(local.target)
         if local.run is None:
-            merged.skipped.append(SkippedInvocation(id, local.skip_reason))
+            merged.skipped.append(SkippedInvocation(id, local.skip_reason, local.needs_review))
         else:
             merged.succeeded.append(RestartedInvocation(id, format_invocation_id(local.run)))
         merged.pending_callers += [PendingCaller(id, caller) for caller in local.caller_ids]

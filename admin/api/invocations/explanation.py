@@ -15,7 +15,10 @@ from perdure.admin.api.http.forwarding import ForwardRequest, by_invocation
 from perdure.admin.api.http.json_types import Given
 from perdure.admin.api.http.permissions import limited_viewer
 from perdure.admin.api.http.requests import Request, parse_invocation
-from perdure.admin.api.invocations.other_signals import describe_other_signals
+from perdure.admin.api.invocations.other_signals import (
+    describe_other_signals,
+    describe_unread_signal,
+)
 from perdure.admin.api.invocations.reading import ENTRIES_SHOWN, InvocationReader, link_of
 from perdure.admin.api.invocations.redaction import visible_link
 from perdure.admin.api.invocations.root_cause import find_leads, trace_failure
@@ -98,6 +101,7 @@ async def explain_invocation(context: Context, request: Request) -> Why:
     lacks_host = summary.reason is not msgspec.UNSET and summary.reason.code == "host_missing"
     start = link_of(summary)
     remark = describe_other_signals(store, target, start.reason) if start.reason else ""
+    remark += describe_unread_signal(store, target, row)
     actions = actions_on(row, reader.session(target, row), lacks_host)
     chain, is_partial = Chain([start], [], False), False
     if request.get(LINKS) > _ALONE:

@@ -34,6 +34,7 @@ from perdure.engine.tables.invocations import (
 )
 from perdure.engine.tables.journal import AttemptFailure, Entry, Event, EventKind
 from perdure.node.invoker.session_statistics import SessionStatistics
+from perdure.node.invoker.step_starts import is_mark_entry
 from perdure.proto import service_pb2 as pb
 from perdure.proto import step_errors
 from perdure.proto.frames import is_command
@@ -322,7 +323,7 @@ def entry_json(index: int, entry: Entry) -> JournalEntry:
     child = entry.call.own_child if entry.call is not None else None
     document = JournalEntry(
         index=index,
-        type=type_name(entry.type),
+        type="StepMark" if is_mark_entry(entry) else type_name(entry.type),
         is_command=is_command(entry.type),
         size=len(entry.payload),
         appended_at=format_time(entry.appended_at_ms),

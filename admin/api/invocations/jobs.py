@@ -380,7 +380,10 @@ async def _apply(
         outcome = await apply_verb(context, body.verb, body.deployment, targets, viewer)
     reasons: dict[str, str | None] = {}
     if isinstance(outcome, BatchRetries):
-        reasons |= {each.invocation_id: None for each in outcome.skipped}
+        reasons |= {
+            each.invocation_id: each.reason if each.needs_review else None
+            for each in outcome.skipped
+        }
         reasons |= await _find_unselected_callers(context, body, viewer, outcome.pending_callers)
     return [*reasons.items(), *((each.invocation_id, each.error) for each in outcome.failed)]
 

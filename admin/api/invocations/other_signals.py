@@ -1,8 +1,10 @@
-"""Helps users spot a misnamed signal by listing the signals a waiting invocation did receive."""
+"""Explains why a signal hasn't reached its handler: it was misnamed, or lies unread."""
 
 from perdure.admin.api.invocations.invocation_json import entry_json
 from perdure.admin.api.invocations.status_reason import Reason
+from perdure.core.errors import UnreadSignal
 from perdure.core.ids import InvocationId
+from perdure.engine.tables.invocations import Invocation, Started
 from perdure.engine.tables.journal import named_signal_suffix, unpack_notification
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
@@ -40,3 +42,17 @@ def describe_other_signals(store: PartitionStore, id: InvocationId, reason: Reas
         return ""
     more = " and others" if len(indexes) > len(names) else ""
     return f"; it has received signal{'s' if len(names) > 1 else ''} {', '.join(names)}{more}"
+
+
+def describe_unread_signal(store: PartitionStore, id: InvocationId, row: Invocation) -> str:
+    """Returns a clause with the SDK's warning about an unread signal, or an empty string.
+
+    Every attempt repeats the warning while it applies, so only the event that ended the attempt can
+    follow a current one.
+    """
+    count = row.progress.event_count if isinstance(row, Started) else 0
+    for index in reversed(range(max(count - 2, 0), count)):
+        event = store.events.get(id, index_suffix(index))
+        if event and event.failure and event.failure.error_code == UnreadSignal.code:
+            return f"; warning {UnreadSignal.code}: {event.failure.message.removesuffix('.')}"
+    return ""

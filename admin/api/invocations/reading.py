@@ -10,6 +10,7 @@ from msgspec import UNSET
 
 from perdure.admin.api.http.context import Context
 from perdure.admin.api.invocations import invocation_json
+from perdure.admin.api.invocations.attempt_reading import count_attempts
 from perdure.admin.api.invocations.awaited import (
     Journal,
     Waiting,
@@ -165,9 +166,16 @@ class InvocationReader:
         return self._links[text]
 
     def session(self, id: InvocationId, row: Invocation) -> SessionStatistics | None:
-        """Returns the invoker's in-memory record of an invocation's attempts, if it has one."""
+        """Returns the invoker's in-memory record of an invocation's attempts, if it has one.
+
+        The number of attempts includes earlier sessions, so that it matches the attempt history.
+        """
         run = self._context.gateway.session_of(id) if isinstance(row, Invoked) else None
-        return run.statistics() if run is not None else None
+        if run is None:
+            return None
+        session = run.statistics()
+        attempts = count_attempts(run.ports.store, id, row, session)
+        return msgspec.structs.replace(session, attempts=attempts)
 
     def shows_progress(self, row: Invocation) -> bool:
         """Returns whether the caller may see step progress, which requires ``read`` permission."""

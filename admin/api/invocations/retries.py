@@ -5,6 +5,8 @@ of the called invocations directly would run it a second time, so it is skipped.
 
 An invocation can serve several calls, as a batch does. It is skipped only if all of those calls are
 made again. If only some are, their inputs are removed from the batch, and the rest is rerun.
+
+An invocation is also skipped if a retry could repeat an at-most-once step (``started_steps.py``).
 """
 
 import msgspec
@@ -19,6 +21,7 @@ from perdure.admin.api.invocations.repeated_calls import (
     find_repetition,
     has_been_stopped,
 )
+from perdure.admin.api.invocations.started_steps import find_started_step
 from perdure.core.ids import InvocationId, partition_key_of
 from perdure.engine.invocations import workflow_uses
 from perdure.engine.invocations.shared_calls import find_summary, is_superseded
@@ -39,6 +42,8 @@ class Retry(msgspec.Struct, frozen=True):
     skip_reason: str = ""
     # Callers that still have to be retried, because they are expected to repeat their calls.
     caller_ids: tuple[str, ...] = ()
+    # True if a person has to decide whether to rerun the invocation.
+    needs_review: bool = False
 
 
 async def retry(context: Context, target: InvocationId, deployment: str) -> Retry:
@@ -69,6 +74,10 @@ async def retry(context: Context, target: InvocationId, deployment: str) -> Retr
             return Retry(target, skip_reason="its key has been used again")
         if is_superseded(store, target, row.spec):
             return Retry(target, skip_reason="a newer call with its unique key has replaced it")
+        if (started := await find_started_step(context, target)) is not None:
+            subject = "it" if started == target else "a call that it would repeat"
+            reason = f"{subject} has started an at-most-once step: check the outcome, then rerun it"
+            return Retry(target, skip_reason=reason, needs_review=True)
         input = _input_without(store, target, [each.span for each in repeated if each.span])
     run = await rerun(context, target, 0, deployment, is_retry=True, input=input)
     return Retry(target, run, "" if run else _RETRIED_BEFORE, caller_ids)

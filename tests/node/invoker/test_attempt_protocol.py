@@ -17,6 +17,7 @@ from perdure.core.limits import (
     RECORD_BYTES_MAX,
 )
 from perdure.engine.commands.actions import Recorded
+from perdure.engine.commands.apply_version import APPLY_VERSION
 from perdure.engine.commands.commands import Effects, encode_command
 from perdure.engine.commands.effects import Append, CompleteRun, Effect
 from perdure.engine.tables.futures import Combinator, Future
@@ -30,6 +31,7 @@ from perdure.node.invoker.attempt_protocol import (
     Suspended,
     content_type_of,
 )
+from perdure.node.invoker.capabilities import capabilities_of
 from perdure.node.invoker.effect_batches import batches
 from perdure.node.invoker.retries import GiveUp, RetryState
 from perdure.node.registry.callee import Callee
@@ -492,3 +494,18 @@ def test_large_effect_has_a_batch_of_its_own() -> None:
         1,
         1,
     ]
+
+
+@pytest.mark.parametrize(
+    ("is_perdure_sdk", "seen", "wake_index"),
+    [(True, 1, 2), (True, 0, 0), (True, None, None), (False, 1, None)],
+)
+def test_wake_index_covers_notifications_in_transit(is_perdure_sdk, seen, wake_index):
+    protocol = attempt()
+    protocol.capabilities = capabilities_of(is_perdure_sdk, APPLY_VERSION)
+    protocol.send(Entry(T.INPUT_COMMAND, b"", 0))
+    protocol.send(Entry(T.SIGNAL_NOTIFICATION, b"", 0))
+    error = pb.ErrorMessage(code=500, next_retry_delay=60_000, seen_notifications=seen)
+    failed = receive(protocol, encode_frame(T.ERROR, error.SerializeToString()))
+    assert isinstance(failed, Failed)
+    assert failed.wake_index == wake_index

@@ -54,6 +54,7 @@ export function stepsOf(journal) {
   let previousAt = -Infinity;
   let readyAt = -Infinity; // the earliest time at which the handler can have reached this entry
   for (const entry of journal) {
+    if (entry.type === "StepMark") continue;
     const at = Date.parse(entry.appended_at);
     if (at > previousAt) readyAt = previousAt;
     if (entry.type === "Input" || !(entry.is_command || entry.type === "RunCompletion")) readyAt = at;
