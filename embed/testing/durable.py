@@ -43,7 +43,7 @@ from perdure.sdk.client.sync_client import InlineRunner, SyncClient
 from perdure.sdk.errors import Failure, JournalMismatch, TerminalError, Unreachable
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol import wire
-from perdure.sdk.runtime import guard, retry_delays
+from perdure.sdk.runtime import guard
 from perdure.sdk.serialization.payloads import decode_text
 from perdure.sdk.serialization.untyped import encode_untyped
 from perdure.sdk.serving.replay import Recording
@@ -110,7 +110,6 @@ class Durable:
         self.tries = self._hooks.tries
         self._watchdog = Watchdog(self._engine, self._services, terminal)
         guard.install()
-        patch.setattr(retry_delays, "STEP_WAIT_MS", float("inf"))
         self._restore_clients = redirect_clients(self)
 
     # --- Public API -------------------------------------------------------------------------------

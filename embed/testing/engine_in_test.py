@@ -18,7 +18,7 @@ from perdure.embed.testing.outside_waits import RunId, Wait, find_outside_waits,
 from perdure.embed.testing.runs import Stuck
 from perdure.embed.testing.service_link import ServiceLink
 from perdure.embed.testing.virtual_time import InlineExecutor, VirtualClock, VirtualLoop
-from perdure.engine.tables.invocations import Completed, Result
+from perdure.engine.tables.invocations import Completed, Queued, Result
 from perdure.engine.tables.keys import split_timer_key
 from perdure.engine.tables.schedules import split_schedule_time_key
 from perdure.engine.tables.timers import TimerKind
@@ -42,6 +42,8 @@ JUMPS_MAX = 5000
 
 REPEATS_MAX = 10_000
 """The maximum number of times that a step or handler may run while no time passes."""
+
+_IsEndless = Callable[[InvocationId, int], bool]
 
 _ATTEMPTS = 5
 _NEVER_MS = 2**42
@@ -86,6 +88,8 @@ class EngineInTest:
         self._repeats = Counter[tuple[str, ...]]()  # since time last advanced
         self._is_done: Callable[[], bool] = lambda: False
         self.unretained = dict[str, Result]()  # results that the engine has discarded, by ID
+        # Returns whether an invocation is backing off for a step that doesn't seem endless.
+        self.has_finite_retries: Callable[[str], bool] = lambda _: False
         self.calls = Counter[str]()  # the attempts of each handler
 
     async def open(self, link: ServiceLink) -> None:
@@ -260,6 +264,9 @@ class EngineInTest:
                     id, called = format_invocation_id(target), row.spec.target
                     yield id, Recording(called.service, called.handler, *replay)
 
+    def _is_endless(self, id: InvocationId, failures: int) -> bool:
+        return failures > FAILURES_MAX and not self.has_finite_retries(format_invocation_id(id))
+
     def _on_idle(self, next_timer_s: float | None) -> bool:
         """Moves the test forward when the event loop has nothing to run.
 
@@ -276,7 +283,7 @@ class EngineInTest:
             return False
         # Schedules never finish, so they only run while time advances by a limited amount.
         next_event_ms = _next_event_at_ms(
-            self._node.node.partitions, FAILURES_MAX, has_schedules=self._until_ms is not None
+            self._node.node.partitions, self._is_endless, has_schedules=self._until_ms is not None
         )
         moments = (next_event_ms, self._pauses[0] if self._pauses else None)
         due_ms = min((moment for moment in moments if moment is not None), default=None)
@@ -312,22 +319,34 @@ def _is_pool_due(partitions: Iterable[LocalPartition], at_ms: int) -> bool:
     return {kind for due_ms, kind, *_ in timers if due_ms <= at_ms} == {TimerKind.POOLS_DUE}
 
 
+def _next_timer_at_ms(local: LocalPartition, is_endless: _IsEndless) -> int | None:
+    """Returns the time of the next timer, ignoring endless retries of invocations in pools."""
+    store, skipped = local.processor.store, 0
+    while keys := store.timers.earliest(skipped + 1)[skipped:]:
+        due_ms, kind, id, _ = split_timer_key(keys[0])
+        row = store.invocations.get(id) if kind == TimerKind.RETRY else None
+        if not (isinstance(row, Queued) and is_endless(id, row.failures)):
+            return due_ms if skipped else local.leader.timers.next_at_ms
+        skipped += 1
+    return None if skipped else local.leader.timers.next_at_ms
+
+
 def _next_event_at_ms(
-    partitions: Iterable[LocalPartition], failures_max: int, *, has_schedules: bool
+    partitions: Iterable[LocalPartition], is_endless: _IsEndless, *, has_schedules: bool
 ) -> int | None:
     """Returns the time of the next durable timer or retry, or None if there isn't one.
 
-    Invocations with more than ``failures_max`` consecutive failures are ignored. If
+    A retry is ignored if ``is_endless`` holds for its invocation and failure count. If
     ``has_schedules`` is true, the next run of each schedule counts too.
     """
     moments = list[int | None]()
     for local in partitions:
-        moments.append(local.leader.timers.next_at_ms)
+        moments.append(_next_timer_at_ms(local, is_endless))
         moments += [
             session.next_retry_at_ms
             for session in local.leader.invoker.sessions()
             if is_backing_off(session)
-            and session.retry_state.failures_since_command <= failures_max
+            and not is_endless(session.id, session.retry_state.failures_since_command)
         ]
         if has_schedules:
             times = local.processor.store.schedule_times.scan(b"", 1)

@@ -15,30 +15,36 @@ class FixtureHooks(StepHooks):
     def __init__(self, engine: EngineInTest, seed: int) -> None:
         self.tries = defaultdict[str, Counter[str]](Counter)  # by invocation ID, then by step
         self._engine = engine
-        self._endless = dict[tuple[str, str], str]()  # descriptions, by invocation ID and step
+        # Steps that are backing off, by invocation ID and name. Endless ones have a description.
+        self._waiting = defaultdict[str, dict[str, str | None]](dict)
+        engine.has_finite_retries = self._has_finite_retries
         if seed:
             self.schedule_result = engine.shuffle(seed)
 
     def describe_endless_steps(self) -> list[str]:
         """Describes the steps that seem to fail on every attempt."""
-        has_completed = self._engine.has_completed
-        return [text for (id, _), text in self._endless.items() if not has_completed(id)]
+        unfinished = (id for id in self._waiting if not self._engine.has_completed(id))
+        return [text for id in unfinished for text in self._waiting[id].values() if text]
+
+    def _has_finite_retries(self, invocation_id: str) -> bool:
+        return None in self._waiting.get(invocation_id, {}).values()
 
     def reset(self) -> None:
         self.tries.clear()
-        self._endless.clear()
+        self._waiting.clear()
 
     def on_attempt(self, invocation_id: str, step: str) -> None:
         self.tries[invocation_id][step] += 1
-        self._endless.pop((invocation_id, step), None)
+        self._waiting.get(invocation_id, {}).pop(step, None)
         self._engine.note_repeat(f"a handler has run step {step}", invocation_id)
 
     def on_retry(
         self, invocation_id: str, step: str, retry: Retry, failures: int, error: BaseException
     ) -> None:
+        text = None
         if _is_endless(retry, failures):
             text = f"step {step} has failed {failures} times: {describe_error(error)}"
-            self._endless[invocation_id, step] = text
+        self._waiting[invocation_id][step] = text
 
     async def back_off(self, seconds: float, retry: Retry, failures: int) -> None:
         if _is_endless(retry, failures):

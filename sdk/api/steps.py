@@ -1,6 +1,7 @@
 """Declares steps: functions with side effects, whose results are recorded in the journal."""
 
 import inspect
+import warnings
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from functools import partial, update_wrapper
@@ -45,6 +46,7 @@ from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.codecs import Use, codec_for
 from perdure.sdk.serialization.copies import ATOMS, copy_value, has_values, read_iterators
 from perdure.sdk.serialization.signature import explaining_type, result_type
+from perdure.sdk.source_location import find_user_code
 from perdure.sdk.steps.current_step import DirectCall, check_not_stubbed
 from perdure.sdk.steps.once.transactions import in_transaction
 from perdure.sdk.steps.runners import choose_runner
@@ -98,6 +100,8 @@ class Step(Generic[P, R]):
         self.function = function
         self._codec = _find_codec(function)
         update_wrapper(self, function)
+        if self.options is not options:
+            _report_ignored_options(self, options)
         if isinstance(function, Step):  # ``update_wrapper`` has just copied that step's attributes
             self._original = function._original or function
         if self.is_awaited:
@@ -349,6 +353,24 @@ def step(function: Any = None, /, **options: Any) -> Any:
     if function is None:
         return lambda made: Step(made, settings)
     return Step(function, settings)
+
+
+def _report_ignored_options(step: Step[Any, Any], given: StepOptions) -> None:
+    """Warns about options that were passed along with a function that is already a step."""
+    default, actual = StepOptions(), msgspec.structs.replace(step.options, name=step.name)
+    ignored = [
+        name
+        for name, value in msgspec.structs.asdict(given).items()
+        if value not in (getattr(default, name), getattr(actual, name))
+    ]
+    if ignored:
+        warnings.warn(
+            f"{find_user_code()} passes {', '.join(ignored)} to step(), but {step.name} is already "
+            f"a step and keeps its own options. Call {step.name}.using(retry=..., timeout=...), or "
+            "set the options where the step is declared",
+            RuntimeWarning,
+            stacklevel=4,
+        )
 
 
 def _find_codec(function: Callable[..., Any]) -> Codec | None:

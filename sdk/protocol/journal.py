@@ -128,6 +128,7 @@ class Journal:
         self._recorded: deque[Command] = deque()
         self._entries = 0
         self._known_notifications = 0  # recorded in earlier attempts, and not yet delivered
+        self.received_notifications = 0  # including replayed ones and acknowledgements
         self._commands = 0
         self._completions = 0
         self.last_signal = _FIRST_SIGNAL - 1  # the number of the latest awakeable
@@ -154,9 +155,11 @@ class Journal:
                 self._entries += 1
                 if self.start is not None and self._entries <= self.start.known_entries:
                     self._known_notifications += 1
+                self.received_notifications += 1
                 self.notifications.append(_read_notification(payload))
             elif kind == _PROPOSAL_ACK:
                 completion = wire.read_number(payload)
+                self.received_notifications += 1
                 self.notifications.append(Notification(completion, None, None, b""))
             elif kind == _START:
                 self.start = _read_start(payload)

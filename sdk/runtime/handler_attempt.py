@@ -22,7 +22,6 @@ from perdure.sdk.errors import (
     Failure,
     JournalMismatch,
     OutsideHandler,
-    PauseForPeople,
 )
 from perdure.sdk.protocol import commands, wire
 from perdure.sdk.protocol.commands import CANCEL_SIGNAL
@@ -31,7 +30,7 @@ from perdure.sdk.protocol.output import ClosedOutput, Output
 from perdure.sdk.runtime.attempt_reports import send_handler_report
 from perdure.sdk.runtime.awaited import log_unawaited
 from perdure.sdk.runtime.cancellation import Cancellation
-from perdure.sdk.runtime.causes import drop_tracebacks, find_fault
+from perdure.sdk.runtime.causes import drop_tracebacks
 from perdure.sdk.runtime.changed_arguments import warn_of_changed_arguments
 from perdure.sdk.runtime.failures import (
     FAILED,
@@ -48,6 +47,7 @@ from perdure.sdk.runtime.live_steps import LiveSteps, Registry
 from perdure.sdk.runtime.loop import DurableFuture, DurableLoop
 from perdure.sdk.runtime.payloads import UNCHANGED, Payloads
 from perdure.sdk.runtime.pool_holds import hold_pool
+from perdure.sdk.runtime.retry_delays import encode_wake_up
 from perdure.sdk.runtime.runs import RunState
 from perdure.sdk.runtime.signal_inbox import SignalInbox
 from perdure.sdk.runtime.slots import HandlerSlots
@@ -296,12 +296,11 @@ class HandlerAttempt:
         """Fails the attempt because a step has failed.
 
         The server retries the invocation later. A ``PauseForPeople`` error pauses the invocation
-        instead, and resets the step's failure count.
+        instead.
         """
+        wake_up = encode_wake_up(self)
         if self.steps.fail(completion):
-            if isinstance(find_fault(error), PauseForPeople):  # the corrected step starts over
-                self.steps.failed_attempts.pop(completion, None)
-            self._fail(encode_error(error, self.payloads, delay_s, command))
+            self._fail(encode_error(error, self.payloads, delay_s, command) + wake_up)
             self.flush()
 
     @_event

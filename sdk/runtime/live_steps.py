@@ -40,6 +40,7 @@ class LiveStep(Protocol):
     failed_attempts: int
     retry_at_ms: int  # when the next retry is due
     is_awaiting_retry: bool
+    pause_reason: BaseException | None  # set once the step has to pause the invocation
     history: tuple[int, int]  # the run's seed and the history hash when the step was called
     outcome: bytes | Failure | None
 
@@ -235,7 +236,7 @@ class KeptResult:
         self.completion, self.name, self.history = step.completion, step.name, step.history
         self.invocation_id, self.started_at_ms = step.invocation_id, step.started_at_ms
         self.outcome, self.failed_attempts = step.outcome, step.failed_attempts
-        self.retry_at_ms = step.retry_at_ms
+        self.retry_at_ms, self.pause_reason = step.retry_at_ms, step.pause_reason
         self.blocked_limits: list[Limit] = []
         self._live = live
         loop.call_later(STEP_RESULT_KEPT_MS / 1000, _expire, weakref.ref(self))

@@ -1,4 +1,4 @@
-"""Hands long retry delays over to the server when all running steps are backing off."""
+"""Holds the steps that can't run yet, and ends the attempt once no other step is running."""
 
 import asyncio
 from collections.abc import Iterator
@@ -9,11 +9,19 @@ from typing import TYPE_CHECKING, Protocol
 
 from perdure.core.limits import STEP_PROGRESS_MS, STEP_WAIT_MS
 from perdure.sdk.errors import RetryLater
+from perdure.sdk.protocol import wire
 from perdure.sdk.retries import Retry
 from perdure.sdk.runtime.retry_permits import RetryPermits
 
 if TYPE_CHECKING:
     from perdure.sdk.runtime.handler_attempt import HandlerAttempt
+
+PAUSING_AT_MS = 1
+"""The retry time that is stored for a step that must pause the invocation instead of running.
+
+Resuming clears it like any other retry time, and earlier releases read it as "due".
+"""
+_SEEN_NOTIFICATIONS = 1000  # a field of the Error message
 
 
 class NotDue(RetryLater):
@@ -23,6 +31,7 @@ class NotDue(RetryLater):
 class WaitingStep(Protocol):
     """A step that is waiting to be retried."""
 
+    completion: int
     name: str
     retry: Retry
     failed_attempts: int
@@ -52,7 +61,25 @@ class RetryDelays:
         self._invocation = invocation
         self._loop = asyncio.get_running_loop()
         self._errors: dict[WaitingStep, BaseException] = {}  # in the order of the failures
+        self._pausing: dict[WaitingStep, None] = {}  # a subset of those steps
+        self._may_retry = asyncio.Event()  # set when ``_pausing`` becomes empty
         self._is_update_due = False
+
+    async def pause(self, step: WaitingStep, error: BaseException) -> None:
+        """Pauses the invocation once its other steps have ended or are backing off.
+
+        No retry starts in the meantime, because steps that take turns failing would otherwise
+        postpone the pause forever. This only ends by cancellation.
+        """
+        self._pausing[step] = None
+        self._may_retry.clear()
+        try:
+            with self._waiting(step, error):
+                await asyncio.Event().wait()
+        finally:
+            del self._pausing[step]
+            if not self._pausing:
+                self._may_retry.set()
 
     async def back_off(self, step: WaitingStep, error: BaseException | None, wait_s: float) -> None:
         """Waits for a step's delay, and then until nothing else holds back its retry.
@@ -67,6 +94,8 @@ class RetryDelays:
         with self._waiting(step, reason):
             if error is not None or wait_s > 0:
                 await invocation.steps.hooks.back_off(wait_s, step.retry, step.failed_attempts)
+            while self._pausing:
+                await self._may_retry.wait()
             if invocation.journal.is_pooled:
                 await self._wait_for_permit(step, error)
             while invocation.expects_cancel:  # the deadline has passed
@@ -123,51 +152,64 @@ class RetryDelays:
         are_all_waiting = 0 < len(self._errors) == invocation.steps.running_count
         if not are_all_waiting or not invocation.can_be_recalled:
             return
+        last = next(reversed(self._errors))
+        if self._pausing:
+            for step in self._pausing:  # a corrected step starts over
+                invocation.steps.failed_attempts.pop(step.completion, None)
+            self._hand_over(next(iter(self._pausing)), None)
+        elif (delay_ms := self._find_server_delay_ms(last)) is not None:
+            self._hand_over(last, delay_ms / 1000)
+
+    def _find_server_delay_ms(self, last: WaitingStep) -> int | None:
+        """Returns the delay to leave to the server, or None if the steps should wait here."""
+        invocation = self._invocation
+        server, is_closed = invocation.start.capabilities, invocation.journal.is_input_closed
         due_ms = min(step.retry_at_ms for step in self._errors)
         delay_ms = max(due_ms - invocation.clock.now_ms(), 0)
+        is_long = delay_ms > STEP_WAIT_MS
+        awaits_more = not invocation.awaits_only_running_steps
+        is_recording = invocation.steps.are_being_recorded
+
+        if awaits_more and server.wakes_on_notifications:
+            # Once the request has ended, only a new attempt can receive what the handler awaits.
+            return delay_ms if is_closed or (is_long and not is_recording) else None
         if invocation.is_draining:
             # If the handler may have more to do, the next worker waits out the delay instead.
-            has_more = (
-                invocation.start.capabilities.keeps_retry_times
-                and not invocation.awaits_only_running_steps
-            )
-            self._hand_over(0 if has_more else delay_ms)
-        elif (
-            delay_ms > STEP_WAIT_MS
-            and invocation.start.capabilities.keeps_retry_times
-            and self._is_idle
-        ):
-            self._hand_over(delay_ms)
+            return 0 if awaits_more and server.keeps_retry_times else delay_ms
+        if not is_long or not (server.keeps_retry_times or self._is_tracked_by_server(last)):
+            return None
+        if is_closed and not (server.is_worker_connection or is_recording):
+            return delay_ms  # waiting here wouldn't deliver anything sooner
+        # This server wouldn't wake the handler. It also ends a cancelled invocation that repeats a
+        # failure, even during cleanup.
+        return None if awaits_more or invocation.cancellation.is_requested else delay_ms
 
-    @property
-    def _is_idle(self) -> bool:
-        """True if the attempt has nothing to do until a step is retried.
+    def _is_tracked_by_server(self, step: WaitingStep) -> bool:
+        """Returns whether the invocation's own backoff and retry count can stand for a step's."""
+        start = self._invocation.start
+        is_counted = start.capabilities.stores_failed_attempts or step.retry.tries is None
+        return len(self._errors) == 1 and (is_counted or step.failed_attempts == start.retries + 1)
 
-        Only an idle attempt should leave the delay to the server. During a server-side delay,
-        nothing but a cancellation wakes the invocation. Timers, signals and call results would
-        therefore be handled late.
-        """
-        invocation = self._invocation
-        is_cut_off = (
-            invocation.journal.is_input_closed
-            and not invocation.start.capabilities.is_worker_connection
-        )
-        if is_cut_off and not invocation.steps.are_being_recorded:
-            return True  # an HTTP endpoint receives nothing more once its request has ended
-        # If a cancelled invocation repeats a failure, the server ends it, even during cleanup.
-        return invocation.awaits_only_running_steps and not invocation.cancellation.is_requested
-
-    def _hand_over(self, delay_ms: int) -> None:
-        """Drops the waiting steps, and asks the server to retry the invocation after ``delay_ms``.
-
-        The attempt ends with the error of the step that failed last.
-        """
+    def _hand_over(self, reported: WaitingStep, delay_s: float | None) -> None:
+        """Drops the waiting steps, and ends the attempt with the error of the ``reported`` step."""
         errors, self._errors = self._errors, {}
         for step in errors:
             step.stop_waiting()
             step.forget()
-        step, error = errors.popitem()
-        step.fail_attempt(error, delay_ms / 1000)
+        reported.fail_attempt(errors[reported], delay_s)
+
+
+def encode_wake_up(invocation: "HandlerAttempt") -> bytes:
+    """Returns the field of an Error message that makes any new notification end the backoff.
+
+    The result is empty if the handler awaits only its steps, or if the server lacks the feature.
+    """
+    can_wake = invocation.start.capabilities.wakes_on_notifications
+    if not can_wake or invocation.awaits_only_running_steps:
+        return b""
+    journal = invocation.journal
+    seen = journal.received_notifications - len(journal.notifications)
+    return wire.number(_SEEN_NOTIFICATIONS, seen)
 
 
 def delays_of(invocation: "HandlerAttempt") -> RetryDelays:
@@ -182,8 +224,13 @@ def find_wait_s_max(invocation: "HandlerAttempt", retry: Retry, failures: int) -
     steps, journal = invocation.steps, invocation.journal
     if invocation.is_over or not steps.is_single:
         return inf
+    server = invocation.start.capabilities
+    is_cut_off = journal.is_input_closed and not server.is_worker_connection
+    awaits_more = invocation.loop.is_paused or not invocation.awaits_only_running_steps
+    if awaits_more and not (server.wakes_on_notifications or is_cut_off):
+        return inf  # timers, signals and results would be late
     longest_s = inf if journal.is_rate_limited else 0  # a retry may queue for any length of time
-    if not invocation.start.capabilities.stores_failed_attempts and retry.tries is not None:
+    if not server.stores_failed_attempts and retry.tries is not None:
         # This server only counts the invocation's failures since its last new command.
         if failures > 1 and 0 < steps.retried_commands < journal.last_command:
             return inf  # that count has just been reset

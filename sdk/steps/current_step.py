@@ -31,7 +31,8 @@ class CurrentStep:
         invocation_id: The ID of the invocation that called the step.
         name: The name of the step.
         attempt: The number of this attempt, starting at 1.
-        is_last_attempt: Whether the step will fail permanently if this attempt fails.
+        is_last_attempt: Whether the step will fail permanently if this attempt fails now. With
+            ``Retry(total=...)``, this assumes the policy's own delay rather than a ``RetryLater``.
         is_cancelled: Whether the step should stop because it was cancelled, killed or timed out.
     """
 

@@ -10,7 +10,7 @@ from perdure.sdk.errors import (
     StepFailed,
     TerminalError,
 )
-from perdure.sdk.retries import TRIES_OF_MISTAKES
+from perdure.sdk.retries import TRIES_OF_MISTAKES, Retry
 from perdure.sdk.runtime.causes import find_fault, find_result, name_error, without_results
 from perdure.sdk.runtime.failures import describe_error
 from perdure.sdk.steps.once.transactions import TasksUnsent
@@ -43,7 +43,6 @@ class Pause(NamedTuple):
     """The invocation pauses until an operator resumes it."""
 
     error: BaseException
-    wait_s: float
 
 
 class RetryHere(NamedTuple):
@@ -69,26 +68,32 @@ def classify(error: BaseException, attempt: FailedAttempt, options: StepOptions)
     delay_s = (
         requested.seconds if isinstance(requested, RetryLater) else retry.delay(attempt.number)
     )
-    wait_s = delay_s * (1 + attempt.jitter)
-    is_last = wait_s > attempt.time_left_s or attempt.number >= (retry.tries or inf)
+    # Jitter never costs an attempt, so that ``is_last_attempt`` can be known in advance.
+    wait_s = min(delay_s * (1 + attempt.jitter), max(attempt.time_left_s, delay_s))
+    is_last = is_exhausted(retry, attempt.number, delay_s, attempt.time_left_s)
     result = find_result(error, options.final, is_replayed=False)
     is_deliberate = isinstance(error, TerminalError | PauseForPeople | TasksUnsent)
 
     if attempt.is_in_doubt and not is_deliberate and (is_last or result is not None):
-        return Pause(_ask_for_database(attempt, error), wait_s)
+        return Pause(_ask_for_database(attempt, error))
     if result is not None:
         return Record(result)
     error = without_results(error, options.final, is_replayed=False)
     fault = find_fault(error)
     if isinstance(fault, PauseForPeople):
-        return Pause(error, wait_s)
+        return Pause(error)
     if retry.is_mistake(fault) and (is_last or attempt.number >= TRIES_OF_MISTAKES):
-        return Pause(_ask_for_correction(attempt, error), wait_s)
+        return Pause(_ask_for_correction(attempt, error))
     if is_last and not isinstance(fault, TasksUnsent):
         return Record(give_up(attempt, name_error(fault), fault), error)
     if delay_s > attempt.wait_s_max:
         return RetryOnServer(error, wait_s)
     return RetryHere(error, wait_s)
+
+
+def is_exhausted(retry: Retry, failures: int, delay_s: float, time_left_s: float) -> bool:
+    """Returns whether a policy rules out another attempt after the given delay."""
+    return failures >= (retry.tries or inf) or delay_s > time_left_s
 
 
 def give_up(attempt: FailedAttempt, reason: str, cause: BaseException | None = None) -> StepFailed:

@@ -51,6 +51,8 @@ class Execution(Protocol):
         """Receives each serialized progress value from the step. May be called from any thread."""
         ...
 
+    def is_last(self, attempt: int) -> bool: ...
+
     def on_abandoned(self) -> None: ...
 
     def on_abandoned_end(self) -> None: ...
@@ -81,11 +83,10 @@ class StepAttempt(CurrentStep):
     _is_interrupted = False  # ended by a shutdown or simulated crash, without waiting
     _loop: asyncio.AbstractEventLoop
 
-    def __init__(self, execution: Execution, attempt: int, is_last: bool) -> None:
+    def __init__(self, execution: Execution, attempt: int) -> None:
         self._execution = execution
         self._last_progress = execution.progress
         self.attempt = attempt
-        self.is_last_attempt = is_last
         if "django.test.utils" in sys.modules:
             isolate_in_test(self)
 
@@ -108,6 +109,10 @@ class StepAttempt(CurrentStep):
     @property
     def stop_grace_s(self) -> float:
         return self._execution.stop_grace_s
+
+    @property
+    def is_last_attempt(self) -> bool:  # type: ignore[override]
+        return self._execution.is_last(self.attempt)
 
     @property
     def is_awaiting_invocation(self) -> bool:

@@ -21,6 +21,7 @@ from perdure.proto.supervision import RunningStep
 from perdure.sdk.errors import (
     Failure,
     NeedsCorrection,
+    TerminalError,
     UndecodablePayload,
 )
 from perdure.sdk.options import to_seconds
@@ -35,7 +36,7 @@ from perdure.sdk.runtime.causes import (
 from perdure.sdk.runtime.failures import CommandPlace, describe_error, encode_description, log_fault
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.live_steps import KeptResult, LiveStep, LiveSteps
-from perdure.sdk.runtime.retry_delays import NotDue, delays_of, find_wait_s_max
+from perdure.sdk.runtime.retry_delays import PAUSING_AT_MS, NotDue, delays_of, find_wait_s_max
 from perdure.sdk.runtime.slots import Limit
 from perdure.sdk.runtime.step_errors import encode_step_error
 from perdure.sdk.runtime.stream_address import StepPieces, step_pieces
@@ -53,6 +54,7 @@ from perdure.sdk.steps.retry_decisions import (
     RetryOnServer,
     classify,
     give_up,
+    is_exhausted,
 )
 from perdure.sdk.steps.runners import Runner, run_attempt
 from perdure.sdk.steps.step_attempt import StepAttempt
@@ -77,6 +79,7 @@ class StepExecution:
     failed_attempts = 0  # includes attempts in other processes
     retry_at_ms = 0
     is_awaiting_retry = False
+    pause_reason: BaseException | None = None
     awaited_limit: Limit | None = None
     progress: bytes | None = None
     failure: StepFailure | None = None
@@ -156,6 +159,13 @@ class StepExecution:
     def stop_grace_s(self) -> float:
         return to_seconds("stop_grace", self._step.options.stop_grace)
 
+    @property
+    def _time_left_s(self) -> float:
+        return ((self._give_up_at_ms or inf) - self._invocation.clock.now_ms()) / 1000
+
+    def is_last(self, attempt: int) -> bool:
+        return is_exhausted(self.retry, attempt, self.retry.delay(attempt), self._time_left_s)
+
     def start(self, invocation: HandlerAttempt) -> None:
         live = invocation.hold_live_steps()
         earlier = live.steps.get(self.completion)
@@ -205,6 +215,7 @@ class StepExecution:
                 self.retry_at_ms = stored.retry_at_ms
         if earlier is not None and earlier.name == self.name:
             counts.append(earlier.failed_attempts)
+            self.pause_reason = earlier.pause_reason
             if earlier.failed_attempts > self.failed_attempts:
                 self.retry_at_ms = earlier.retry_at_ms
         if (crash := self._find_crash()) is not None:
@@ -375,11 +386,9 @@ class StepExecution:
         One variable holds the value of ``current_step()``, and another tracks what the step writes
         to streams. For a ``once`` step, a third holds the ``Record`` used to store its result.
         """
-        retry = self.retry
         step_pieces.set(self._pieces)
         self._pieces.begin_try()
-        is_last = retry.tries is not None and tries >= retry.tries
-        attempt = StepAttempt(self, tries, is_last)
+        attempt = StepAttempt(self, tries)
         running_step.set(attempt)
         if self._step.is_once:
             id = f"{self._start.name}/{self._start.seed:x}/{self.completion}"
@@ -415,13 +424,9 @@ class StepExecution:
         the server will schedule its next attempt.
         """
         if self.failed_attempts:
-            crash = self._find_crash()
-            if crash and self._fails_by_crashing and crash.attempts >= (self.retry.tries or inf):
-                failed = give_up(
-                    FailedAttempt(self.name, crash.attempts), f"its process {crash.cause}"
-                )
+            if (failed := self._find_fatal_crash()) is not None:
                 return encode_step_error(failed, self._invocation.payloads)
-            if not await self._back_off(None):
+            if not await self._resume():
                 return None
         while True:
             earlier_signals = shutdown.signal_count
@@ -434,39 +439,60 @@ class StepExecution:
                 )
                 if self._pieces.writers:
                     await self._pieces.close_writers()
+                return None if self._is_cancelled else self._encode(value)
             except (asyncio.CancelledError, GeneratorExit, KeyboardInterrupt):
                 raise
             except BaseException as caught:  # bulkhead: even a Rust panic is retried
                 error = caught
-            else:
-                return None if self._is_cancelled else self._encode(value)
             try:
                 if self._is_cancelled or await self._hand_over(error, earlier_signals):
                     return None
                 match self._decide(error):
                     case Record(result):
                         return encode_step_error(result, self._invocation.payloads)
-                    case Pause(reason, wait_s) if self._invocation.steps.is_single:
-                        self.fail_attempt(reason, wait_s)
+                    case Pause(reason):
+                        await self._pause(reason)
                         return None
                     case RetryOnServer(reason, wait_s):
                         self.fail_attempt(reason, wait_s)
                         return None
-                    case RetryHere(reason, wait_s) | Pause(reason, wait_s):
+                    case RetryHere(reason, wait_s):
                         if not await self._back_off(reason, wait_s):
                             return None
                         self.call.copy_arguments()
             finally:
                 drop_tracebacks(error)
 
+    def _find_fatal_crash(self) -> TerminalError | None:
+        """Returns the step's final error if it has crashed a worker in its last attempt."""
+        crash = self._find_crash()
+        if crash and self._fails_by_crashing and crash.attempts >= (self.retry.tries or inf):
+            return give_up(FailedAttempt(self.name, crash.attempts), f"its process {crash.cause}")
+        return None
+
+    async def _resume(self) -> bool:
+        """Continues a wait from an earlier attempt, and returns whether the step may run."""
+        if self.retry_at_ms != PAUSING_AT_MS:
+            return await self._back_off(None)
+        message = (
+            f"step {self.name} failed on another worker with an error that pauses the invocation. "
+            "See its attempts for the cause, then resume the invocation"
+        )
+        await self._pause(self.pause_reason or NeedsCorrection(message))
+        return False
+
+    async def _pause(self, reason: BaseException) -> None:
+        if not self._invocation.is_over:
+            await delays_of(self._invocation).pause(self, reason)
+
     def _decide(self, error: BaseException) -> Decision:
         """Classifies the latest attempt's error, and logs, reports and counts the failure."""
         invocation, retry, record = self._invocation, self.retry, self._record
-        number, now_ms = self.failed_attempts + 1, invocation.clock.now_ms()
+        number = self.failed_attempts + 1
         attempt = FailedAttempt(
             self.name,
             number,
-            time_left_s=((self._give_up_at_ms or inf) - now_ms) / 1000,
+            time_left_s=self._time_left_s,
             jitter=SystemEntropy().jitter(retry.jitter) if retry.jitter else 0,
             wait_s_max=find_wait_s_max(invocation, retry, number),
             is_in_doubt=record is not None and record.is_used and record.may_be_committed,
@@ -481,7 +507,10 @@ class StepExecution:
                 subject, decision.error, is_passing=is_passing, is_last=is_last, attempt=number
             )
             invocation.on_step_error(find_fault(decision.error))
-        if not isinstance(decision, Record):
+        if isinstance(decision, Pause):
+            self.retry_at_ms, self.pause_reason = PAUSING_AT_MS, decision.error
+            self._count_failure(number)
+        elif not isinstance(decision, Record):
             self.retry_at_ms = invocation.clock.now_ms() + round(decision.wait_s * 1000)
             self._count_failure(number)
             invocation.steps.hooks.on_retry(self._start.name, self.name, retry, number, error)
@@ -537,13 +566,14 @@ class StepExecution:
     def describe_attempt(self) -> RunningStep:
         assert self._attempt is not None, "its function is running"
         retry, attempt = self.retry, self._attempt
+        is_last = attempt.attempt >= (retry.tries or inf)
         return RunningStep(
             invocation=self._start.name,
             completion=self.completion,
             name=self.name,
             attempts=attempt.attempt,
             has_limit=self._fails_by_crashing,
-            retry_ms=0 if attempt.is_last_attempt else round(retry.delay(attempt.attempt) * 1000),
+            retry_ms=0 if is_last else round(retry.delay(attempt.attempt) * 1000),
         )
 
     def _report_attempt(self, error: BaseException | None) -> None:
@@ -622,10 +652,10 @@ class StepExecution:
         command = CommandPlace(self._number, self.name, MessageType.RUN_COMMAND)
         self._invocation.fail_step(self.completion, error, delay_s, command)
 
-    def _encode(self, value: Any) -> bytes | None:
+    def _encode(self, value: Any) -> bytes:
         """Serializes the step's result.
 
-        If serialization fails, this returns None and pauses the invocation, because a retry would
+        If serialization fails, this raises an error that pauses the invocation, as a retry would
         repeat the step's side effects. A success after failed attempts is reported to the server's
         attempt history.
         """
@@ -635,11 +665,7 @@ class StepExecution:
             else:
                 content, self.result.returned = self.call.encode(value, self._invocation.payloads)
         except Exception as error:  # bulkhead: pauses the invocation and reports it
-            fault = self._ask_for_result("has run, but", error)
-            log_fault(self._start.name, fault)
-            self._report_attempt(fault)
-            self.fail_attempt(fault, None)
-            return None
+            raise self._ask_for_result("has run, but", error) from None
         if self.failed_attempts:
             self._report_attempt(None)
         return content

@@ -11,8 +11,6 @@ from tests.support.ports import free_port
 
 from perdure import Embedded, Pool, Retry, RetryLater, Service, StepFailed, TerminalError, step
 from perdure.cli.main import cli
-from perdure.core.limits import STEP_WAIT_MS
-from perdure.sdk.runtime import retry_delays
 from perdure.testing import Durable
 
 search = Service("DeclaringSearch", elsewhere=True)
@@ -82,9 +80,7 @@ async def retry_hourly() -> None:
 
 
 @pytest.fixture(autouse=True)
-def served(durable: Durable, monkeypatch: pytest.MonkeyPatch) -> None:
-    # As in production, a long delay ends the attempt. The fixture would wait within it.
-    monkeypatch.setattr(retry_delays, "STEP_WAIT_MS", STEP_WAIT_MS)
+def served(durable: Durable) -> None:
     attempts.clear()
     durable.serve(search)
 

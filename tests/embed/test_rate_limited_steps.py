@@ -8,9 +8,7 @@ from itertools import pairwise
 import pytest
 
 from perdure import Pool, Retry, RetryLater, Service, StepFailed, current_step, step, sync
-from perdure.core.limits import STEP_WAIT_MS
 from perdure.node.invoker.attempt_stream import AttemptStream
-from perdure.sdk.runtime import retry_delays
 from perdure.testing import Durable, Stuck
 
 model = Service("RateLimitedModel", elsewhere=True)
@@ -84,12 +82,6 @@ def served(durable: Durable) -> None:
     durable.serve(model)
 
 
-@pytest.fixture
-def as_in_production(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A single step leaves its retries to the server. The fixture would wait within the attempt."""
-    monkeypatch.setattr(retry_delays, "STEP_WAIT_MS", STEP_WAIT_MS)
-
-
 def check_three_attempts_each(errors: list[str], count: int) -> None:
     assert all("failed 3 times" in error for error in errors)
     assert attempts == {number: [1, 2, 3] for number in range(count)}
@@ -97,18 +89,18 @@ def check_three_attempts_each(errors: list[str], count: int) -> None:
 
 
 @pytest.mark.parametrize("count", [1, 4])
-def test_each_retry_takes_one_start(durable: Durable, as_in_production: None, count: int) -> None:
+def test_each_retry_takes_one_start(durable: Durable, count: int) -> None:
     check_three_attempts_each(durable.run(fan_out, count).result, count)
     assert times[-1] - times[0] < 2 * count * 10 + 5
 
 
-def test_synchronous_handler_is_limited_too(durable: Durable, as_in_production: None) -> None:
+def test_synchronous_handler_is_limited_too(durable: Durable) -> None:
     _ = durable.run(fan_out_in_thread, 3).result
     check_three_attempts_each([], 3)
 
 
 def test_retries_are_limited_if_no_permit_can_be_sent(
-    durable: Durable, as_in_production: None, monkeypatch: pytest.MonkeyPatch
+    durable: Durable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     open_stream = AttemptStream.open
 
@@ -127,7 +119,7 @@ def test_describe_names_the_step_and_the_pool(durable: Durable) -> None:
     assert "retry step 'request' because of the rate limit of @api" in reason
 
 
-def test_describe_names_the_pool_of_a_single_step(durable: Durable, as_in_production: None) -> None:
+def test_describe_names_the_pool_of_a_single_step(durable: Durable) -> None:
     durable.start(fan_out, 1)
     durable.advance(seconds=5)
     (reason,) = durable.find_reasons()
@@ -149,7 +141,7 @@ def test_deadline_ends_the_wait(durable: Durable) -> None:
     assert len(times) == 6
 
 
-def test_retry_by_the_server_waits_for_a_hold(durable: Durable, as_in_production: None) -> None:
+def test_retry_by_the_server_waits_for_a_hold(durable: Durable) -> None:
     run = durable.start(throttle, 1.5)
     durable.start(throttle, 600)
     durable.advance(seconds=590)

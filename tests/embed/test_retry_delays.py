@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from perdure import Retry, RetryLater, Service, current_step, step
-from perdure.core.limits import STEP_WAIT_MS
 from perdure.node.invoker.attempt_stream import AttemptStream
 from perdure.node.invoker.invocation_session import InvocationSession
 from perdure.node.invoker.session_statistics import is_backing_off
@@ -76,8 +75,6 @@ def sessions(durable: Durable, monkeypatch: pytest.MonkeyPatch) -> list[Invocati
         start(session, *args)
 
     monkeypatch.setattr(InvocationSession, "open_attempt", open_attempt)
-    # As in production, a long delay ends the attempt. The fixture would wait within it.
-    monkeypatch.setattr(retry_delays, "STEP_WAIT_MS", STEP_WAIT_MS)
     attempts.clear()
     durable.serve(api)
     return sessions

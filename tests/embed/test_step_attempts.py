@@ -7,11 +7,10 @@ from typing import Any
 import pytest
 
 from perdure import Retry, RetryLater, Service, TerminalError, current_step, step, sync
-from perdure.core.limits import STEP_WAIT_MS
 from perdure.node.workers.workers import Workers
 from perdure.proto.step_reports import StepReport
 from perdure.sdk.protocol import journal
-from perdure.sdk.runtime import retry_delays, step_reporter
+from perdure.sdk.runtime import step_reporter
 from perdure.testing import Durable
 
 shop = Service("AttemptsShop", elsewhere=True)
@@ -64,9 +63,7 @@ def with_method() -> None:
 
 
 @pytest.fixture(autouse=True)
-def served(durable: Durable, monkeypatch: pytest.MonkeyPatch) -> None:
-    # As in production, a long delay ends the attempt. The fixture would wait within it.
-    monkeypatch.setattr(retry_delays, "STEP_WAIT_MS", STEP_WAIT_MS)
+def served(durable: Durable) -> None:
     attempts.clear()
     durable.serve(shop, sync_shop)
 

@@ -30,6 +30,7 @@ def group(*errors):
         (OSError(), Retry(), {"number": 3, "wait_s_max": 1}, "RetryOnServer 2"),
         (OSError(), Retry(tries=3), {"number": 3}, "StepFailed"),
         (OSError(), Retry(), {"time_left_s": 0.4}, "StepFailed"),
+        (OSError(), Retry(), {"time_left_s": 0.6, "jitter": 1}, "RetryHere 0.6"),
         (RetryLater(30), Retry(on=OSError), {"number": 9}, "RetryHere 30"),
         (RetryLater(30), Retry(tries=1), {}, "StepFailed"),
         (TimeoutError(), Retry(on=KeyError), {"number": 3}, "RetryHere 2"),
