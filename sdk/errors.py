@@ -183,6 +183,14 @@ class StepFailed(TerminalError):
         return self._original.traceback
 
 
+class OutcomeUnknown(StepFailed):
+    """Raised in a handler when a step with ``at_most_once=True`` may or may not have taken effect.
+
+    The step has timed out or its result was lost, and it won't run again. Look the outcome up in
+    another step, or ask a person. This is a subclass of ``StepFailed``, so catch it first.
+    """
+
+
 class AlreadyRunning(TerminalError, code=409):
     """Raised in a caller that tries to start a workflow with a key already in use.
 

@@ -59,7 +59,8 @@ _SECTIONS = {
     "Serialization and encryption": ("", "register_type AesGcmCodec PayloadCodec decode_text"),
     "Exceptions": (
         "",
-        "TerminalError StepFailed AlreadyRunning Cancelled DeadlineExceeded RetryLater "
+        "TerminalError StepFailed OutcomeUnknown AlreadyRunning Cancelled DeadlineExceeded "
+        "RetryLater "
         "PauseForPeople InvocationPaused AccessRefused SendsRefused Unreachable "
         "UndecodablePayload OutsideStep OutsideHandler",
     ),

@@ -18,7 +18,7 @@ from perdure.embed.testing.outside_waits import RunId, Wait, find_outside_waits,
 from perdure.embed.testing.runs import Stuck
 from perdure.embed.testing.service_link import ServiceLink
 from perdure.embed.testing.virtual_time import InlineExecutor, VirtualClock, VirtualLoop
-from perdure.engine.tables.invocations import Completed, Queued, Result
+from perdure.engine.tables.invocations import Completed, Inboxed, Invoked, Queued, Result
 from perdure.engine.tables.keys import split_timer_key
 from perdure.engine.tables.schedules import split_schedule_time_key
 from perdure.engine.tables.timers import TimerKind
@@ -325,10 +325,22 @@ def _next_timer_at_ms(local: LocalPartition, is_endless: _IsEndless) -> int | No
     while keys := store.timers.earliest(skipped + 1)[skipped:]:
         due_ms, kind, id, _ = split_timer_key(keys[0])
         row = store.invocations.get(id) if kind == TimerKind.RETRY else None
-        if not (isinstance(row, Queued) and is_endless(id, row.failures)):
+        is_skipped = isinstance(row, Queued) and is_endless(id, row.failures)
+        if kind == TimerKind.POOLS_DUE and skipped:
+            is_skipped = not _may_need_pools(local, is_endless)
+        if not is_skipped:
             return due_ms if skipped else local.leader.timers.next_at_ms
         skipped += 1
     return None if skipped else local.leader.timers.next_at_ms
+
+
+def _may_need_pools(local: LocalPartition, is_endless: _IsEndless) -> bool:
+    """Returns whether a pool's timer could lead to anything but another endless retry."""
+    return any(
+        isinstance(row, Inboxed | Invoked)
+        or (isinstance(row, Queued) and not is_endless(InvocationId(key), row.failures))
+        for key, row in local.processor.store.invocations.scan(b"", sys.maxsize)
+    )
 
 
 def _next_event_at_ms(

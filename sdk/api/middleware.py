@@ -231,6 +231,7 @@ def _run_sync(
         error = raised
     if inspect.iscoroutine(value):  # from a plain wrapper around an async function
         return _continue_in(context, stack, step, value)
+    step.may_have_succeeded |= error is None
     return _unwrap(value, stack.exit(step.stop_error or error, is_settled=_has_committed(value)))
 
 
@@ -257,6 +258,7 @@ async def _finish(
     except BaseException as raised:  # bulkhead: the caller raises it
         is_stopped = isinstance(raised, asyncio.CancelledError)
         error = (step.stop_error if is_stopped else None) or raised
+    step.may_have_succeeded |= error is None
     return value, stack.exit(error, is_settled=_has_committed(value))
 
 

@@ -50,6 +50,7 @@ from perdure.sdk.source_location import find_user_code
 from perdure.sdk.steps.current_step import DirectCall, check_not_stubbed
 from perdure.sdk.steps.once.transactions import in_transaction
 from perdure.sdk.steps.runners import choose_runner
+from perdure.sdk.steps.start_guard import find_guard
 from perdure.sdk.steps.step_call import StepCall, StepResult
 from perdure.sdk.steps.step_execution import StepExecution
 from perdure.sdk.steps.step_options import StepOptions as StepOptions
@@ -213,13 +214,15 @@ class Step(Generic[P, R]):
         completion = journal.next_completion()
         total, give_up_at_ms = self.options.retry.total, 0
         if total is None:
-            journal.add(commands.run(completion, self.name), "", fingerprint, self._origin)
+            command = commands.run(completion, self.name)
         else:
-            now_ms = invocation.clock.now_ms()
-            command = commands.timed_run(completion, self.name, now_ms)
-            recorded = journal.add(command, "", fingerprint, self._origin)
+            command = commands.timed_run(completion, self.name, invocation.clock.now_ms())
+        if self.options.at_most_once:
+            command = commands.at_most_once(command)
+        recorded = journal.add(command, "", fingerprint, self._origin)
+        if total is not None:
             # Count from the recorded call time, so that a replay doesn't restart the time limit.
-            called_at_ms = commands.called_at_ms(recorded) or now_ms
+            called_at_ms = commands.called_at_ms(recorded) or commands.called_at_ms(command)
             give_up_at_ms = called_at_ms + round(to_seconds("total", total) * 1000)
         result: StepResult[R] = StepResult(invocation.loop, completion)
         result.place = journal.last_place
@@ -228,7 +231,10 @@ class Step(Generic[P, R]):
             watch_future(result, self.name)
         invocation.listen(completion, result.receive)
         call = StepCall(self, partial(self._function, *args, **kwargs), self._codec, has_copies)
-        work = StepExecution(invocation, result, call, give_up_at_ms)
+        guard = None
+        if self.options.at_most_once or recorded is not command:
+            guard = find_guard(invocation, completion, recorded, self.options.at_most_once)
+        work = StepExecution(invocation, result, call, give_up_at_ms, guard)
         if self.is_once:
             invocation.steps.hold(work, invocation)
         else:
@@ -265,6 +271,7 @@ def step(
     timeout: Duration | None = None,
     stall_timeout: Duration | None = None,
     stop_grace: Duration = ...,
+    at_most_once: bool = False,
     thread: bool = True,
     process: bool | Literal["fork"] = False,
 ) -> Step[P, R]: ...
@@ -279,6 +286,7 @@ def step(
     timeout: Duration | None = None,
     stall_timeout: Duration | None = None,
     stop_grace: Duration = ...,
+    at_most_once: bool = False,
     thread: bool = True,
     process: bool | Literal["fork"] = False,
 ) -> Step[P, R]: ...
@@ -291,6 +299,7 @@ def step(
     timeout: Duration | None = None,
     stall_timeout: Duration | None = None,
     stop_grace: Duration = ...,
+    at_most_once: bool = False,
     thread: bool = True,
     process: bool | Literal["fork"] = False,
 ) -> _Decorator: ...
@@ -304,6 +313,7 @@ def step(  # type: ignore[overload-overlap]  # for Django, whose models find the
     timeout: Duration | None = None,
     stall_timeout: Duration | None = None,
     stop_grace: Duration = ...,
+    at_most_once: bool = False,
 ) -> _Decorator: ...
 @overload
 def step(
@@ -315,6 +325,7 @@ def step(
     timeout: Duration | None = None,
     stall_timeout: Duration | None = None,
     stop_grace: Duration = ...,
+    at_most_once: bool = False,
 ) -> Callable[[Callable[Concatenate[S, P], Coroutine[Any, Any, R]]], Step[P, R]]: ...
 @overload
 def step(
@@ -326,6 +337,7 @@ def step(
     timeout: Duration | None = None,
     stall_timeout: Duration | None = None,
     stop_grace: Duration = ...,
+    at_most_once: bool = False,
 ) -> Callable[[Callable[Concatenate[S, P], R]], Step[P, R]]: ...
 def step(function: Any = None, /, **options: Any) -> Any:
     """Decorator that makes a function a step, whose result is recorded in the journal.
@@ -363,6 +375,8 @@ def _report_ignored_options(step: Step[Any, Any], given: StepOptions) -> None:
         for name, value in msgspec.structs.asdict(given).items()
         if value not in (getattr(default, name), getattr(actual, name))
     ]
+    if "at_most_once" in ignored:
+        raise TypeError(f"{step.name} is already a step. Set at_most_once where it is declared")
     if ignored:
         warnings.warn(
             f"{find_user_code()} passes {', '.join(ignored)} to step(), but {step.name} is already "

@@ -375,6 +375,7 @@ def step(
     timeout: Duration | None = None,
     stall_timeout: Duration | None = None,
     stop_grace: Duration = ...,
+    at_most_once: bool = False,
     thread: bool = True,
     process: bool | Literal["fork"] = False,
 ) -> SyncStep[P, R]: ...
@@ -387,6 +388,7 @@ def step(
     timeout: Duration | None = None,
     stall_timeout: Duration | None = None,
     stop_grace: Duration = ...,
+    at_most_once: bool = False,
     thread: bool = True,
     process: bool | Literal["fork"] = False,
 ) -> _StepDecorator: ...
@@ -400,6 +402,7 @@ def step(  # type: ignore[overload-overlap]  # for Django, whose models find the
     timeout: Duration | None = None,
     stall_timeout: Duration | None = None,
     stop_grace: Duration = ...,
+    at_most_once: bool = False,
 ) -> _StepDecorator: ...
 @overload
 def step(
@@ -411,6 +414,7 @@ def step(
     timeout: Duration | None = None,
     stall_timeout: Duration | None = None,
     stop_grace: Duration = ...,
+    at_most_once: bool = False,
 ) -> Callable[[Callable[Concatenate[T, P], R]], SyncStep[P, R]]: ...
 def step(function: Any = None, /, **options: Any) -> Any:
     """Decorator that makes a function a step for synchronous handlers.

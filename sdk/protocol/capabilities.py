@@ -20,6 +20,7 @@ class Capabilities(msgspec.Struct, frozen=True, gc=False):
     keeps_retry_times: bool  # it stores when each step is due, until the invocation is resumed
     has_attempt_history: bool  # it stores reports on the attempts of steps and handlers
     wakes_on_notifications: bool  # it can end a backoff when a notification arrives
+    stores_step_marks: bool  # it supports at-most-once steps
     stores_unread_signals: bool  # it accepts an ``UNREAD_SIGNAL`` message
 
 
@@ -38,5 +39,6 @@ def read_capabilities(fields: Container[int]) -> Capabilities:
         keeps_retry_times=stores_attempt_details,
         has_attempt_history=stores_attempt_details,
         wakes_on_notifications=1039 in fields,
+        stores_step_marks=1050 in fields,
         stores_unread_signals=1039 in fields,
     )

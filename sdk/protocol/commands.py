@@ -29,6 +29,8 @@ _WAKE_UP_TIME = 1
 _CALLED_AT = 1000  # an SDK extension, which works because servers replay commands verbatim
 # SDK extensions of the run command. A field number below 16 saves a byte in every step.
 _FINGERPRINT, _ENCODED_FINGERPRINT = 9, 1001
+_AT_MOST_ONCE = 1002
+_AT_MOST_ONCE_FIELD = wire.number(_AT_MOST_ONCE, 1)
 _COMPLETION_VALUE, _COMPLETION_FAILURE = 2, 3  # the result of a promise or awakeable
 _SIGNAL_NUMBER, _SIGNAL_NAME, _IS_PROPAGATED = 2, 3, 1000
 _SERVICE, _HANDLER, _PARAMETER, _INVOKE_TIME = 1, 2, 3, 4
@@ -234,6 +236,16 @@ def timed_run(completion: int, name: str, now_ms: int) -> Command:
     Replays ignore the timestamp, so the command is interchangeable with one from ``run()``.
     """
     return Command(_RUN, run(completion, name).payload + wire.number(_CALLED_AT, now_ms))
+
+
+def at_most_once(command: Command) -> Command:
+    """Flags a step command whose step only runs after a mark. Replays ignore the flag."""
+    return Command(_RUN, command.payload + _AT_MOST_ONCE_FIELD)
+
+
+def is_at_most_once(command: Command) -> bool:
+    payload = command.payload
+    return _AT_MOST_ONCE_FIELD in payload and (_AT_MOST_ONCE, 1) in wire.fields(payload)
 
 
 def called_at_ms(command: Command) -> int:

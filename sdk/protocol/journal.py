@@ -76,6 +76,8 @@ class Start(msgspec.Struct, frozen=True, gc=False):
     labels: str = ""
     deadline_ms: int = 0
     holdable_pools: bytes = b""
+    marked_steps: bytes = b""  # the steps whose reserved starts belong to this attempt
+    needs_retry_permit: bool = False  # this attempt hasn't counted against a rate limit
     is_unique: bool = False
     attempts_report: bytes | None = None  # None if the server doesn't store step attempts
 
@@ -477,6 +479,8 @@ def _read_start(payload: bytes) -> Start:
         labels=found[1020].decode() if 1020 in found else "",
         deadline_ms=found[1021],
         holdable_pools=found[1030],
+        marked_steps=found.get(1050, b""),
+        needs_retry_permit=1040 in found,
         is_unique=1031 in found,
         attempts_report=found.get(1032),
     )

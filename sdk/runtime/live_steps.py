@@ -48,6 +48,11 @@ class LiveStep(Protocol):
     def invocation_id(self) -> str: ...
 
     @property
+    def clear_token(self) -> str:
+        """The token of an at-most-once step's marks if the step is safe to run, otherwise empty."""
+        ...
+
+    @property
     def is_running(self) -> bool: ...
 
     @property
@@ -237,6 +242,7 @@ class KeptResult:
         self.invocation_id, self.started_at_ms = step.invocation_id, step.started_at_ms
         self.outcome, self.failed_attempts = step.outcome, step.failed_attempts
         self.retry_at_ms, self.pause_reason = step.retry_at_ms, step.pause_reason
+        self.clear_token = step.clear_token
         self.blocked_limits: list[Limit] = []
         self._live = live
         loop.call_later(STEP_RESULT_KEPT_MS / 1000, _expire, weakref.ref(self))

@@ -1,7 +1,7 @@
 """Holds the steps that can't run yet, and ends the attempt once no other step is running."""
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from math import inf
@@ -62,7 +62,8 @@ class RetryDelays:
         self._loop = asyncio.get_running_loop()
         self._errors: dict[WaitingStep, BaseException] = {}  # in the order of the failures
         self._pausing: dict[WaitingStep, None] = {}  # a subset of those steps
-        self._may_retry = asyncio.Event()  # set when ``_pausing`` becomes empty
+        self._deferred: dict[WaitingStep, Callable[[], None]] = {}  # another subset
+        self._may_retry = asyncio.Event()  # set when both subsets become empty
         self._is_update_due = False
 
     async def pause(self, step: WaitingStep, error: BaseException) -> None:
@@ -72,13 +73,27 @@ class RetryDelays:
         postpone the pause forever. This only ends by cancellation.
         """
         self._pausing[step] = None
+        await self._block(step, error)
+
+    async def defer(self, step: WaitingStep, on_hand_over: Callable[[], None]) -> None:
+        """Leaves a step to a new attempt, which starts once no other step is running.
+
+        No retry starts in the meantime. This only ends by cancellation.
+        """
+        self._deferred[step] = on_hand_over
+        await self._block(
+            step, NotDue(0, f"step {step.name} is waiting for its start to be recorded")
+        )
+
+    async def _block(self, step: WaitingStep, error: BaseException) -> None:
         self._may_retry.clear()
         try:
             with self._waiting(step, error):
                 await asyncio.Event().wait()
         finally:
-            del self._pausing[step]
-            if not self._pausing:
+            self._pausing.pop(step, None)
+            self._deferred.pop(step, None)
+            if not (self._pausing or self._deferred):
                 self._may_retry.set()
 
     async def back_off(self, step: WaitingStep, error: BaseException | None, wait_s: float) -> None:
@@ -94,7 +109,7 @@ class RetryDelays:
         with self._waiting(step, reason):
             if error is not None or wait_s > 0:
                 await invocation.steps.hooks.back_off(wait_s, step.retry, step.failed_attempts)
-            while self._pausing:
+            while self._pausing or self._deferred:
                 await self._may_retry.wait()
             if invocation.journal.is_pooled:
                 await self._wait_for_permit(step, error)
@@ -106,7 +121,7 @@ class RetryDelays:
                 await asyncio.Event().wait()  # blocks until the attempt ends and cancels this task
 
     async def _wait_for_permit(self, step: WaitingStep, error: BaseException | None) -> None:
-        reason = error or RetryLater(0, f"step {step.name} is waiting for a pool's rate limit")
+        reason = error or NotDue(0, f"step {step.name} is waiting for a pool's rate limit")
         end_attempt = partial(step.fail_attempt, reason, 0)
         steps = self._invocation.steps
         steps.permits = steps.permits or RetryPermits(self._invocation)
@@ -157,6 +172,10 @@ class RetryDelays:
             for step in self._pausing:  # a corrected step starts over
                 invocation.steps.failed_attempts.pop(step.completion, None)
             self._hand_over(next(iter(self._pausing)), None)
+        elif self._deferred:
+            for on_hand_over in self._deferred.values():
+                on_hand_over()
+            self._hand_over(next(iter(self._deferred)), 0)
         elif (delay_ms := self._find_server_delay_ms(last)) is not None:
             self._hand_over(last, delay_ms / 1000)
 
@@ -172,7 +191,11 @@ class RetryDelays:
 
         if awaits_more and server.wakes_on_notifications:
             # Once the request has ended, only a new attempt can receive what the handler awaits.
-            return delay_ms if is_closed or (is_long and not is_recording) else None
+            # Steps that were due from the start get their turn first.
+            has_failed = not isinstance(self._errors[last], NotDue)
+            if is_closed and (delay_ms or has_failed or invocation.is_draining):
+                return delay_ms
+            return delay_ms if is_long and not is_recording else None
         if invocation.is_draining:
             # If the handler may have more to do, the next worker waits out the delay instead.
             return 0 if awaits_more and server.keeps_retry_times else delay_ms

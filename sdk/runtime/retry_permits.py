@@ -26,7 +26,7 @@ class RetryPermits:
     """A queue of steps that are waiting for the server's permission to retry.
 
     Permits are requested one at a time. In a rate-limited pool, starting the invocation's attempt
-    has already counted against the limit. One step that failed in an earlier attempt may therefore
+    has usually counted against the limit. One step that failed in an earlier attempt may therefore
     retry without a permit.
 
     Permits arrive in the request body, so none can arrive after the body has ended. From then on,
@@ -38,7 +38,8 @@ class RetryPermits:
         self._invocation = invocation
         self._loop = asyncio.get_running_loop()
         self._waiters: list[_Waiter] = []
-        self._has_start = invocation.journal.is_rate_limited
+        is_counted = not invocation.start.needs_retry_permit
+        self._has_start = invocation.journal.is_rate_limited and is_counted
         self._requested = ""  # the name of the step in the pending permit request
         invocation.journal.on_permit = self._on_permit
 

@@ -6,6 +6,7 @@ from perdure.proto.step_errors import CLASSES, LOCATION, MESSAGE, TRACEBACK
 from perdure.sdk.errors import (
     Failure,
     OriginalError,
+    OutcomeUnknown,
     StepFailed,
     TerminalError,
     identify_class,
@@ -51,9 +52,9 @@ def restore_step_error(error: TerminalError, payloads: Payloads) -> TerminalErro
     classes, location, message, trace = (
         error.metadata.pop(key, "") for key in (CLASSES, LOCATION, MESSAGE, TRACEBACK)
     )
-    if type(error) is not TerminalError:  # the step raised a subclass, which has been restored
+    if type(error) not in (TerminalError, OutcomeUnknown):  # the step raised its own subclass
         return error
-    failed = StepFailed(error.message, code=error.code)
+    failed = error if isinstance(error, StepFailed) else StepFailed(error.message, code=error.code)
     message, trace = payloads.decode_text(message), payloads.decode_text(trace)
     failed._original = OriginalError(tuple(classes.split()), message, location, trace)
     return failed

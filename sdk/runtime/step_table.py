@@ -5,6 +5,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Protocol
 
 from perdure.core.limits import STEPS_AT_ONCE_MAX
+from perdure.proto.step_marks import MARK_BASE
 from perdure.proto.step_reports import FailedAttempts, StepCrash, StepProgress
 from perdure.sdk.errors import Failure
 from perdure.sdk.protocol import commands, wire
@@ -13,6 +14,7 @@ from perdure.sdk.protocol.wire import FAILURE, VALUE
 from perdure.sdk.runtime.live_steps import LiveSteps
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.step_hooks import DEFAULT_HOOKS
+from perdure.sdk.runtime.step_marks import StepMarks
 from perdure.sdk.runtime.stream_channel import AttemptStreams
 from perdure.sdk.runtime.waiting import is_awaited
 
@@ -63,6 +65,7 @@ class StepTable:
     retried_commands = 0
     permits: "RetryPermits | None" = None  # created when a pooled step first needs a retry
     delays: "RetryDelays | None" = None  # created when a step first waits for a retry
+    _marks: StepMarks | None = None
 
     def __init__(self, journal: Journal) -> None:
         self.streams = AttemptStreams()
@@ -76,6 +79,13 @@ class StepTable:
         self._running: dict[int, Step] = {}
         self._unrecorded: dict[int, Step] = {}
         self._proposed: dict[int, Notification] = {}  # results that aren't recorded yet
+
+    @property
+    def marks(self) -> StepMarks:
+        """The marks of at-most-once steps. Attempts without such steps never create this."""
+        assert self._journal.start is not None, "steps are called after the start"
+        self._marks = self._marks or StepMarks(self._journal.start)
+        return self._marks
 
     @property
     def are_running(self) -> bool:
@@ -228,6 +238,8 @@ class StepTable:
             self.progress.pop(completion, None)
             if self.live is not None and (earlier := self.live.steps.get(completion)):
                 earlier.cancel()  # it has finished, either here or on another worker
+        elif completion >= MARK_BASE:
+            self.marks.receive(completion, notification.content)
         return self._proposed.pop(completion, notification)
 
     def end_input(self) -> None:
@@ -239,6 +251,8 @@ class StepTable:
         if self.permits is not None:
             self.permits.update_soon()
         self.streams.end()
+        if self._marks is not None:
+            self._marks.close()
 
     def keep_unrecorded(self) -> None:
         """Clears the table when an attempt ends.
@@ -247,6 +261,8 @@ class StepTable:
         that are waiting to retry are stopped.
         """
         self.streams.end()
+        if self._marks is not None:
+            self._marks.close()
         if self.delays is not None:
             self.delays.close()
             self.delays = None

@@ -5,14 +5,17 @@ from typing import NamedTuple
 
 from perdure.sdk.errors import (
     NeedsCorrection,
+    OutcomeUnknown,
     PauseForPeople,
     RetryLater,
     StepFailed,
     TerminalError,
 )
+from perdure.sdk.options import to_exceptions
 from perdure.sdk.retries import TRIES_OF_MISTAKES, Retry
 from perdure.sdk.runtime.causes import find_fault, find_result, name_error, without_results
 from perdure.sdk.runtime.failures import describe_error
+from perdure.sdk.steps.once.guard import TransactionLost
 from perdure.sdk.steps.once.transactions import TasksUnsent
 from perdure.sdk.steps.step_options import StepOptions
 
@@ -30,6 +33,9 @@ class FailedAttempt(NamedTuple):
     wait_s_max: float = inf
     # True if a ``once`` step may have committed.
     is_in_doubt: bool = False
+    is_at_most_once: bool = False
+    # True if the function was interrupted, or if the error occurred after it had returned.
+    is_inconclusive: bool = False
 
 
 class Record(NamedTuple):
@@ -74,6 +80,8 @@ def classify(error: BaseException, attempt: FailedAttempt, options: StepOptions)
     result = find_result(error, options.final, is_replayed=False)
     is_deliberate = isinstance(error, TerminalError | PauseForPeople | TasksUnsent)
 
+    if attempt.is_at_most_once and (decision := _forbid_retry(error, attempt, retry, result)):
+        return decision
     if attempt.is_in_doubt and not is_deliberate and (is_last or result is not None):
         return Pause(_ask_for_database(attempt, error))
     if result is not None:
@@ -101,6 +109,80 @@ def give_up(attempt: FailedAttempt, reason: str, cause: BaseException | None = N
     error = StepFailed(f"{_describe_failures(attempt)}: {reason}")
     error.__cause__ = cause
     return error
+
+
+def lose_outcome(step: str, cause: BaseException | None) -> OutcomeUnknown:
+    """Builds the error for an at-most-once step that may or may not have taken effect."""
+    reason = "it may have started, but has no result" if cause is None else name_error(cause)
+    error = OutcomeUnknown(
+        f"the outcome of step {step} is unknown: {reason}. It runs at most once, so check whether "
+        "it has taken effect"
+    )
+    error.__cause__ = cause
+    return error
+
+
+def ask_for_server(step: str) -> NeedsCorrection:
+    return NeedsCorrection(
+        f"step {step} has at_most_once=True, which this server can't guarantee. Use a release of "
+        "perdure after 0.7.0 on every node, then resume the invocation"
+    )
+
+
+def ask_again(step: str) -> NeedsCorrection:
+    """Builds the error for a step whose worker was lost before it could pause the invocation."""
+    return NeedsCorrection(
+        f"step {step} failed on another worker with an error that pauses the invocation. See its "
+        "attempts for the cause, then resume the invocation"
+    )
+
+
+def _forbid_retry(
+    error: BaseException, attempt: FailedAttempt, retry: Retry, result: TerminalError | None
+) -> Record | None:
+    """Ends an at-most-once step, or returns None if the usual rules apply to this error."""
+    fault = find_fault(error)
+    unknown = Record(lose_outcome(attempt.step, fault), error)
+    # A ``once`` step asks for a retry itself if it loses its transaction.
+    if (
+        attempt.is_inconclusive
+        or _has_timeout(error)
+        or isinstance(error.__cause__, TransactionLost)
+    ):
+        return unknown
+    if isinstance(fault, PauseForPeople) or isinstance(error, TerminalError):
+        return None  # the start isn't cleared, so a resume doesn't repeat the step either
+    if result is None and _is_entirely(error, (RetryLater, *to_exceptions("on", retry.on))):
+        return None
+    if attempt.is_in_doubt:
+        return unknown
+    return Record(give_up(attempt, name_error(fault), fault), error) if result is None else None
+
+
+def _is_entirely(error: BaseException, classes: tuple[type[BaseException], ...]) -> bool:
+    if isinstance(error, BaseExceptionGroup):
+        return all(_is_entirely(each, classes) for each in error.exceptions)
+    return isinstance(error, classes) and not isinstance(error, TerminalError | PauseForPeople)
+
+
+def _has_timeout(error: BaseException) -> bool:
+    """Returns whether an error is or wraps a timeout that the step hasn't handled explicitly.
+
+    The timeouts of most HTTP and database clients don't derive from ``TimeoutError``, so they are
+    recognized by name.
+    """
+    pending, seen = [error], set[int]()
+    while pending:
+        error = pending.pop()
+        if id(error) in seen or isinstance(error, RetryLater | TerminalError | PauseForPeople):
+            continue
+        seen.add(id(error))
+        if any("Timeout" in kind.__name__ for kind in type(error).__mro__):
+            return True
+        pending += [each for each in (error.__cause__, error.__context__) if each is not None]
+        if isinstance(error, BaseExceptionGroup):
+            pending += error.exceptions
+    return False
 
 
 def _ask_for_database(attempt: FailedAttempt, cause: BaseException) -> NeedsCorrection:

@@ -67,6 +67,7 @@ class StepAttempt(CurrentStep):
 
     # Class-level defaults, which most attempts never change.
     is_committing = False
+    may_have_succeeded = False  # the function has returned, or its process hasn't said otherwise
     logs: "LogTail | None" = None  # created by the first log record, if log capture is enabled
     on_close: "Callable[[StepAttempt], None] | None" = None
     on_thread: Callable[[], None] | None = None  # called once the function has got a thread
@@ -130,6 +131,11 @@ class StepAttempt(CurrentStep):
     def is_left_running(self) -> bool:
         """Whether the attempt has ended without waiting for the step's function to finish."""
         return self._is_abandoned or self._is_interrupted
+
+    @property
+    def is_inconclusive(self) -> bool:
+        """Whether the attempt's error says nothing about what the function has done."""
+        return self.may_have_succeeded or self._error is not None
 
     @property
     def stop_error(self) -> BaseException | None:

@@ -21,7 +21,6 @@ from perdure.proto.supervision import RunningStep
 from perdure.sdk.errors import (
     Failure,
     NeedsCorrection,
-    TerminalError,
     UndecodablePayload,
 )
 from perdure.sdk.options import to_seconds
@@ -52,11 +51,15 @@ from perdure.sdk.steps.retry_decisions import (
     Record,
     RetryHere,
     RetryOnServer,
+    ask_again,
+    ask_for_server,
     classify,
     give_up,
     is_exhausted,
+    lose_outcome,
 )
 from perdure.sdk.steps.runners import Runner, run_attempt
+from perdure.sdk.steps.start_guard import Refusal, StartGuard
 from perdure.sdk.steps.step_attempt import StepAttempt
 from perdure.sdk.steps.step_call import StepCall, StepResult
 
@@ -99,6 +102,7 @@ class StepExecution:
         result: StepResult[Any],
         call: StepCall,
         give_up_at_ms: int,
+        guard: StartGuard | None,
     ) -> None:
         assert result.completion is not None
         self.completion = result.completion
@@ -113,6 +117,7 @@ class StepExecution:
         self.history = start.seed, invocation.history_hash
         self._invocation = invocation  # the attempt that is waiting for the result
         self._give_up_at_ms = give_up_at_ms  # the deadline from ``Retry(total=...)``, or 0
+        self._guard = guard  # only for an at-most-once step
         self._context = copy_context()  # the handler's context variables
         # A stream outlives its run, so include the run number to keep chunk names unique.
         number = self.completion if start.run is None else start.run.number << 32 | self.completion
@@ -120,7 +125,7 @@ class StepExecution:
         self._task: asyncio.Task[None] | None = None
         self.outcome: bytes | Failure | None = None
         self._early: Callable[[], Any] | None = None  # reproduces the outcome of an inline call
-        if step.is_once:  # it starts only after its announcement is recorded
+        if step.is_once and guard is None:  # it starts only after its announcement is recorded
             self._may_have_run = invocation.journal.has_completion(self.completion - 1)
         live = invocation.steps.live
         earlier = live.steps.get(self.completion) if live is not None else None
@@ -133,8 +138,14 @@ class StepExecution:
 
     @property
     def is_queued(self) -> bool:
+        if self._guard is not None and self._guard.has_start:
+            return False  # no other worker could run it
         attempt = self._attempt
         return bool(self.awaited_limit and attempt and not attempt.has_begun_in_thread)
+
+    @property
+    def clear_token(self) -> str:
+        return "" if self._guard is None or self._guard.has_start else self._guard.token
 
     @property
     def blocked_limits(self) -> list[Limit]:
@@ -200,7 +211,8 @@ class StepExecution:
         """Returns whether an inline step is being observed, or may have to wait before it runs."""
         slots, crash = self._invocation.slots, self._invocation.steps.crash
         is_observed = tracing.is_used() or self._step.middleware or running.watcher or crash
-        return bool(is_observed or self.failed_attempts or (slots is not None and slots.is_limited))
+        may_wait = self.failed_attempts or self._guard or (slots is not None and slots.is_limited)
+        return bool(is_observed or may_wait)
 
     def _inherit_failed_attempts(self, earlier: LiveStep | None) -> None:
         """Restores the step's failure count and retry time from earlier attempts.
@@ -216,6 +228,8 @@ class StepExecution:
         if earlier is not None and earlier.name == self.name:
             counts.append(earlier.failed_attempts)
             self.pause_reason = earlier.pause_reason
+            if self._guard is not None:
+                self._guard.token = earlier.clear_token
             if earlier.failed_attempts > self.failed_attempts:
                 self.retry_at_ms = earlier.retry_at_ms
         if (crash := self._find_crash()) is not None:
@@ -363,6 +377,7 @@ class StepExecution:
         saved in ``self._early``, and the caller starts a task to handle the failure as usual.
         """
         self._begin_try(self.failed_attempts + 1)
+        self._invocation.steps.hooks.on_attempt(self._start.name, self.name)
         try:
             value = self.call.function()
         except KeyboardInterrupt:
@@ -398,19 +413,21 @@ class StepExecution:
             earlier, self._record = self._record, record
             record.may_be_committed = earlier.may_be_committed if earlier else self._may_have_run
             current_record.set(record)
-        self._invocation.steps.hooks.on_attempt(self._start.name, self.name)
 
     async def _run(self) -> None:
         running.unfinished.add(self)
         try:
-            outcome = await self._try_until_done()
+            has_past = self.failed_attempts or self._guard
+            outcome = await (self._resume() if has_past else self._try_until_done())
         finally:
             running.unfinished.discard(self)
             running_step.set(None)  # breaks a reference cycle through this object's context
         if self._is_cancelled:
             return
         self.outcome = outcome
-        if self._invocation.is_over and (outcome is not None or self.failed_attempts):
+        if self._invocation.is_over and (
+            outcome is not None or self.failed_attempts or self._guard
+        ):
             self.keep()
         elif outcome is None:
             self.forget()
@@ -423,20 +440,19 @@ class StepExecution:
         Returns None if there is nothing to record, for example because the step was cancelled or
         the server will schedule its next attempt.
         """
-        if self.failed_attempts:
-            if (failed := self._find_fatal_crash()) is not None:
-                return encode_step_error(failed, self._invocation.payloads)
-            if not await self._resume():
-                return None
         while True:
             earlier_signals = shutdown.signal_count
             if self._early is None:
                 self._begin_try(self.failed_attempts + 1)
+            attempt = cast("StepAttempt", running_step.get())
             try:
                 is_traced = tracing.is_used()
                 value = await (
                     tracing.trace_step(self.name, self._try) if is_traced else self._try()
                 )
+                if type(value) is Refusal:
+                    return await self._on_refusal(value)
+                attempt.may_have_succeeded = True
                 if self._pieces.writers:
                     await self._pieces.close_writers()
                 return None if self._is_cancelled else self._encode(value)
@@ -445,9 +461,13 @@ class StepExecution:
             except BaseException as caught:  # bulkhead: even a Rust panic is retried
                 error = caught
             try:
-                if self._is_cancelled or await self._hand_over(error, earlier_signals):
+                if self._is_cancelled:
                     return None
-                match self._decide(error):
+                is_shutdown = await shutdown.has_caused(error, earlier_signals)
+                if is_shutdown and self._guard is None:
+                    await self._hand_over(error)
+                    return None
+                match self._decide(error, is_shutdown or attempt.is_inconclusive):
                     case Record(result):
                         return encode_step_error(result, self._invocation.payloads)
                     case Pause(reason):
@@ -463,29 +483,47 @@ class StepExecution:
             finally:
                 drop_tracebacks(error)
 
-    def _find_fatal_crash(self) -> TerminalError | None:
-        """Returns the step's final error if it has crashed a worker in its last attempt."""
+    async def _resume(self) -> bytes | Failure | None:
+        """Like ``_try_until_done``, but continues from where earlier attempts left the step."""
+        if self.retry_at_ms == PAUSING_AT_MS:
+            await self._pause(self.pause_reason or ask_again(self.name))
+            return None
+        if (guard := self._guard) is not None:
+            guard.failed_attempts = self.failed_attempts
+            if refusal := guard.check(self._invocation):
+                return await self._on_refusal(refusal)
+            self.failed_attempts = guard.failed_attempts
+            if guard.has_start:  # it was reserved once the delay had passed
+                return await self._try_until_done()
         crash = self._find_crash()
         if crash and self._fails_by_crashing and crash.attempts >= (self.retry.tries or inf):
-            return give_up(FailedAttempt(self.name, crash.attempts), f"its process {crash.cause}")
-        return None
+            failed = give_up(FailedAttempt(self.name, crash.attempts), f"its process {crash.cause}")
+            return encode_step_error(failed, self._invocation.payloads)
+        if self.failed_attempts and not await self._back_off(None):
+            return None
+        return await self._try_until_done()
 
-    async def _resume(self) -> bool:
-        """Continues a wait from an earlier attempt, and returns whether the step may run."""
-        if self.retry_at_ms != PAUSING_AT_MS:
-            return await self._back_off(None)
-        message = (
-            f"step {self.name} failed on another worker with an error that pauses the invocation. "
-            "See its attempts for the cause, then resume the invocation"
-        )
-        await self._pause(self.pause_reason or NeedsCorrection(message))
-        return False
+    async def _on_refusal(self, refusal: Refusal) -> Failure | None:
+        assert self._guard is not None, "it has refused"
+        invocation = self._invocation
+        match refusal:
+            case Refusal.OUTCOME_UNKNOWN:
+                error = lose_outcome(self.name, None)
+                log_fault(f"step {self.name} of {invocation.description}", error, is_last=True)
+                return encode_step_error(error, invocation.payloads)
+            case Refusal.UNSUPPORTED:
+                reason = ask_for_server(self.name)
+                log_fault(invocation.description, reason)
+                await self._pause(reason)
+            case Refusal.UNCONFIRMED if not invocation.is_over:
+                await delays_of(invocation).defer(self, partial(self._guard.hand_over, invocation))
+        return None
 
     async def _pause(self, reason: BaseException) -> None:
         if not self._invocation.is_over:
             await delays_of(self._invocation).pause(self, reason)
 
-    def _decide(self, error: BaseException) -> Decision:
+    def _decide(self, error: BaseException, is_inconclusive: bool) -> Decision:
         """Classifies the latest attempt's error, and logs, reports and counts the failure."""
         invocation, retry, record = self._invocation, self.retry, self._record
         number = self.failed_attempts + 1
@@ -496,6 +534,8 @@ class StepExecution:
             jitter=SystemEntropy().jitter(retry.jitter) if retry.jitter else 0,
             wait_s_max=find_wait_s_max(invocation, retry, number),
             is_in_doubt=record is not None and record.is_used and record.may_be_committed,
+            is_at_most_once=self._guard is not None,
+            is_inconclusive=is_inconclusive,
         )
         self._report_attempt(error)
         decision = classify(error, attempt, self._step.options)
@@ -513,6 +553,8 @@ class StepExecution:
         elif not isinstance(decision, Record):
             self.retry_at_ms = invocation.clock.now_ms() + round(decision.wait_s * 1000)
             self._count_failure(number)
+            if self._guard is not None:
+                self._guard.permit_retry(invocation, number)
             invocation.steps.hooks.on_retry(self._start.name, self.name, retry, number, error)
         return decision
 
@@ -523,14 +565,12 @@ class StepExecution:
         else:
             send()
 
-    async def _hand_over(self, error: BaseException, earlier_signals: int) -> bool:
-        """Hands the step over to another worker if a shutdown caused ``error``.
+    async def _hand_over(self, error: BaseException) -> None:
+        """Leaves the step to another worker, because a shutdown has caused ``error``.
 
-        In that case, this waits for the invocation's other steps, ends the invocation's attempt and
-        returns True. The step will run again, and the error doesn't count as a failure.
+        This waits for the invocation's other steps, and then ends the invocation's attempt. The
+        error doesn't count as a failure.
         """
-        if not await shutdown.has_caused(error, earlier_signals):
-            return False
         _log.warning(
             "step %s of %s was interrupted by a shutdown and will run again: %s",
             *(self.name, self._invocation.description, describe_error(error)),
@@ -539,7 +579,6 @@ class StepExecution:
         await shutdown.wait_for_other_steps(self, self._live)
         self.forget()
         self._invocation.stop()
-        return True
 
     async def _back_off(self, error: BaseException | None, wait_s: float = 0) -> bool:
         """Waits until the step may be retried. Returns False if the invocation's attempt has ended.
@@ -604,7 +643,7 @@ class StepExecution:
             self._invocation.reporter.send()
 
     async def _try(self) -> Any:
-        """Waits for a slot, and then calls the step's function once."""
+        """Waits for a slot, and then calls the step's function once or returns a ``Refusal``."""
         attempt = self._attempt = cast("StepAttempt", running_step.get())
         slots, in_thread = self._invocation.slots, self.call.runner is Runner.THREAD
         turn = slots.request(in_thread, self._start.id) if slots is not None else None
@@ -613,11 +652,17 @@ class StepExecution:
                 self._set_awaited_limit(slots.full_limit)
                 await turn
                 self._set_awaited_limit(None)
+            if self._guard and (
+                refusal := await self._guard.commit_start(lambda: self._invocation)
+            ):
+                return refusal
             running.set_executing(self, True)
             if in_thread and slots is not None and slots.threads.is_oversubscribed:
                 self._set_awaited_limit(slots.threads)
                 attempt.on_thread = partial(self._on_thread, attempt)
             early, self._early = self._early, None
+            if early is None:
+                self._invocation.steps.hooks.on_attempt(self._start.name, self.name)
             return await run_attempt(self.call, attempt, early)
         except asyncio.CancelledError as error:
             task = asyncio.current_task()
@@ -678,9 +723,10 @@ class StepExecution:
             raise self._ask_for_result("was rolled back:", error) from None
 
     def _ask_for_result(self, outcome: str, error: Exception) -> NeedsCorrection:
+        advice = "" if self._guard else ". Then resume the invocation, which runs it again"
+        location = describe_function(self._step.function)
         return NeedsCorrection(
-            f"step {self.name} ({describe_function(self._step.function)}) {outcome} {error}. Then "
-            f"resume the invocation, which runs it again ({self.place})"
+            f"step {self.name} ({location}) {outcome} {error}{advice} ({self.place})"
         )
 
 

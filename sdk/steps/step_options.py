@@ -36,6 +36,9 @@ class StepOptions(msgspec.Struct, frozen=True, kw_only=True):
         once: A function that opens a session or connection to your database. The step's result is
             then committed in the same transaction as your own rows, so the rows are written exactly
             once. Off by default.
+        at_most_once: If True, the step isn't repeated after a crash or a timeout, and the handler
+            receives ``OutcomeUnknown`` instead. Only ``RetryLater`` and the exceptions in
+            ``Retry(on=...)`` are retried. Defaults to False.
     """
 
     name: str | None = None
@@ -47,11 +50,14 @@ class StepOptions(msgspec.Struct, frozen=True, kw_only=True):
     thread: bool = True
     process: bool | Literal["fork"] = False
     once: Callable[[], Any] | None = None
+    at_most_once: bool = False
 
     def __post_init__(self) -> None:
         if not isinstance(self.retry, Retry):
             raise TypeError(f"retry must be a Retry such as Retry(tries=5), not {self.retry!r}")
         to_exceptions("final", self.final)
+        if self.at_most_once not in (True, False):
+            raise TypeError(f"at_most_once must be True or False, not {self.at_most_once!r}")
         if self.process not in (True, False, "fork"):
             raise TypeError(f'process must be True, False or "fork", not {self.process!r}')
         if self.process and (self.once is not None or not self.thread):

@@ -135,6 +135,7 @@ async def _run(attempt: StepAttempt, job: Job, is_preloaded: bool) -> Any:
 async def _manage(
     child: Child | Fork, connection: socket.socket, attempt: StepAttempt, job: Job
 ) -> Any:
+    attempt.may_have_succeeded = True
     exited = asyncio.create_task(child.wait())
     signalled = asyncio.Event()
     outcome = asyncio.create_task(_converse(connection, attempt, job, signalled))
@@ -152,6 +153,7 @@ async def _manage(
     reply, value = last
     if reply is Reply.RETURNED:
         return value
+    attempt.may_have_succeeded = False
     raise unpack_error(value)
 
 

@@ -72,6 +72,7 @@ if TYPE_CHECKING:
     from perdure.sdk.errors import Cancelled as Cancelled
     from perdure.sdk.errors import DeadlineExceeded as DeadlineExceeded
     from perdure.sdk.errors import InvocationPaused as InvocationPaused
+    from perdure.sdk.errors import OutcomeUnknown as OutcomeUnknown
     from perdure.sdk.errors import OutsideHandler as OutsideHandler
     from perdure.sdk.errors import OutsideStep as OutsideStep
     from perdure.sdk.errors import PauseForPeople as PauseForPeople
@@ -131,7 +132,8 @@ _MODULES = {
     "sdk.client.sync_client": "SyncClient",
     "sdk.errors": "AccessRefused InvocationPaused OutsideHandler OutsideStep PauseForPeople "
     "AlreadyRunning Cancelled DeadlineExceeded "
-    "RetryLater SendsRefused StepFailed TerminalError UndecodablePayload Unreachable",
+    "OutcomeUnknown RetryLater SendsRefused StepFailed TerminalError "
+    "UndecodablePayload Unreachable",
     "sdk.retries": "Retry",
     "sdk.runtime.logs": "logger",
     "sdk.serialization.aes_gcm": "AesGcmCodec",

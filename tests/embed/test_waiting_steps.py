@@ -4,7 +4,17 @@ import asyncio
 
 import pytest
 
-from perdure import PauseForPeople, Pool, Retry, RetryLater, Service, current_step, signal, step
+from perdure import (
+    PauseForPeople,
+    Pool,
+    Retry,
+    RetryLater,
+    Service,
+    StepFailed,
+    current_step,
+    signal,
+    step,
+)
 from perdure.sdk.protocol import journal
 from perdure.testing import Stuck
 
@@ -60,7 +70,7 @@ async def retry_for(total: float | None, tries: int | None) -> None:
     await throttled.using(retry=Retry(total=total, tries=tries, first=4, factor=1))(4)
 
 
-@bank.handler(pool=Pool("waiting-bank", concurrency=1))
+@bank.handler(pools=[Pool("waiting-bank", concurrency=1)])
 async def retry_in_pool() -> None:
     await throttled(600)
 
@@ -132,12 +142,14 @@ def test_last_attempt_considers_the_total_time(durable):
         raise OSError
 
     durable.stub(throttled, fail)
-    assert "failed 2 times" in str(durable.run(retry_for, 7.9, None).error)
+    with pytest.raises(StepFailed, match="failed 2 times"):
+        _ = durable.run(retry_for, 7.9, None).result
     assert calls == [False, True]
 
 
 def test_fixture_skips_any_finite_number_of_delays(durable):
-    assert "failed 110 times" in str(durable.run(retry_for, None, 110).error)
+    with pytest.raises(StepFailed, match="failed 110 times"):
+        _ = durable.run(retry_for, None, 110).result
 
 
 def test_fixture_stops_retrying_an_endless_step_in_a_pool(durable):

@@ -8,9 +8,9 @@ from perdure.sdk.steps.retry_decisions import FailedAttempt, Record, classify
 from perdure.sdk.steps.step_options import StepOptions
 
 
-def decide(error, retry, facts, **options):
+def decide(error, retry, facts):
     attempt = FailedAttempt("pay", **{"number": 1, **facts})
-    decision = classify(error, attempt, StepOptions(retry=retry, final=EOFError, **options))
+    decision = classify(error, attempt, StepOptions(retry=retry, final=EOFError))
     if isinstance(decision, Record):
         return type(decision.result).__name__
     name = type(decision).__name__
@@ -50,3 +50,39 @@ def group(*errors):
 )
 def test_ordinary_step(error, retry, facts, expected):
     assert decide(error, retry, facts) == expected
+
+
+class ReadTimeout(Exception):
+    """A library's timeout, which isn't a ``TimeoutError``."""
+
+
+def after_timeout(error):
+    error.__context__ = TimeoutError()
+    return error
+
+
+@pytest.mark.parametrize(
+    ("error", "retry", "facts", "expected"),
+    [
+        (OSError(), Retry(), {}, "StepFailed"),
+        (OSError(), Retry(on=KeyError), {}, "StepFailed"),
+        (OSError(), Retry(on=OSError), {}, "RetryHere 0.5"),
+        (OSError(), Retry(on=OSError, tries=1), {}, "StepFailed"),
+        (OSError(), Retry(on=OSError), {"is_inconclusive": True}, "OutcomeUnknown"),
+        (OSError(), Retry(), {"is_in_doubt": True}, "OutcomeUnknown"),
+        (RetryLater(9), Retry(), {}, "RetryHere 9"),
+        (RetryLater(9), Retry(), {"is_inconclusive": True}, "OutcomeUnknown"),
+        (TimeoutError(), Retry(on=TimeoutError), {}, "OutcomeUnknown"),
+        (ReadTimeout(), Retry(on=Exception), {}, "OutcomeUnknown"),
+        (after_timeout(OSError()), Retry(on=OSError), {}, "OutcomeUnknown"),
+        (after_timeout(RetryLater(9)), Retry(), {}, "RetryHere 9"),
+        (group(RetryLater(9), KeyError()), Retry(), {}, "StepFailed"),
+        (group(OSError(), TimeoutError()), Retry(on=OSError), {}, "OutcomeUnknown"),
+        (group(OSError(), TerminalError()), Retry(on=Exception), {}, "StepFailed"),
+        (EOFError(), Retry(on=Exception), {}, "TerminalError"),
+        (TerminalError(), Retry(on=Exception), {}, "TerminalError"),
+        (PauseForPeople(), Retry(on=Exception), {}, "Pause"),
+    ],
+)
+def test_at_most_once_step(error, retry, facts, expected):
+    assert decide(error, retry, {"is_at_most_once": True, **facts}) == expected

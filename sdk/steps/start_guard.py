@@ -1,0 +1,138 @@
+"""Ensures that each attempt of an at-most-once step is committed before its function runs."""
+
+from collections.abc import Callable
+from enum import Enum, auto
+
+from perdure.core.entropy import SystemEntropy
+from perdure.proto.frames import MessageType
+from perdure.proto.step_marks import MarkKind, StepMark
+from perdure.sdk.protocol.commands import Command, is_at_most_once
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
+
+
+class Refusal(Enum):
+    """The reason why the function must not be called."""
+
+    # An earlier attempt may have called it.
+    OUTCOME_UNKNOWN = auto()
+    # The server doesn't support marks.
+    UNSUPPORTED = auto()
+    # This attempt of the invocation can no longer receive a confirmation.
+    UNCONFIRMED = auto()
+
+
+class _State(Enum):
+    # The function hasn't been called, or its last error permits a retry.
+    CLEAR = auto()
+    # The previous attempt of the invocation has committed a start on this one's behalf.
+    RESERVED = auto()
+    # The function may have taken effect.
+    CALLED = auto()
+
+
+class StartGuard:
+    """Reads and writes the marks of one step call.
+
+    ``is_flagged`` is false if the call was recorded without the option. The absence of a mark then
+    proves nothing.
+    """
+
+    def __init__(self, completion: int, *, is_flagged: bool) -> None:
+        self.token = ""  # drawn for the first mark, or inherited from an earlier execution
+        self.failed_attempts = 0
+        self._completion = completion
+        self._is_flagged = is_flagged
+        self._state = _State.CLEAR
+        self._was_deferred = False
+
+    @property
+    def has_start(self) -> bool:
+        """True if a start is committed, so that another worker would find the outcome unknown."""
+        return self._state is not _State.CLEAR
+
+    def check(self, invocation: HandlerAttempt) -> Refusal | None:
+        """Returns why the journal forbids another attempt, or None if it allows one."""
+        if not invocation.start.capabilities.stores_step_marks:
+            return Refusal.UNSUPPORTED
+        marks = invocation.steps.marks
+        if (mark := marks.latest.get(self._completion)) is None:
+            if self._is_flagged:
+                return None
+            self._state = _State.CALLED
+            self._write(invocation, MarkKind.STARTED)  # so that bulk retries skip the invocation
+            return Refusal.OUTCOME_UNKNOWN
+        self.failed_attempts = max(self.failed_attempts, mark.failed_attempts)
+        self._was_deferred = mark.kind is MarkKind.DEFERRED
+        match mark.kind:
+            case MarkKind.CLEARED | MarkKind.DEFERRED:
+                pass
+            case MarkKind.RESERVED if self._completion in marks.reserved:
+                marks.reserved.remove(self._completion)
+                self._state = _State.RESERVED
+            case MarkKind.STARTED if mark.token == self.token:
+                # The connection was lost before this process could use or clear its own start.
+                self._write(invocation, MarkKind.CLEARED)
+            case _:
+                return Refusal.OUTCOME_UNKNOWN
+        return None
+
+    async def commit_start(self, current: Callable[[], HandlerAttempt]) -> Refusal | None:
+        """Commits a start, and returns None if the function may now be called once.
+
+        ``current`` returns the invocation's attempt, which changes if another one adopts the step.
+        """
+        while not self.has_start:
+            if (invocation := current()).is_over:
+                return Refusal.UNCONFIRMED
+            if (refusal := self.check(invocation)) is not None:
+                return refusal
+            if self._state is _State.RESERVED or await self._propose_start(invocation):
+                break
+            if not invocation.is_over:  # only its request has ended
+                kind = MarkKind.CLEARED if invocation.is_draining else MarkKind.DEFERRED
+                self._write(invocation, kind)
+                return Refusal.UNCONFIRMED
+        self._state = _State.CALLED
+        return None
+
+    def permit_retry(self, invocation: HandlerAttempt, failed_attempts: int) -> None:
+        """Records that the function has raised an error after which it may run again."""
+        self._state, self.failed_attempts = _State.CLEAR, failed_attempts
+        self._write(invocation, MarkKind.CLEARED)
+
+    def hand_over(self, invocation: HandlerAttempt) -> None:
+        """Leaves an unconfirmed start to the next attempt. The current attempt must end right away.
+
+        After two attempts in a row without a confirmation, the endpoint evidently can't receive
+        any. The start is then reserved, at the risk of an unknown outcome if the next attempt fails
+        to reach the step.
+        """
+        if self._was_deferred and not invocation.is_draining:
+            self._write(invocation, MarkKind.RESERVED)
+
+    async def _propose_start(self, invocation: HandlerAttempt) -> bool:
+        if invocation.journal.is_input_closed:
+            return False
+        is_confirmed = invocation.steps.marks.expect_start(self._completion)
+        self._write(invocation, MarkKind.STARTED)
+        return await is_confirmed
+
+    def _write(self, invocation: HandlerAttempt, kind: MarkKind) -> None:
+        marks = invocation.steps.marks
+        self.token = self.token or f"{SystemEntropy().bits(64):016x}"
+        mark = StepMark(kind, marks.run, self.token, self.failed_attempts)
+        message = marks.propose(self._completion, mark)
+        invocation.send_frame(MessageType.PROPOSE_RUN_COMPLETION, message)
+
+
+def find_guard(
+    invocation: HandlerAttempt, completion: int, recorded: Command, has_option: bool
+) -> StartGuard | None:
+    """Returns a guard if the step has ``at_most_once=True``, or had it when the call was recorded.
+
+    The latter prevents a worker with older code from repeating the step during a rolling deploy.
+    """
+    is_flagged = is_at_most_once(recorded)
+    if has_option or (is_flagged and invocation.start.capabilities.stores_step_marks):
+        return StartGuard(completion, is_flagged=is_flagged)
+    return None
