@@ -74,8 +74,6 @@ class Step(Generic[P, R]):
     """
 
     is_awaited = True
-    middleware = around_steps
-    wrap = staticmethod(wrap_step)
     # Bound methods and ``using`` variants read their function from the original step, because a
     # test may replace it.
     _original: "Step[Any, Any] | None" = None
@@ -230,7 +228,8 @@ class Step(Generic[P, R]):
         if strict_mode.is_enabled or invocation.loop.is_paused:
             watch_future(result, self.name)
         invocation.listen(completion, result.receive)
-        call = StepCall(self, partial(self._function, *args, **kwargs), self._codec, has_copies)
+        bound = partial(self._function, *args, **kwargs)
+        call = StepCall(self, bound, self._codec, has_copies, wrap_step if around_steps else None)
         guard = None
         if self.options.at_most_once or recorded is not command:
             guard = find_guard(invocation, completion, recorded, self.options.at_most_once)

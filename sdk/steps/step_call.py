@@ -1,6 +1,6 @@
 """The data of one call of a step: its function, its arguments and its result."""
 
-from collections.abc import Callable, Sized
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
@@ -34,23 +34,23 @@ class Declaration(Protocol):
     @property
     def function(self) -> Callable[..., Any]: ...
 
-    @property
-    def middleware(self) -> Sized: ...
-
-    @property
-    def wrap(self) -> Callable[..., Callable[[], Any]]: ...
-
 
 class StepCall:
     """Gives each attempt its own copy of the arguments, and serializes the result."""
 
     def __init__(
-        self, step: Declaration, bound: partial[Any], codec: Codec, has_copies: bool
+        self,
+        step: Declaration,
+        bound: partial[Any],
+        codec: Codec,
+        has_copies: bool,
+        middleware: Callable[..., Callable[[], Any]] | None,
     ) -> None:
         self.step = step
         self.runner = step.runner
         self.function = bound  # with copies of the arguments, for one attempt
         self.has_copies = has_copies  # false if all arguments are immutable
+        self.middleware = middleware  # wraps each attempt; None if no middleware is registered
         self._bound = bound
         self._before: partial[Any] | None = None  # a second copy, to detect mutations
         self._codec = codec
@@ -72,9 +72,9 @@ class StepCall:
         self, attempt: StepAttempt, function: Callable[[], Any], *, is_async: bool
     ) -> Callable[[], Any]:
         """Wraps ``function`` in any registered step middleware."""
-        if not self.step.middleware:
+        if self.middleware is None:
             return function
-        return self.step.wrap(attempt.invocation, attempt, function, is_async=is_async)
+        return self.middleware(attempt.invocation, attempt, function, is_async=is_async)
 
     def encode(self, value: Any, payloads: Payloads) -> tuple[bytes, Any]:
         """Validates and serializes the step's result.

@@ -11,12 +11,9 @@ from math import inf
 from typing import Any, NoReturn, cast
 
 from perdure.core.entropy import SystemEntropy
-from perdure.core.limits import (
-    PERSISTENT_FAILURES,
-)
 from perdure.core.supervisor_link import request_replacement
 from perdure.proto.frames import MessageType
-from perdure.proto.step_reports import AttemptReport, StepCrash, StepFailure, encode_report
+from perdure.proto.step_reports import AttemptReport, StepFailure, encode_report
 from perdure.proto.supervision import RunningStep
 from perdure.sdk.errors import (
     Failure,
@@ -26,13 +23,12 @@ from perdure.sdk.errors import (
 from perdure.sdk.options import to_seconds
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.runtime import shutdown, tracing
-from perdure.sdk.runtime.attempt_reports import complete_report
 from perdure.sdk.runtime.causes import (
     drop_failure,
     drop_tracebacks,
     find_fault,
 )
-from perdure.sdk.runtime.failures import CommandPlace, describe_error, encode_description, log_fault
+from perdure.sdk.runtime.failures import CommandPlace, describe_error, log_fault
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.live_steps import KeptResult, LiveStep, LiveSteps
 from perdure.sdk.runtime.retry_delays import PAUSING_AT_MS, NotDue, delays_of, find_wait_s_max
@@ -42,6 +38,12 @@ from perdure.sdk.runtime.stream_address import StepPieces, step_pieces
 from perdure.sdk.source_location import describe_function
 from perdure.sdk.steps import running
 from perdure.sdk.steps.current_step import running_step
+from perdure.sdk.steps.failure_history import (
+    find_crash,
+    find_past_failures,
+    report_attempt,
+    report_persistent_failure,
+)
 from perdure.sdk.steps.once import transactions
 from perdure.sdk.steps.once.transactions import Recorded, current_record
 from perdure.sdk.steps.retry_decisions import (
@@ -63,10 +65,10 @@ from perdure.sdk.steps.start_guard import Refusal, StartGuard
 from perdure.sdk.steps.step_attempt import StepAttempt
 from perdure.sdk.steps.step_call import StepCall, StepResult
 
-# While a worker retries a step locally, it reports the failure at most once per interval, with the
-# message truncated to this length.
-STEP_FAILURE_REPORT_MS = 60_000
-STEP_FAILURE_CHARACTERS_MAX = 500
+_ABANDONED = (
+    "step %s of %s was told to stop %g s ago and is still running, so it is abandoned and may "
+    "overlap later work. Check current_step().is_cancelled in it, or use process=True (%s)"
+)
 
 
 class StepExecution:
@@ -91,9 +93,7 @@ class StepExecution:
     _is_progress_due = False
     _attempt: StepAttempt | None = None
     _live: LiveSteps | None = None
-    _record: transactions.Record | None = (
-        None  # the database record of a `once` step's latest attempt
-    )
+    _record: transactions.Record | None = None  # for the latest attempt of a `once` step
     _may_have_run = False  # true if an earlier attempt may have run this `once` step
 
     def __init__(
@@ -182,7 +182,7 @@ class StepExecution:
         earlier = live.steps.get(self.completion)
         steps = invocation.steps
         if earlier or steps.failed_attempts or steps.crash or steps.retried_commands:
-            self._inherit_failed_attempts(earlier)
+            self._inherit(earlier)
         # An earlier attempt has already started this step, so reuse its execution or its result.
         if earlier is not None and (earlier.is_running or earlier.outcome is not None):
             if earlier.outcome is None:
@@ -210,40 +210,20 @@ class StepExecution:
     def _needs_task(self) -> bool:
         """Returns whether an inline step is being observed, or may have to wait before it runs."""
         slots, crash = self._invocation.slots, self._invocation.steps.crash
-        is_observed = tracing.is_used() or self._step.middleware or running.watcher or crash
+        is_observed = tracing.is_used() or self.call.middleware or running.watcher or crash
         may_wait = self.failed_attempts or self._guard or (slots is not None and slots.is_limited)
         return bool(is_observed or may_wait)
 
-    def _inherit_failed_attempts(self, earlier: LiveStep | None) -> None:
-        """Restores the step's failure count and retry time from earlier attempts.
-
-        The server and this process may have different counts, in which case the highest is used.
-        """
-        steps, counts = self._invocation.steps, [0]
-        stored = steps.failed_attempts.get(self.completion)
-        if stored is not None and stored.name == self.name:
-            self.failed_attempts = stored.count
-            if self._invocation.start.capabilities.keeps_retry_times:
-                self.retry_at_ms = stored.retry_at_ms
+    def _inherit(self, earlier: LiveStep | None) -> None:
+        """Restores what the server and an ``earlier`` execution know about the step's attempts."""
         if earlier is not None and earlier.name == self.name:
-            counts.append(earlier.failed_attempts)
             self.pause_reason = earlier.pause_reason
             if self._guard is not None:
                 self._guard.token = earlier.clear_token
-            if earlier.failed_attempts > self.failed_attempts:
-                self.retry_at_ms = earlier.retry_at_ms
-        if (crash := self._find_crash()) is not None:
-            counts.append(crash.attempts)
-        if self._number <= steps.retried_commands:
-            counts.append(self._start.retries)
-        if max(counts) > self.failed_attempts:
-            self._count_failure(max(counts))
-
-    def _find_crash(self) -> StepCrash | None:
-        crash = self._invocation.steps.crash
-        if crash is not None and (crash.completion, crash.name) == (self.completion, self.name):
-            return crash
-        return None
+        past = find_past_failures(self._invocation, self, self._number, earlier)
+        self.failed_attempts, self.retry_at_ms = past.stored, past.retry_at_ms
+        if past.highest > past.stored:
+            self._count_failure(past.highest)
 
     def _count_failure(self, attempt: int) -> None:
         """Records that attempt number ``attempt`` has failed, and notifies the invocation.
@@ -319,17 +299,8 @@ class StepExecution:
         live.on_stopped(self)
 
     def on_abandoned(self) -> None:
-        _log.error(
-            "step %s of %s was told to stop %g s ago and is still running, so it is abandoned and "
-            "may overlap later work. Check current_step().is_cancelled in it, or use process=True "
-            "(%s)",
-            *(
-                self.name,
-                self._start.name,
-                self.stop_grace_s,
-                describe_function(self._step.function),
-            ),
-        )
+        location = describe_function(self._step.function)
+        _log.error(_ABANDONED, self.name, self._start.name, self.stop_grace_s, location)
         request_replacement(f"step {self.name} was abandoned")
         if (slots := self._invocation.slots) is not None:
             slots.abandoned[self.name] += 1
@@ -495,7 +466,7 @@ class StepExecution:
             self.failed_attempts = guard.failed_attempts
             if guard.has_start:  # it was reserved once the delay had passed
                 return await self._try_until_done()
-        crash = self._find_crash()
+        crash = find_crash(self._invocation, self)
         if crash and self._fails_by_crashing and crash.attempts >= (self.retry.tries or inf):
             failed = give_up(FailedAttempt(self.name, crash.attempts), f"its process {crash.cause}")
             return encode_step_error(failed, self._invocation.payloads)
@@ -589,7 +560,9 @@ class StepExecution:
         if invocation.is_over:
             return False
         if error is not None:
-            self._report_failure(error, self.failed_attempts)
+            self._failure_at_ms = report_persistent_failure(
+                invocation, self, error, self._failure_at_ms
+            )
         await delays_of(invocation).back_off(self, error, wait_s)
         self._retried_at_ms = invocation.clock.now_ms()
         return not invocation.is_over
@@ -616,31 +589,10 @@ class StepExecution:
         )
 
     def _report_attempt(self, error: BaseException | None) -> None:
-        """Queues a report of the latest attempt for the server's attempt history."""
-        invocation, attempt = self._invocation, cast("StepAttempt", running_step.get())
-        if self._live is None or not invocation.start.capabilities.has_attempt_history:
-            return
-        logs = ""
-        if error is not None and (tail := invocation.logs or attempt.logs) is not None:
-            logs = tail.for_step(self.completion, attempt.logs).text()
+        assert self._live is not None, "the step has started"
         started_at_ms = max(self.started_at_ms, self._retried_at_ms, self.slot_taken_at_ms)
-        period = started_at_ms, invocation.clock.now_ms()
-        report = AttemptReport(self.completion, self.name, attempt.attempt, *period, error is None)
-        self._live.add_attempt(complete_report(report, invocation, error, logs))
-
-    def _report_failure(self, error: BaseException, tries: int) -> None:
-        """Tells the server about the latest error of a step that keeps failing.
-
-        The server wouldn't otherwise know, because the step is being retried within this process.
-        At most one report is sent every ``STEP_FAILURE_REPORT_MS``.
-        """
-        now_ms = self._invocation.clock.now_ms()
-        if tries >= PERSISTENT_FAILURES and now_ms - self._failure_at_ms >= STEP_FAILURE_REPORT_MS:
-            payloads = self._invocation.payloads
-            message = encode_description(error, payloads, STEP_FAILURE_CHARACTERS_MAX)
-            self.failure = StepFailure(self.name, tries, message.encode(errors="replace").decode())
-            self._failure_at_ms = now_ms
-            self._invocation.reporter.send()
+        attempt = cast("StepAttempt", running_step.get())
+        report_attempt(self._live, self.completion, attempt, started_at_ms, error)
 
     async def _try(self) -> Any:
         """Waits for a slot, and then calls the step's function once or returns a ``Refusal``."""

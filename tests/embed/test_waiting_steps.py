@@ -10,7 +10,7 @@ from perdure import (
     Retry,
     RetryLater,
     Service,
-    StepFailed,
+    TerminalError,
     current_step,
     signal,
     step,
@@ -142,13 +142,13 @@ def test_last_attempt_considers_the_total_time(durable):
         raise OSError
 
     durable.stub(throttled, fail)
-    with pytest.raises(StepFailed, match="failed 2 times"):
+    with pytest.raises(TerminalError, match="failed 2 times"):
         _ = durable.run(retry_for, 7.9, None).result
     assert calls == [False, True]
 
 
 def test_fixture_skips_any_finite_number_of_delays(durable):
-    with pytest.raises(StepFailed, match="failed 110 times"):
+    with pytest.raises(TerminalError, match="failed 110 times"):
         _ = durable.run(retry_for, None, 110).result
 
 
