@@ -11,12 +11,6 @@ from enum import IntEnum
 import msgspec
 
 HEADER_BYTES = 8
-SET_LABELS = 0x03F3
-"""The type of the frame with which a handler changes its invocation's labels.
-
-The payload is text. This is a protocol extension, which the server enables by setting ``labels`` in
-the Start message.
-"""
 
 REQUESTED_ACK = 0x8000
 _HEADER = struct.Struct(">HHI")

@@ -6,9 +6,6 @@ Nothing starts in the pool until the hold expires. The server advertises the ext
 
 import msgspec
 
-HOLD = 0x03F5
-"""The frame type with which a service sends a ``Hold``."""
-
 
 class Hold(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A request to stop anything from starting in ``pool`` for ``duration_ms``.

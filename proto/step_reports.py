@@ -14,12 +14,6 @@ from typing import Annotated
 import msgspec
 from msgspec.structs import replace
 
-REPORT = 0x03F2
-"""The frame type with which a worker sends a ``StepReport``."""
-
-ATTEMPT = 0x03F6
-"""The frame type for an ``AttemptReport``. It requires apply version 7."""
-
 HANDLER = 0
 """The pseudo completion id that refers to the handler itself rather than to a step."""
 

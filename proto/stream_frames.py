@@ -1,7 +1,8 @@
 """The protocol extension for publishing to streams over an attempt's existing connection.
 
 These frames aren't part of the standard service protocol, so the server advertises them with a
-header, and only to services that use perdure's SDK. Payloads are MessagePack.
+header, and only to services that use perdure's SDK. Payloads are MessagePack. A publication is
+acknowledged if its frame has the ``REQUESTED_ACK`` flag.
 """
 
 import msgspec
@@ -10,12 +11,6 @@ HEADER = "x-perdure-stream-frames"
 """Advertises support for ``PUBLICATION`` frames. The value is the extension's version."""
 
 VERSION = "1"
-
-PUBLICATION = 0x03F0
-"""The frame type for a ``Publication``. Set ``REQUESTED_ACK`` to get an acknowledgement."""
-
-STORED = 0x03F1
-"""The frame type for the server's acknowledgement, ``Stored``."""
 
 
 class Writer(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -25,8 +25,6 @@ RECALL_PATH = "/slots/recall"
 The worker responds with 409 if one of the steps has already started.
 """
 
-RECALLED = 0x03E8
-"""The type of the empty frame that ends an attempt whose steps were all waiting for a slot."""
 
 STATUS_PATH = "/status"
 """``GET`` returns a ``WorkerStatus``."""

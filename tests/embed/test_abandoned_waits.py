@@ -4,6 +4,7 @@ import asyncio
 import re
 
 import pytest
+from tests.embed.admin_requests import admin
 
 from perdure import Service, signal, sync
 from perdure.sdk.runtime import guard
@@ -99,6 +100,19 @@ def test_unread_signal_is_logged_and_delivery_is_unchanged(durable, caplog, kind
         assert run.result == 2
     [message] = caplog.messages
     assert re.search(f"{run.id}: {LINE} waits for signal 'bell'.*hasn't been read", message)
+
+
+def test_diagnosis_reports_an_unread_signal(durable):
+    with guard.paused():
+        run = durable.run(abandon, "future")
+        path = f"/perdure/invocations/{run.id}/why"
+        assert "CALL0002" not in str(admin(durable, "GET", path))
+        run.signal("bell", 1)
+        for _ in ("running", "suspended"):
+            assert re.search(f"CALL0002: .*{LINE}", str(admin(durable, "GET", path)))
+            durable.advance(minutes=5)
+        run.signal("bell", 2)
+        assert "CALL0002" not in str(admin(durable, "GET", path))
 
 
 @pytest.mark.parametrize("how", ["await", "wait", "result", "done"])

@@ -173,8 +173,7 @@ def test_error_of_a_step_that_waits_for_its_retry_survives_a_restart(tmp_path: P
         return id
 
     async def check(billing: Billing) -> None:
-        await billing.wait_for(id, "/times", "is waiting for its next attempt")
-        invocation = await billing.get(id)
+        invocation = await billing.wait_for(id, "", "backing-off")
         assert "bank is stuck" in invocation["reason"]["sentence"]
         assert "raise ConnectionError" in invocation["last_failure"]["stacktrace"]
 

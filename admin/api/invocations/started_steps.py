@@ -109,7 +109,8 @@ def _has_started(journal: list[Entry]) -> bool:
     for entry in journal:
         if entry.type == MessageType.RUN_COMMAND:
             step = pb.RunCommandMessage.FromString(entry.payload)
-            if any(each.field_number == _AT_MOST_ONCE_FIELD for each in UnknownFieldSet(step)):
+            fields = UnknownFieldSet(step)
+            if any(fields[at].field_number == _AT_MOST_ONCE_FIELD for at in range(len(fields))):
                 declared.add(step.result_completion_id)
         elif (mark := read_mark(entry)) is not None:
             if mark.may_have_run:

@@ -55,7 +55,8 @@ export const JOB_ACTIONS = {
   ...ACTIONS,
   retry: {
     ...{ verb: "retry", title: "Retry failed", done: "Retried" },
-    question: "Each invocation runs from the start on the latest version. It is skipped if it has already been retried, or if its caller also failed.",
+    question: "Each invocation runs from the start on the latest version. It is skipped if it has already been retried, if its caller also failed, "
+      + "or if a retry could repeat an at-most-once step.",
   },
 };
 

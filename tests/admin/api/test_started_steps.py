@@ -1,0 +1,43 @@
+"""The search for at-most-once steps follows calls into partitions that other nodes lead."""
+
+import asyncio
+
+import pytest
+from tests.admin.api.remote_partitions import node, row
+
+from perdure.admin.api.invocations.started_steps import find_started_step
+from perdure.core.errors import NotFound, PartitionUnavailable
+from perdure.core.ids import parse_invocation_id
+
+IDS = [row(partition, 1)["id"] for partition in range(3)]
+
+
+def search(answer):
+    return asyncio.run(find_started_step(node(answer), parse_invocation_id(IDS[0])))
+
+
+@pytest.mark.parametrize(
+    ("kinds", "is_repeated"),
+    [
+        (("workflow", "call", "call"), True),
+        (("call", "workflow", "call"), False),
+        (("call", "call", "workflow"), False),
+        (("call", "reusable_workflow", "call"), False),
+        (("call", "call", "reusable_workflow"), True),
+    ],
+)
+def test_step_of_a_grandchild(kinds, is_repeated):
+    def answer(request):
+        depth = request.partition
+        callees = IDS[: depth + 2]  # Reused IDs can form cycles.
+        return {"kind": kinds[depth], "has_started": depth == 2, "next_ids": callees}
+
+    assert search(answer) == (parse_invocation_id(IDS[2]) if is_repeated else None)
+
+
+def test_partition_that_cannot_be_checked_prevents_the_retry():
+    def answer(request):
+        raise NotFound("an earlier release has no such route")
+
+    with pytest.raises(PartitionUnavailable, match="at-most-once"):
+        search(answer)
