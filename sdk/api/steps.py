@@ -6,6 +6,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from functools import partial, update_wrapper
 from typing import (
+    TYPE_CHECKING,
     Any,
     Concatenate,
     Generic,
@@ -50,12 +51,14 @@ from perdure.sdk.source_location import find_user_code
 from perdure.sdk.steps.current_step import DirectCall, check_not_stubbed
 from perdure.sdk.steps.once.transactions import in_transaction
 from perdure.sdk.steps.runners import choose_runner
-from perdure.sdk.steps.start_guard import find_guard
 from perdure.sdk.steps.step_call import StepCall, StepResult
 from perdure.sdk.steps.step_execution import StepExecution
 from perdure.sdk.steps.step_options import StepOptions as StepOptions
 from perdure.sdk.steps.step_threads import track_threads
 from perdure.sdk.steps.unrecorded_steps import check_not_delegated
+
+if TYPE_CHECKING:
+    from perdure.sdk.steps.start_guard import StartGuard
 
 P = ParamSpec("P")
 Q = ParamSpec("Q")
@@ -232,7 +235,7 @@ class Step(Generic[P, R]):
         call = StepCall(self, bound, self._codec, has_copies, wrap_step if around_steps else None)
         guard = None
         if self.options.at_most_once or recorded is not command:
-            guard = find_guard(invocation, completion, recorded, self.options.at_most_once)
+            guard = _find_guard(invocation, completion, recorded, self.options.at_most_once)
         work = StepExecution(invocation, result, call, give_up_at_ms, guard)
         if self.is_once:
             invocation.steps.hold(work, invocation)
@@ -404,3 +407,18 @@ async def _run_plainly(
     with DirectCall():
         result = function(*args, **kwargs)
         return await result if inspect.isawaitable(result) else result
+
+
+def _find_guard(
+    invocation: HandlerAttempt, completion: int, recorded: commands.Command, has_option: bool
+) -> "StartGuard | None":
+    """Returns a guard if the step has ``at_most_once=True``, or had it when the call was recorded.
+
+    The latter prevents a worker with older code from repeating the step during a rolling deploy.
+    """
+    is_flagged = commands.is_at_most_once(recorded)
+    if has_option or (is_flagged and invocation.start.capabilities.stores_step_marks):
+        from perdure.sdk.steps.start_guard import StartGuard  # few programs need it
+
+        return StartGuard(completion, is_flagged=is_flagged)
+    return None

@@ -1,5 +1,6 @@
 """Decides what happens after an attempt of a step has failed. This module does no I/O."""
 
+from enum import Enum, auto
 from math import inf
 from typing import NamedTuple
 
@@ -18,6 +19,17 @@ from perdure.sdk.runtime.failures import describe_error
 from perdure.sdk.steps.once.guard import TransactionLost
 from perdure.sdk.steps.once.transactions import TasksUnsent
 from perdure.sdk.steps.step_options import StepOptions
+
+
+class Refusal(Enum):
+    """The reason why an at-most-once step's function must not be called."""
+
+    # An earlier attempt may have called it.
+    OUTCOME_UNKNOWN = auto()
+    # The server doesn't support marks.
+    UNSUPPORTED = auto()
+    # This attempt of the invocation can no longer receive a confirmation.
+    UNCONFIRMED = auto()
 
 
 class FailedAttempt(NamedTuple):

@@ -6,19 +6,8 @@ from enum import Enum, auto
 from perdure.core.entropy import SystemEntropy
 from perdure.proto.frames import MessageType
 from perdure.proto.step_marks import MarkKind, StepMark
-from perdure.sdk.protocol.commands import Command, is_at_most_once
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
-
-
-class Refusal(Enum):
-    """The reason why the function must not be called."""
-
-    # An earlier attempt may have called it.
-    OUTCOME_UNKNOWN = auto()
-    # The server doesn't support marks.
-    UNSUPPORTED = auto()
-    # This attempt of the invocation can no longer receive a confirmation.
-    UNCONFIRMED = auto()
+from perdure.sdk.steps.retry_decisions import Refusal
 
 
 class _State(Enum):
@@ -123,16 +112,3 @@ class StartGuard:
         mark = StepMark(kind, marks.run, self.token, self.failed_attempts)
         message = marks.propose(self._completion, mark)
         invocation.send_frame(MessageType.PROPOSE_RUN_COMPLETION, message)
-
-
-def find_guard(
-    invocation: HandlerAttempt, completion: int, recorded: Command, has_option: bool
-) -> StartGuard | None:
-    """Returns a guard if the step has ``at_most_once=True``, or had it when the call was recorded.
-
-    The latter prevents a worker with older code from repeating the step during a rolling deploy.
-    """
-    is_flagged = is_at_most_once(recorded)
-    if has_option or (is_flagged and invocation.start.capabilities.stores_step_marks):
-        return StartGuard(completion, is_flagged=is_flagged)
-    return None

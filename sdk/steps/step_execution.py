@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextvars import copy_context
 from functools import partial
 from math import inf
-from typing import Any, NoReturn, cast
+from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 from perdure.core.entropy import SystemEntropy
 from perdure.core.supervisor_link import request_replacement
@@ -51,6 +51,7 @@ from perdure.sdk.steps.retry_decisions import (
     FailedAttempt,
     Pause,
     Record,
+    Refusal,
     RetryHere,
     RetryOnServer,
     ask_again,
@@ -61,9 +62,11 @@ from perdure.sdk.steps.retry_decisions import (
     lose_outcome,
 )
 from perdure.sdk.steps.runners import Runner, run_attempt
-from perdure.sdk.steps.start_guard import Refusal, StartGuard
 from perdure.sdk.steps.step_attempt import StepAttempt
 from perdure.sdk.steps.step_call import StepCall, StepResult
+
+if TYPE_CHECKING:
+    from perdure.sdk.steps.start_guard import StartGuard
 
 _ABANDONED = (
     "step %s of %s was told to stop %g s ago and is still running, so it is abandoned and may "
@@ -102,7 +105,7 @@ class StepExecution:
         result: StepResult[Any],
         call: StepCall,
         give_up_at_ms: int,
-        guard: StartGuard | None,
+        guard: "StartGuard | None",
     ) -> None:
         assert result.completion is not None
         self.completion = result.completion
