@@ -299,6 +299,8 @@ class _Steps(JournalCallableOperationBackend[StepOptions]):
                 raise OutsideHandler(f"{error}: {text}") from error
             except Exception as error:  # bulkhead: the step decides whether to retry
                 is_final = isinstance(error, config.final) or _is_final(error, is_request)
+                if config.at_most_once and not is_final:
+                    raise  # only the tool's own policy may permit a retry
                 if is_final or current_step().is_last_attempt:
                     # Record the error as the step's result, so that its class survives a replay.
                     recorded = encode_error(error)
@@ -317,6 +319,7 @@ class _Steps(JournalCallableOperationBackend[StepOptions]):
             name=config.name or self._readable(operation_id, name),
             retry=config.retry,
             timeout=config.timeout,
+            at_most_once=config.at_most_once,
         )
         outcome = await work()
         record_durable_unit(executed=has_run)

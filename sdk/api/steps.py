@@ -48,7 +48,7 @@ from perdure.sdk.serialization.codecs import Use, codec_for
 from perdure.sdk.serialization.copies import ATOMS, copy_value, has_values, read_iterators
 from perdure.sdk.serialization.signature import explaining_type, result_type
 from perdure.sdk.source_location import find_user_code
-from perdure.sdk.steps.current_step import DirectCall, check_not_stubbed
+from perdure.sdk.steps.current_step import DirectCall, check_not_repeatable, check_not_stubbed
 from perdure.sdk.steps.once.transactions import in_transaction
 from perdure.sdk.steps.runners import choose_runner
 from perdure.sdk.steps.step_call import StepCall, StepResult
@@ -168,8 +168,7 @@ class Step(Generic[P, R]):
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> "Coroutine[object, None, R]":
         invocation = current_if_any()
         if invocation is None:
-            check_not_stubbed(self)
-            check_not_delegated(self.name)
+            self._check_direct_call()
             return _run_plainly(self.function, args, kwargs)
         return self._record(invocation, args, kwargs)  # type: ignore[return-value]
 
@@ -190,6 +189,13 @@ class Step(Generic[P, R]):
         bound._follow(original)
         bound._carrier = vars(bound)["__wrapped__"] = bound._function
         return bound
+
+    def _check_direct_call(self) -> None:
+        """Reports mistakes before the function is called without being recorded."""
+        check_not_stubbed(self)
+        check_not_delegated(self.name, is_at_most_once=self.options.at_most_once)
+        if self.options.at_most_once:
+            check_not_repeatable(self.name)
 
     def _record(
         self, invocation: HandlerAttempt, args: tuple[Any, ...], kwargs: dict[str, Any]

@@ -40,9 +40,8 @@ from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.runtime.pending import PendingHandle, PendingResult, is_in_sync_handler
 from perdure.sdk.runtime.threads import wait
 from perdure.sdk.source_location import find_user_code
-from perdure.sdk.steps.current_step import DirectCall, check_not_stubbed
+from perdure.sdk.steps.current_step import DirectCall
 from perdure.sdk.steps.once.opening import run_blocking
-from perdure.sdk.steps.unrecorded_steps import check_not_delegated
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
@@ -332,8 +331,7 @@ class SyncStep(steps.Step[P, R]):
         """Runs the step and returns its result. Outside a handler, calls the function directly."""
         if is_in_handler():
             return wait(super().__call__(*args, **kwargs))
-        check_not_stubbed(self)
-        check_not_delegated(self.name)
+        self._check_direct_call()
         with DirectCall():
             result: R = self.function(*args, **kwargs)
             if inspect.iscoroutine(result) and hasattr(self.function, "is_stub"):

@@ -11,7 +11,7 @@ from uuid import uuid4  # noqa: TID251 - only for steps called outside a handler
 from weakref import WeakKeyDictionary, ref
 
 from perdure.core.limits import STEP_PROGRESS_BYTES_MAX
-from perdure.sdk.errors import OutsideStep, PauseForPeople
+from perdure.sdk.errors import NeedsCorrection, OutsideStep, PauseForPeople
 from perdure.sdk.options import Duration, to_seconds
 from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.runtime.stdlib_patches import install_patches
@@ -42,6 +42,7 @@ class CurrentStep:
     is_last_attempt = False
     is_cancelled = False
     _is_over = False
+    _is_repeatable = False  # true for a recorded step without ``at_most_once``
     _awaited_invocations = 0
     _key = ""
     _last_progress: bytes | None = None
@@ -183,6 +184,16 @@ def check_not_stubbed(target: object) -> None:
         raise PauseForPeople(
             f"{name} is stubbed, but stubs don't reach the process of a step with process=True. "
             f"Stub step {current_step().name} instead"
+        )
+
+
+def check_not_repeatable(name: str) -> None:
+    """Pauses the invocation if a step that may be repeated calls the at-most-once step ``name``."""
+    outer = running_step.get() or find_starter()
+    if outer is not None and outer._is_repeatable:
+        raise NeedsCorrection(
+            f"step {name} has at_most_once=True, but is called inside step {outer.name}, which may "
+            "run again. Call it from the handler instead"
         )
 
 

@@ -84,10 +84,11 @@ class StepAttempt(CurrentStep):
     _is_interrupted = False  # ended by a shutdown or simulated crash, without waiting
     _loop: asyncio.AbstractEventLoop
 
-    def __init__(self, execution: Execution, attempt: int) -> None:
+    def __init__(self, execution: Execution, attempt: int, *, is_repeatable: bool) -> None:
         self._execution = execution
         self._last_progress = execution.progress
         self.attempt = attempt
+        self._is_repeatable = is_repeatable
         if "django.test.utils" in sys.modules:
             isolate_in_test(self)
 
@@ -149,6 +150,7 @@ class StepAttempt(CurrentStep):
             "name": self.name,
             "attempt": self.attempt,
             "is_last_attempt": self.is_last_attempt,
+            "_is_repeatable": self._is_repeatable,
             "_key": self.idempotency_key,
             "_last_progress": self._last_progress,
         }

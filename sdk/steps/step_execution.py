@@ -377,7 +377,7 @@ class StepExecution:
         """
         step_pieces.set(self._pieces)
         self._pieces.begin_try()
-        attempt = StepAttempt(self, tries)
+        attempt = StepAttempt(self, tries, is_repeatable=self._guard is None)
         running_step.set(attempt)
         if self._step.is_once:
             id = f"{self._start.name}/{self._start.seed:x}/{self.completion}"

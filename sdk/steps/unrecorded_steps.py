@@ -51,12 +51,12 @@ def run_delegated(delegation: Delegation, job: Job, /, *args: Any, **kwargs: Any
         del delegations[thread]
 
 
-def check_not_delegated(step: str) -> None:
+def check_not_delegated(step: str, *, is_at_most_once: bool) -> None:
     """Logs a warning if a step is about to run unrecorded on behalf of a handler.
 
     Raises:
         OutsideStep: In strict mode, instead of the warning. The handler's attempt fails too,
-            because it may never look at the thread's result.
+            because it may never look at the thread's result. An at-most-once step always raises.
     """
     delegation = find_delegation()
     if delegation is None or running_step.get() or stand_in.get():
@@ -70,6 +70,8 @@ def check_not_delegated(step: str) -> None:
     attempt = loop.invocation if loop is not None else None
     if attempt is not None and (strict_mode.is_enabled or attempt.loop.is_guarded):
         attempt.fault = attempt.loop.refusal = OutsideStep(text)
+        raise OutsideStep(text)
+    if is_at_most_once:
         raise OutsideStep(text)
     _warn_once(text)
 

@@ -74,6 +74,18 @@ def test_parallel_tools_and_requests_run_once(durable: Engine) -> None:
     assert run.journal == ["step now", model, *["step weather"] * 3, model]
 
 
+def test_tool_can_run_at_most_once(durable: Engine) -> None:
+    agent = make_agent(Script(ToolCallPart("post", {})))
+
+    @agent.tool_plain
+    @step(at_most_once=True)
+    async def post() -> str:
+        raise TimeoutError
+
+    with pytest.raises(TerminalError, match="outcome of step post is unknown"):
+        _ = durable.run(serve(agent), "Announce it").result
+
+
 def test_tool_waits_for_an_approval(durable: Engine) -> None:
     agent = make_agent(Script(ToolCallPart("refund", {"cents": 990})))
     sent = list[str]()

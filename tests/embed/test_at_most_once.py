@@ -25,6 +25,7 @@ from perdure.node.workers.workers import Workers
 from perdure.sdk.api.middleware import around_steps
 from perdure.sdk.protocol import journal
 from perdure.sdk.steps.start_guard import StartGuard
+from perdure.testing import Stuck
 
 blog = Service("AtMostOnceBlog", elsewhere=True)
 attempts = []
@@ -184,6 +185,7 @@ def test_timeout_is_not_retried(durable):
     assert durable.run(publish, []).result == "unknown TimeoutError"
 
 
+@pytest.mark.slow
 def test_dead_process_is_not_retried(durable):
     chosen["step"] = die
     assert durable.run(publish, []).result == "unknown ChildProcessError"
@@ -253,3 +255,15 @@ def test_invocation_pauses_until_the_server_supports_the_option(durable, monkeyp
 def test_option_cannot_be_added_to_an_existing_step():
     with pytest.raises(TypeError, match="already a step"):
         step(step(submit), at_most_once=True)
+
+
+def test_call_from_a_repeatable_step_pauses_the_invocation(durable):
+    async def outer(delays: list[float]) -> str:
+        return await post(delays)
+
+    chosen["step"] = step(outer)
+    with pytest.raises(Stuck, match="called inside step outer"):
+        _ = durable.run(publish, []).result
+    assert not attempts
+    chosen["step"] = step(outer, at_most_once=True)
+    assert durable.run(publish, []).result == "posted"
