@@ -190,7 +190,7 @@ class RetryDelays:
         awaits_more = not invocation.awaits_only_running_steps
         is_recording = invocation.steps.are_being_recorded
 
-        if awaits_more and server.wakes_on_notifications:
+        if _asks_for_wake_up(invocation):
             # Once the request has ended, only a new attempt can receive what the handler awaits.
             # Steps that were due from the start get their turn first.
             has_failed = not isinstance(self._errors[last], NotDue)
@@ -224,12 +224,8 @@ class RetryDelays:
 
 
 def encode_wake_up(invocation: "HandlerAttempt") -> bytes:
-    """Returns the field of an Error message that makes any new notification end the backoff.
-
-    The result is empty if the handler awaits only its steps, or if the server lacks the feature.
-    """
-    can_wake = invocation.start.capabilities.wakes_on_notifications
-    if not can_wake or invocation.awaits_only_running_steps:
+    """Returns the field of an Error message that makes any new notification end the backoff."""
+    if not _asks_for_wake_up(invocation):
         return b""
     journal = invocation.journal
     seen = journal.received_notifications - len(journal.notifications)
@@ -261,3 +257,10 @@ def find_wait_s_max(invocation: "HandlerAttempt", retry: Retry, failures: int) -
         # The count is only accurate if the server schedules either all retries or none.
         longest_s = max(longest_s, retry.delay(retry.tries - 1))
     return -inf if longest_s * 1000 > STEP_WAIT_MS else STEP_WAIT_MS / 1000
+
+
+def _asks_for_wake_up(invocation: "HandlerAttempt") -> bool:
+    # The request also tells the server that a cancelled handler is cleaning up, rather than failing
+    # before it can see the cancellation.
+    is_needed = invocation.cancellation.is_requested or not invocation.awaits_only_running_steps
+    return is_needed and invocation.start.capabilities.wakes_on_notifications

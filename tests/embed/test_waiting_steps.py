@@ -75,6 +75,14 @@ async def retry_in_pool() -> None:
     await throttled(600)
 
 
+@bank.handler
+async def retry_in_cleanup() -> None:
+    try:
+        await asyncio.Event().wait()
+    finally:
+        await asyncio.gather(throttled(600), throttled(600))
+
+
 @pytest.fixture(autouse=True)
 def served(durable):
     calls.clear()
@@ -97,6 +105,14 @@ def test_step_waits_in_the_worker_if_the_server_cannot_wake_the_handler(durable,
     started_at = durable.now
     assert durable.run(with_timeout, 3600).result == "timed out"
     assert (durable.now - started_at).total_seconds() < 30
+
+
+def test_cleanup_steps_back_off_on_the_server(durable):
+    run = durable.client.send(retry_in_cleanup)
+    run.cancel()
+    durable.advance(seconds=2000)
+    assert [each.id for each in durable.client.list(status="backing-off")] == [run.id]
+    assert len(calls) == 8
 
 
 def test_signals_arrive_without_an_early_retry_or_a_busy_worker(durable):
