@@ -32,7 +32,7 @@ class IdleWait(NamedTuple):
 
     @property
     def has_lost_race(self) -> bool:
-        return getattr(self.holder, "has_lost_race", False)
+        return getattr(self.holder, "_has_lost_race", False)
 
     @property
     def is_read(self) -> bool:
@@ -81,7 +81,7 @@ def report_unread(attempt: "HandlerAttempt", taker: IdleWait, later: DurableFutu
 
 def _is_listener(holder: "asyncio.Future[Any]") -> bool:
     """Returns whether a future is a task that is meant to run without being awaited."""
-    return isinstance(holder, asyncio.Task) and not getattr(holder, "has_lost_race", False)
+    return isinstance(holder, asyncio.Task) and not getattr(holder, "_has_lost_race", False)
 
 
 class _ReadTracker(asyncio.Future[Any]):

@@ -58,7 +58,7 @@ _process_numbers = count()
 class DurableTask(asyncio.Task[T]):
     """A task with a deterministic hash: its sequence number within the invocation."""
 
-    has_lost_race = False  # ``asyncio.wait`` or ``shield`` has stopped waiting for it
+    _has_lost_race = False  # ``asyncio.wait`` or ``shield`` has stopped waiting for it
 
     def __init__(
         self,
@@ -79,7 +79,7 @@ class DurableTask(asyncio.Task[T]):
         return self._number
 
     def remove_done_callback(self, fn: Callable[..., object], /) -> int:
-        self.has_lost_race = not self.done()
+        self._has_lost_race = not self.done()
         return super().remove_done_callback(fn)
 
 
@@ -87,7 +87,7 @@ class NumberedFuture(asyncio.Future[T]):
     """A future with a deterministic hash: its sequence number within the invocation."""
 
     is_for_children = False  # a task group uses it to wait for its tasks
-    has_lost_race = False  # ``asyncio.wait`` or ``shield`` has stopped waiting for it
+    _has_lost_race = False  # ``asyncio.wait`` or ``shield`` has stopped waiting for it
 
     def __init__(self, loop: "DurableLoop") -> None:
         super().__init__(loop=loop)
@@ -98,7 +98,7 @@ class NumberedFuture(asyncio.Future[T]):
         return self._number
 
     def remove_done_callback(self, fn: Callable[..., object], /) -> int:
-        self.has_lost_race = not self.done()
+        self._has_lost_race = not self.done()
         return super().remove_done_callback(fn)
 
 
