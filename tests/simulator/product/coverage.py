@@ -82,13 +82,18 @@ def generated() -> set[str]:
     setup, release = s.Setup(), program.Release()
     by_handler = program.handler_options(setup, release).values()
     _, call_options, _ = program.program_for(setup, release).prepare(s.Call(1), "tenant")
-    step_options, defaults = map(msgspec.structs.asdict, (program.work.options, StepOptions()))
+    defaults = msgspec.structs.asdict(StepOptions())
     return _qualify(
         declared=[
             name for options in (*by_handler, program.workflow_options(setup)) for name in options
         ],
         step=[
-            *(name for name, value in step_options.items() if value != defaults[name]),
+            *(
+                name
+                for step in (program.work, program.post)
+                for name, default in defaults.items()
+                if getattr(step.options, name) != default
+            ),
             *program.step_options(s.Exhaust(1)),
         ],
         call=call_options,

@@ -32,6 +32,10 @@ FEATURES = {
     "send": Feature(),
     "gate": Feature(0.25),
     "exhaust": Feature(),
+    "race": Feature(),
+    "break": Feature(0.12),
+    "post": Feature(0.12, needs=("gate",)),
+    "lost post": Feature(0.06, needs=("post", "faults")),
     "loop": Feature(0.1, needs=("deploy",)),
     "saga": Feature(0.25),
     "timeout": Feature(),
@@ -84,7 +88,7 @@ _STORIES = 3
 _DEPTH_MAX = 2
 _OPERATIONS_MAX = 6  # in one story, after which nothing is nested any more
 _SECONDS = (0, 1, 3, 8)
-_STEP_NAMES = {s.Work: "work", s.Gate: "gate", s.Ask: "ask"}
+_STEP_NAMES = {s.Work: "work", s.Gate: "gate", s.Ask: "ask", s.Post: "post"}
 
 
 class _Position(NamedTuple):
@@ -200,6 +204,9 @@ class _Generator:
             (has("catch"), lambda: s.Sleep(8, catches_cancellation=True)),
             (has("gate"), lambda: s.Gate(token())),
             (1.5 * has("exhaust"), self._exhaust),
+            (1.5 * has("race"), self._race),
+            (1.5 * has("break"), self._break),
+            (2 * has("post"), self._post),
             (has("awakeable"), lambda: s.Ask(token())),
             (has("signal") / 2, lambda: s.Receive(token())),
             (has("stream"), lambda: s.Publish(token())),
@@ -220,6 +227,21 @@ class _Generator:
         return s.Exhaust(
             self._token(), dice.randint(1, 4), dice.choice((0.2, 2)), dice.randint(1, 2)
         )
+
+    def _race(self) -> s.Race:
+        dice = self._dice
+        rival = dice.choice(get_args(s.Rival))
+        return s.Race(self._token(), rival, dice.choice(_SECONDS), dice.random() < 0.4)
+
+    def _break(self) -> s.Break:
+        dice = self._dice
+        return s.Break(
+            self._token(), dice.choice(_SECONDS), dice.randint(1, 2), dice.random() < 0.4
+        )
+
+    def _post(self) -> s.Post:
+        failure = self._dice.choice((None, None, *get_args(s.PostFailure)))
+        return s.Post(self._token(), self._dice.choice(_SECONDS), failure)
 
     def _work(self) -> s.Work:
         return s.Work(

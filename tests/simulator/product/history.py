@@ -12,6 +12,8 @@ from tests.simulator.product.call_tree import CallTree, Site
 from tests.simulator.product.ledger import Event, Execution, Kind, Ledger
 from tests.simulator.product.program import SCHEDULED_TOKEN
 
+_REQUEST_S = 0.1  # without faults, a request has taken effect by then
+
 
 class History:
     """A scenario together with the ledger of its run."""
@@ -78,6 +80,12 @@ class History:
 
     def requests(self, site: Site, *verbs: str) -> list[Event]:
         return self.single(site, *verbs) + self.bulk(site, *verbs)
+
+    def is_resumed(self, event: Event, until: float) -> bool:
+        """Returns whether an event's invocation may have been resumed from then to ``until``."""
+        repairs = [each for each in self.find(Kind.RESUMING) if each.invocation == event.invocation]
+        resumes = repairs + self.requests(self.site_of(event.token), "resume")
+        return any(event.at - _REQUEST_S <= each.at <= until for each in resumes)
 
     def has_unknown_outcome(self, site: Site) -> bool:
         """Returns whether a request of the story may have taken effect later, or twice."""

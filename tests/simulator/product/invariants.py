@@ -6,7 +6,7 @@ the manual excuses. The number of verdicts shows how often a run really put it t
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
-from itertools import combinations, takewhile
+from itertools import combinations, pairwise, takewhile
 from math import inf
 from typing import NamedTuple
 
@@ -15,6 +15,7 @@ from tests.simulator.product.call_tree import Site
 from tests.simulator.product.history import History
 from tests.simulator.product.ledger import Event, Execution, Kind, Record
 from tests.simulator.product.program import (
+    BACKOFF_S,
     METERED_BURST,
     METERED_INTERVAL_S,
     SCHEDULED_TOKEN,
@@ -42,7 +43,12 @@ INVARIANTS: dict[str, Invariant] = {}
 """All invariants by name. Other files refer to these names, so they must not change."""
 
 HOLD_IN_ALL_VERSIONS = frozenset(
-    {"codecs-hide-payloads", "everything-expires", "hooks-report-failures"}
+    {
+        "codecs-hide-payloads",
+        "everything-expires",
+        "hooks-report-failures",
+        "steps-run-at-most-once",
+    }
 )
 """The invariants that are checked even if the previous apply version has affected a run."""
 
@@ -54,6 +60,11 @@ def _always(history: History) -> bool:
 def _without_faults(history: History) -> bool:
     """After a fault, steps may repeat, messages may be late, and clocks may disagree."""
     return not history.has_faults
+
+
+def _with_retry_times(history: History) -> bool:
+    """A fault can lose a step's latest failure, and the previous apply version stores no delays."""
+    return not (history.has_faults or history.find(Kind.UPGRADED))
 
 
 def _after_the_end(history: History) -> bool:
@@ -163,8 +174,7 @@ def named_hosts_are_respected(history: History) -> Verdicts:
 )
 def missing_hosts_delay_nothing(history: History) -> Verdicts:
     def is_limited(site: Site) -> bool:
-        is_pooled = site.call.target == "workflow" and history.setup.has_pooled_workflows
-        return is_pooled or site.call.is_scoped or site.call.target in ("pooled", "tuned")
+        return site.call.is_scoped or _pool_of(history, site) is not None
 
     def may_wait(story: s.Story) -> bool:
         sites = history.tree.sites_of(story)
@@ -303,6 +313,157 @@ def reruns_do_not_overlap(history: History) -> Verdicts:
             is_pair = (old.invocation, new.invocation) == (original, rerun.invocation)
             if is_across and is_pair and not history.was_left_running(old, new.began):
                 yield old.ended <= new.began, (old, new)
+
+
+# --- Backoffs, pauses and at-most-once steps ------------------------------------------------------
+
+
+def _by_step(history: History, kind: Kind) -> Iterable[list[Event]]:
+    """Groups the events that steps have recorded, by the call of the step."""
+    groups = defaultdict[object, list[Event]](list)
+    for event in history.find(kind):
+        site = history.site_of(event.token)
+        may_reuse_id = site.call.target == "workflow" or site.call.is_idempotent
+        if not (may_reuse_id and history.is_deleted(site)):
+            groups[event.token, event.detail].append(event)
+    return groups.values()
+
+
+def _in_race(history: History, kind: Kind, failure: Event) -> list[Event]:
+    """Returns the events of the race in which a step has failed."""
+    return [
+        event
+        for event in history.find(kind, token=failure.token)
+        if (event.invocation, event.detail[0]) == (failure.invocation, failure.detail[0])
+    ]
+
+
+@invariant(
+    "Timeouts, signals and results reach a handler on time while its step is backing off, "
+    "unless its pool has given the slot to another invocation.",
+    _with_retry_times,
+)
+def backoffs_delay_nothing(history: History) -> Verdicts:
+    for failure, *_ in _by_step(history, Kind.POLLED):
+        site, rivals = history.site_of(failure.token), _in_race(history, Kind.RIVAL_DUE, failure)
+        if not rivals or history.requests(site, "pause"):
+            continue
+        due = max(rivals[0].at + rivals[0].detail[1], failure.at)
+        if due >= failure.at + BACKOFF_S - _SLACK_S or _is_deploying(history, due):
+            continue
+        if received := _in_race(history, Kind.RIVAL_RECEIVED, failure):
+            is_on_time = received[0].at <= due + _SLACK_S
+            yield is_on_time or _has_lost_slot(history, failure, due), (due, received[0])
+        elif not _may_be_interrupted(history, failure.token):
+            yield False, (due, failure)
+
+
+def _has_lost_slot(history: History, failure: Event, due: float) -> bool:
+    """Returns whether a backoff has let another invocation into its pool, which is still there."""
+    pool = _pool_of(history, history.site_of(failure.token))
+    return pool is not None and any(
+        failure.at <= event.at <= due + _SLACK_S
+        and event.invocation != failure.invocation
+        and _pool_of(history, history.site_of(event.token)) == pool
+        and getattr(history.records.get(event.invocation), "completed", inf) > due
+        for event in history.find(Kind.ENTERED)
+    )
+
+
+def _pool_of(history: History, site: Site) -> str | None:
+    """Returns the pool that limits a call's concurrency."""
+    if site.call.target == "workflow" and history.setup.has_pooled_workflows:
+        return "pooled"
+    return site.call.target if site.call.target in ("pooled", "tuned") else None
+
+
+def _is_deploying(history: History, at: float) -> bool:
+    """While a worker restarts, there may be none to run a handler."""
+    deploys = zip(history.find(Kind.DEPLOYING), history.find(Kind.DEPLOYED), strict=False)
+    return any(start.at - _SLACK_S <= at <= end.at for start, end in deploys)
+
+
+def _may_be_interrupted(history: History, token: int) -> bool:
+    site = history.site_of(token)
+    return history.may_be_stopped(site) or history.is_rerun(site) or history.may_time_out(token)
+
+
+@invariant(
+    "Waking the handler doesn't make the step retry early. Only resuming the invocation does.",
+    _with_retry_times,
+)
+def backoffs_are_not_cut_short(history: History) -> Verdicts:
+    for events in _by_step(history, Kind.POLLED):
+        for failure, retry in pairwise(events):
+            if not history.is_resumed(failure, retry.at):
+                yield retry.at - failure.at > BACKOFF_S - 0.01, (failure, retry)
+
+
+@invariant(
+    "A long backoff occupies no worker, unless another step of the invocation is running.",
+    _with_retry_times,
+)
+def backoffs_occupy_no_worker(history: History) -> Verdicts:
+    for failure, *_ in _by_step(history, Kind.POLLED):
+        for left in _in_race(history, Kind.RACE_LEFT, failure):
+            others = [
+                step.ended
+                for step in history.steps
+                if step.invocation == failure.invocation and step.began < left.at
+            ]
+            idle_since = max(failure.at, left.detail[1], *others)
+            # A worker waits out the last second of a delay itself.
+            yield min(left.at, failure.at + BACKOFF_S - 1) <= idle_since + _SLACK_S, left
+
+
+@invariant(
+    "A step that has reached the point of pausing isn't run again until the invocation is resumed. "
+    "The invocation pauses once its other steps have ended or are backing off.",
+    _with_retry_times,
+)
+def pausing_steps_wait(history: History) -> Verdicts:
+    for failure, *repeats in _by_step(history, Kind.TRANSFERRED):
+        for repeat in repeats:
+            yield history.is_resumed(failure, repeat.at), (failure, repeat)
+    for resume in history.find(Kind.RESUMING):
+        for step in history.steps:
+            is_sibling = isinstance(history.tree.operations[step.token], s.Break)
+            is_requested = history.requests(history.site_of(step.token), "pause")
+            if is_sibling and step.invocation == resume.invocation and not is_requested:
+                yield not (step.began < resume.detail and resume.at < step.ended), (step, resume)
+
+
+@invariant(
+    "An at-most-once step isn't repeated after a crash, a deploy, a failover, a timeout or an "
+    "exception that it hasn't declared as retryable."
+)
+def steps_run_at_most_once(history: History) -> Verdicts:
+    for posts in _by_step(history, Kind.POSTED):
+        yield len(posts) == 1, posts
+
+
+@invariant(
+    "If the step times out or its result is lost, the handler is told that the outcome is unknown."
+)
+def unknown_outcomes_are_reported(history: History) -> Verdicts:
+    for event in history.find(Kind.POST_ENDED):
+        failure = history.tree.operations[event.token].failure
+        expected = {"error": "failed", "timeout": "unknown"}.get(failure, "done")
+        has_run = bool(history.find(Kind.POSTED, token=event.token))
+        is_lost = history.has_faults and event.detail == "unknown"
+        yield is_lost or (has_run and event.detail == expected), event
+
+
+@invariant("A bulk retry doesn't repeat an at-most-once step that has started.")
+def retries_skip_started_steps(history: History) -> Verdicts:
+    retries = [*history.find(Kind.RETRYING)]
+    retries += (event for event in history.find(Kind.BULK) if event.detail == "retry")
+    for token, count in Counter(event.token for event in history.find(Kind.POSTED)).items():
+        site = history.site_of(token)
+        starts = len(history.find(Kind.SENDING, token=site.story.call.token))
+        is_rerun = any(history.single(each, "rerun") for each in site.lineage())
+        if retries and not (is_rerun or history.has_unknown_outcome(site)):
+            yield count <= starts, history.find(Kind.POSTED, token=token)
 
 
 # --- Cancellation ---------------------------------------------------------------------------------
@@ -545,7 +706,8 @@ def _may_be_refused(history: History, workflow: Site) -> bool:
 
 
 @invariant(
-    "A bulk retry repeats every failed call, either directly or by retrying its caller.",
+    "A bulk retry repeats every failed call, either directly or by retrying its caller, unless "
+    "that would repeat an at-most-once step.",
     _after_the_end,
 )
 def retries_repeat_every_failure(history: History) -> Verdicts:
@@ -558,8 +720,16 @@ def retries_repeat_every_failure(history: History) -> Verdicts:
             or history.requests(each, "purge-journal")
             for each in site.lineage()
         )
-        if not is_excused and not _caller_fell_short(history, site):
+        if not (is_excused or _caller_fell_short(history, site) or _has_posted(history, site)):
             yield bool(_since_retry(history, Kind.ENTERED, site)), (site.token, record)
+
+
+def _has_posted(history: History, site: Site) -> bool:
+    """Returns whether a retry of the call, or of a failed caller, covers an at-most-once step."""
+    failed = {each for _, each in _failed_calls(history, history.ledger.before_retry)}
+    retried = failed.intersection(site.lineage())
+    posters = {history.site_of(event.token) for event in history.find(Kind.POSTING)}
+    return any(retried.intersection(poster.lineage()) for poster in posters)
 
 
 def _has_newer_use(history: History, site: Site, record: Record) -> bool:

@@ -24,6 +24,11 @@ class Kind(StrEnum):
     EXHAUSTED = auto()  # (all steps of the operation have run out of attempts)
     LOOPED = auto()  # the items of a loop, and the results that the handler received for them
     CONFIGURED = auto()  # whether the journal accepted a step's constant argument
+    RIVAL_DUE = auto()  # the race's id, and the seconds until its rival is ready
+    RIVAL_RECEIVED = auto()  # the race's id, and the kind of rival
+    RACE_LEFT = auto()  # the race's id, and when this attempt of the handler had reached it
+    POSTING = auto()
+    POST_ENDED = auto()  # "done", "failed" or "unknown"
     SAGA_BEGAN = auto()
     SAGA_ENDED = auto()  # (it succeeded, or ran all compensations)
     AWAITS_SIGNAL = auto()
@@ -33,6 +38,9 @@ class Kind(StrEnum):
     # Steps record these.
     ASKED = auto()  # the id of an awakeable
     ATTEMPTED = auto()  # the step's idempotency key, and its attempt number
+    POLLED = auto()  # the race's id, and the step's idempotency key
+    TRANSFERRED = auto()  # the step's idempotency key
+    POSTED = auto()  # the step's idempotency key
     GATE_FAILED = auto()  # the step's idempotency key
     GATE_PASSED = auto()  # the step's idempotency key
     RETRIED = auto()  # (a flaky step has started its second attempt)
@@ -45,6 +53,7 @@ class Kind(StrEnum):
     ERASING = auto()  # whether by key
     DEPLOYING = auto()
     DISRUPTING = auto()  # (also recorded afterwards, for faults that the backend has caused)
+    RESUMING = auto()  # when the repair phase requested the listing that showed it as paused
     RETRYING = auto()  # (in the repair phase, once the bug is fixed)
 
     # The operator records these after a request.

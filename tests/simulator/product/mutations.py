@@ -40,11 +40,16 @@ from perdure.node.registry import call_options, calls
 from perdure.node.workers import registration
 from perdure.sdk.protocol.arguments import ArgumentComparison
 from perdure.sdk.protocol.journal import Notification
+from perdure.sdk.runtime import handler_attempt
 from perdure.sdk.runtime.cancellation import Cancellation
 from perdure.sdk.runtime.payloads import Payloads
+from perdure.sdk.runtime.retry_delays import RetryDelays, WaitingStep
 from perdure.sdk.runtime.step_reporter import StepReporter
 from perdure.sdk.runtime.step_table import StepTable
 from perdure.sdk.serialization.error_codec import to_failure
+from perdure.sdk.steps import step_execution
+from perdure.sdk.steps.retry_decisions import Decision, Pause, RetryHere, classify
+from perdure.sdk.steps.start_guard import Refusal, StartGuard
 
 Patch = AbstractContextManager[Any]
 
@@ -63,6 +68,7 @@ class Mutation(NamedTuple):
 _set_timer = ApplyContext.set_timer
 _on_ended = hooks.on_ended
 _complete = StepTable.complete
+_back_off = RetryDelays.back_off
 _add_invoked = InvokedIndex.add
 
 
@@ -119,6 +125,16 @@ def _share_queue(
     _add_invoked(self, spec, session, id, host and "late")
 
 
+async def _ignore_retry_time(self: RetryDelays, step: WaitingStep, *args: Any) -> None:
+    step.retry_at_ms = 0
+    await _back_off(self, step, *args)
+
+
+def _retry_instead_of_pausing(*args: Any) -> Decision:
+    decision = classify(*args)
+    return RetryHere(decision.error, 0.5) if isinstance(decision, Pause) else decision
+
+
 async def _never_repeated(*_: object) -> repeated_calls.Repetition:
     return repeated_calls.NEVER
 
@@ -145,6 +161,7 @@ def _three_metered_calls(*body: s.Operation) -> s.Scenario:
 
 
 _SLOW_TO_STOP = s.Work(9, seconds=10, stop_seconds=3)
+_RACES = _scenario(_handler(s.Race(2), s.Race(3, "signal"), s.Race(4, "result", awaits_retry=True)))
 _KILL = s.Manage("kill", 1, after=2)
 _CHILD_MISSES_DEADLINE = _handler(s.Call(2, body=(s.Sleep(9),), is_awaited=True, deadline=2))
 
@@ -267,6 +284,54 @@ _STEPS = [
         "a killed invocation's steps hold back its rerun",
         patch.object(step_owners, "origin_of", _own_id),
         _scenario(_handler(_SLOW_TO_STOP), _KILL, s.Rerun(1, after=1)),
+    ),
+    Mutation(
+        "backoffs-delay-nothing",
+        "a notification ends a backoff",
+        patch.object(handler_attempt, "encode_wake_up", _returning(b"")),
+        _RACES,
+    ),
+    Mutation(
+        "backoffs-are-not-cut-short",
+        "a woken handler keeps its step's retry time",
+        patch.object(RetryDelays, "back_off", _ignore_retry_time),
+        _RACES,
+    ),
+    Mutation(
+        "backoffs-occupy-no-worker",
+        "a woken handler returns the backoff to the server",
+        patch.object(RetryDelays, "_find_server_delay_ms", _nothing),
+        _RACES,
+    ),
+    Mutation(
+        "pausing-steps-wait",
+        "a step that must pause isn't retried",
+        patch.object(step_execution, "classify", _retry_instead_of_pausing),
+        _scenario(_handler(s.Break(2, seconds=3, steps=2, has_backoff=True))),
+    ),
+    Mutation(
+        "pausing-steps-wait",
+        "a pause waits for running steps",
+        patch.object(StepTable, "running_count", 1),
+        _scenario(_handler(s.Break(2, seconds=8))),
+    ),
+    Mutation(
+        "steps-run-at-most-once",
+        "a step with a recorded start isn't run again",
+        patch.object(StartGuard, "check", _nothing),
+        s.Scenario((_story(_handler(s.Post(2, seconds=8))),), (s.Disrupt(after=1),) * 4),
+    ),
+    Mutation(
+        "unknown-outcomes-are-reported",
+        "a step without a recorded start may run",
+        patch.object(StartGuard, "check", _returning(Refusal.OUTCOME_UNKNOWN)),
+        _scenario(_handler(s.Post(2, failure="busy"), s.Post(3, failure="timeout"))),
+    ),
+    Mutation(
+        "retries-skip-started-steps",
+        "a bulk retry looks for started at-most-once steps",
+        patch.object(retries, "find_started_step", return_value=None),
+        _scenario(_handler(s.Call(2, body=(s.Post(3),), is_awaited=True), s.Gate(4))),
     ),
 ]
 

@@ -127,8 +127,8 @@ class _Repair:
                 records = await operator.list_all()
             except Unreachable:
                 continue
-            numbered = {event.detail for event in ledger.find(Kind.ATTEMPTED)}  # without repeats
-            attempts = len(ledger.executions) + len(numbered)
+            numbered = {event.detail for event in ledger.find(Kind.ATTEMPTED, Kind.POLLED)}
+            attempts = len(ledger.executions) + len(numbered)  # without repeats
             current = attempts, [(id, each.outcome) for id, each in records.items()]
             is_quiet = all(step.ended < ledger.now() for step in ledger.executions)
             if current != progress:
@@ -146,11 +146,12 @@ class _Repair:
     async def _help(self, records: dict[str, Record], listed_at: float) -> bool:
         """Resumes paused invocations and answers new questions. Returns whether there were any."""
         operator = self._operator
-        if any(record.status == "paused" for record in records.values()):
-            with operator.request():
-                await operator.client.list(status="paused").resume()
         for record in records.values():
-            if record.outcome is None and "journal mismatch" in record.reason:
+            if record.status == "paused":
+                self._ledger.record(Kind.RESUMING, invocation=record.id, detail=listed_at)
+                with operator.request():
+                    await operator.handle(record.id).resume()
+            elif record.outcome is None and "journal mismatch" in record.reason:
                 with operator.request():  # otherwise, it may wait for another deploy
                     await operator.admin("PATCH", f"/invocations/{record.id}/resume")
         questions = [each for each in self._ledger.find(*QUESTIONS) if each not in self._answered]

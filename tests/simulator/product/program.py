@@ -31,7 +31,9 @@ RETENTION_S = 600
 METERED_BURST, METERED_INTERVAL_S = 3, 5
 SCHEDULE = "Jobs/yearly"
 SCHEDULED_TOKEN = -1
+BACKOFF_S = 15
 _COMPENSATION_S = 2
+_POST_TIMEOUT_S = 9
 
 
 class Job(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -97,6 +99,13 @@ def _identify_step() -> tuple[str, str]:
     return key.partition("-")[0], key
 
 
+def _is_first_execution() -> bool:
+    tried, (_, key) = _worlds[-1].flaky_steps_tried, _identify_step()
+    is_first = key not in tried
+    tried.add(key)
+    return is_first
+
+
 async def _take_time(token: int, seconds: int, stop_seconds: int = 0) -> None:
     ledger = _worlds[-1].ledger
     execution = Execution(token, *_identify_step(), began=ledger.now())
@@ -113,9 +122,7 @@ async def _take_time(token: int, seconds: int, stop_seconds: int = 0) -> None:
 
 @step(stop_grace=10)
 async def work(operation: s.Work, secret: str) -> str:
-    tried, (_, key) = _worlds[-1].flaky_steps_tried, _identify_step()
-    if operation.is_flaky and key not in tried:
-        tried.add(key)
+    if operation.is_flaky and _is_first_execution():
         raise OSError(secret)
     if operation.is_flaky and perdure.current_step().attempt == 2:
         _worlds[-1].ledger.record(Kind.RETRIED, operation.token, _identify_step()[0])
@@ -134,6 +141,36 @@ def step_options(operation: s.Exhaust) -> dict[str, Any]:
     """Returns the options for ``using``."""
     retry = perdure.Retry(tries=operation.tries, first=operation.delay, factor=1)
     return {"retry": retry, "timeout": 60}
+
+
+@step
+async def poll(token: int, race: str) -> None:
+    id, key = _identify_step()
+    _worlds[-1].ledger.record(Kind.POLLED, token, id, (race, key))
+    if _is_first_execution():
+        raise perdure.RetryLater(BACKOFF_S)
+
+
+@step(retry=perdure.Retry(tries=1, on=OSError))
+async def transfer(token: int, secret: str) -> None:
+    _worlds[-1].ledger.record(Kind.TRANSFERRED, token, *_identify_step())
+    if _is_first_execution():
+        raise KeyError(secret)
+
+
+# ``TimeoutError`` is an ``OSError``, but must not be retried.
+@step(at_most_once=True, retry=perdure.Retry(on=OSError), timeout=_POST_TIMEOUT_S)
+async def post(operation: s.Post, secret: str) -> None:
+    failure, is_first = operation.failure, _is_first_execution()
+    if failure == "refused" and is_first:
+        raise ConnectionRefusedError(secret)
+    if failure == "busy" and is_first:
+        raise perdure.RetryLater(2)
+    _worlds[-1].ledger.record(Kind.POSTED, operation.token, *_identify_step())
+    seconds = _POST_TIMEOUT_S + 1 if failure == "timeout" else operation.seconds
+    await _take_time(operation.token, seconds)
+    if failure == "error":
+        raise KeyError(secret)
 
 
 @step
@@ -224,6 +261,12 @@ class _Interpreter:
                 await self._work(operation)
             case s.Exhaust():
                 await self._exhaust(operation)
+            case s.Race():
+                await self._race(operation)
+            case s.Break():
+                await self._break(operation)
+            case s.Post():
+                await self._post(operation)
             case s.Loop():
                 await self._loop(operation)
             case s.Gate(token):
@@ -266,6 +309,55 @@ class _Interpreter:
         calls = [limited(operation.token, self._job.secret) for _ in range(operation.steps)]
         await asyncio.gather(*calls, return_exceptions=True)
         _record(Kind.EXHAUSTED, operation.token)
+
+    async def _race(self, operation: s.Race) -> None:
+        ledger, id, token = _worlds[-1].ledger, perdure.invocation().id, operation.token
+        race, reached_at = perdure.uuid4().hex[:8], ledger.now()
+        polling = asyncio.ensure_future(poll(token, race))
+        try:
+            if await self._await_rival(operation, race, polling):
+                _record(Kind.RIVAL_RECEIVED, token, (race, operation.rival))
+            if operation.awaits_retry:
+                await polling
+        finally:
+            ledger.record(Kind.RACE_LEFT, token, id, (race, reached_at))
+            polling.cancel()
+
+    async def _await_rival(self, operation: s.Race, race: str, polling: asyncio.Future) -> bool:
+        """Returns whether the rival arrived before the step had ended."""
+        if operation.rival == "timeout":
+            _record(Kind.RIVAL_DUE, operation.token, (race, operation.seconds))
+            with suppress(TimeoutError):
+                async with asyncio.timeout(operation.seconds) as timeout:
+                    await (asyncio.shield(polling) if operation.awaits_retry else polling)
+            return timeout.expired()
+        ring, arguments = self._program.handlers["ring"], (operation, race, perdure.invocation().id)
+        if operation.rival == "signal":
+            ring.send(*arguments)
+        rival = perdure.signal(race, bool) if operation.rival == "signal" else ring(*arguments)
+        try:
+            await asyncio.wait([polling, rival], return_when=asyncio.FIRST_COMPLETED)
+            return rival.done()
+        finally:
+            rival.cancel()
+
+    async def _break(self, operation: s.Break) -> None:
+        token, secret = operation.token, self._job.secret
+        await asyncio.gather(
+            *(transfer(token, secret) for _ in range(operation.steps)),
+            work(s.Work(token, operation.seconds), secret),
+            *(poll(token, "") for _ in range(operation.has_backoff)),
+        )
+
+    async def _post(self, operation: s.Post) -> None:
+        _record(Kind.POSTING, operation.token)
+        try:
+            await post(operation, self._job.secret)
+        except TerminalError as error:
+            outcome = "unknown" if isinstance(error, perdure.OutcomeUnknown) else "failed"
+        else:
+            outcome = "done"
+        _record(Kind.POST_ENDED, operation.token, outcome)
 
     async def _loop(self, loop: s.Loop) -> None:
         await self._configure(loop.token)
@@ -323,6 +415,14 @@ class _Interpreter:
         else:
             started = await target.using(**options).send(argument).id()
             _worlds[-1].ledger.record(Kind.SENT, call.token, started)
+
+
+async def ring(operation: s.Race, race: str, racer: str) -> None:
+    """The handler whose signal or result is the rival in a race."""
+    await asyncio.sleep(operation.seconds)
+    _worlds[-1].ledger.record(Kind.RIVAL_DUE, operation.token, racer, (race, 0))
+    if operation.rival == "signal":
+        await perdure.running(racer).signal(race, True)
 
 
 def signal_name(token: int) -> str:
@@ -437,6 +537,7 @@ class Program:
         names = ("plain", "pooled", "metered", "tuned", "debounced")
         functions = {name: self._interpreter() for name in names}
         functions |= {"batch": batch, "undo": undo, "yearly": yearly, "on_failure": on_failure}
+        functions["ring"] = ring
         return {
             name: self._jobs.handler(name=name, **options.get(name, {}))(function)
             for name, function in functions.items()

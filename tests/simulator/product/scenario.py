@@ -38,6 +38,43 @@ class Exhaust(Value):
     steps: int = 1
 
 
+Rival = Literal["timeout", "signal", "result"]
+
+
+class Race(Value):
+    """Runs a step that backs off for a long time, and waits for a rival that takes ``seconds``."""
+
+    token: int
+    rival: Rival = "timeout"
+    seconds: int = 3
+    awaits_retry: bool = False  # otherwise, the step is cancelled when the rival wins
+
+
+class Break(Value):
+    """Runs steps that pause the invocation once, alongside a step that takes ``seconds``."""
+
+    token: int
+    seconds: int = 0
+    steps: int = 1
+    has_backoff: bool = False  # a further sibling is backing off
+
+
+PostFailure = Literal[
+    "refused",  # before the side effect, with an exception that may be retried
+    "busy",  # before the side effect, with RetryLater
+    "error",  # after the side effect
+    "timeout",  # after the side effect
+]
+
+
+class Post(Value):
+    """Runs an at-most-once step, which may fail, and carries on in any case."""
+
+    token: int
+    seconds: int = 0
+    failure: PostFailure | None = None
+
+
 class Loop(Value):
     """Runs a step for each of two items, and sleeps. One replay may see the items reversed.
 
@@ -148,7 +185,7 @@ class Call(Value):
 
 Operation = (
     Work | Gate | Sleep | Ask | Receive | Approval | Store | Publish | Continue | Timeout
-    | Compensated | Call | Exhaust | Loop
+    | Compensated | Call | Exhaust | Loop | Race | Break | Post
 )  # fmt: skip
 Operations = tuple[Operation, ...]
 
