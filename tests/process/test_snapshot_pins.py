@@ -21,6 +21,7 @@ from tests.process.cluster import ClusterRun, ClusterServers
 from tests.process.crash import load, run_round
 from tests.process.driver import CrashRun, RunOptions
 from tests.process.previous_release import previous
+from tests.process.previous_release import release_0_6 as release_0_6
 from tests.process.programs import CELL
 from tests.support.child_process import ROOT
 from tests.support.polling import DEADLINE_SECONDS, until
