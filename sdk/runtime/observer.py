@@ -52,6 +52,6 @@ class Observer(Protocol):
         """Called when the attempt ends.
 
         The handler's tasks can still be inspected until ``HandlerAttempt.end_observation`` is
-called.
+        called.
         """
         ...

@@ -26,7 +26,7 @@ from perdure.sdk.runtime.propagation import propagated
 KINDS = ["async", "thread", "once", pytest.param("process", marks=pytest.mark.slow)]
 _WAIT_S = 30  # reached only if a test fails
 tenant = ContextVar("matrix_tenant", default="")
-if "perdure.sdk.api.step_" in " ".join(sys.orig_argv):
+if "perdure.sdk.steps.step_" in " ".join(sys.orig_argv):
     perdure.propagate(tenant)  # in a step's process. The test does it for the worker
 
 

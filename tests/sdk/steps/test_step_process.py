@@ -348,7 +348,7 @@ def test_step_of_a_script_does_not_rerun_its_main_block(tmp_path):
 
 
 tenant = ContextVar("process_tenant")
-if "perdure.sdk.api.step_" in " ".join(sys.orig_argv):  # the test declares it in its own process
+if "perdure.sdk.steps.step_" in " ".join(sys.orig_argv):  # the test also declares it itself
     propagate(tenant)
 
 
