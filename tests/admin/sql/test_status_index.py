@@ -27,10 +27,7 @@ from perdure.admin.sql.status_index import (
 from perdure.core.ids import InvocationId, format_invocation_id, make_invocation_id
 from perdure.engine.tables.invocations import Completed, Inboxed, Invoked, Scheduled, Status
 from perdure.engine.tables.partition_store import TableId
-from perdure.node.invoker.session_statistics import (
-    SessionStatistics,
-    is_backing_off,
-)
+from perdure.node.invoker.session_statistics import SessionStatistics
 
 # --- Against direct reads of the tables --------------------------------------------------------
 
@@ -68,7 +65,7 @@ def known(
             status = "pending"
         elif not is_raw and isinstance(row, Invoked):
             running = sessions.get(id)
-            status = "ready" if running is None or not is_backing_off(running) else "backing-off"
+            status = "ready" if running is None or not running.is_backing_off else "backing-off"
             if running is not None and running.is_running:
                 status = "running"
         match row:
