@@ -196,9 +196,9 @@ def is_up(one: Member, other: Member) -> bool:
     return one.fabric.session(other.fabric.me.node) == other.fabric.me
 
 
-async def until(condition: Callable[[], object]) -> None:
+async def until(condition: Callable[[], object], deadline_s: float = DEADLINE_S) -> None:
     """Waits for a condition, with a deadline that also bounds recovery in simulated time."""
-    await polling.until(condition, timeout=DEADLINE_S)
+    await polling.until(condition, timeout=deadline_s)
 
 
 Check = Callable[[FabricHarness], Coroutine[Any, Any, None]]

@@ -143,8 +143,9 @@ def test_replica_that_returns_during_a_discard_waits_for_it() -> None:
         processor = _dirty_processor(SimStore(tables), thread)
         download = TableDownload(processor, thread, one.fabric, None, lambda _: [_id(other)])
         discarding = asyncio.create_task(download.discard())
-        await asyncio.sleep(0)
-        assert download.is_required
+        while not download.is_required:  # the simulated loop runs tasks in a random order
+            assert not discarding.done()
+            await asyncio.sleep(0)
         downloading = asyncio.create_task(download.run())
         await discarding
         assert (tables.committed, processor.store.applied_lsn) == ({}, 0)
