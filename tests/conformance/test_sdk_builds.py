@@ -9,6 +9,7 @@ from tests.conformance import sdk_builds
 @pytest.fixture
 def no_tools(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", "")
+    monkeypatch.delenv("CI", raising=False)
 
 
 @pytest.mark.usefixtures("no_tools")
@@ -21,6 +22,12 @@ def test_languages_without_tools_are_left_out(capsys: pytest.CaptureFixture[str]
 def test_chosen_language_without_tools_fails(capsys: pytest.CaptureFixture[str]) -> None:
     assert sdk_builds.main(["go"]) == 1
     assert "failed: go: go is not installed" in capsys.readouterr().out
+
+
+@pytest.mark.usefixtures("no_tools")
+def test_ci_leaves_no_language_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("CI", "true")
+    assert sdk_builds.main([]) == 1
 
 
 def test_unknown_language_fails(capsys: pytest.CaptureFixture[str]) -> None:
