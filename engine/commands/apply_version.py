@@ -19,6 +19,7 @@ VERSIONS = {
     5: "0.5.0",
     6: "0.6.0",
     7: "0.7.0",
+    8: "0.8.0",
 }
 """The first release that supports each version. A released version must never change."""
 
@@ -127,6 +128,9 @@ PACKED_ROWS = 7
 """All nodes can read table files whose rows are packed into compressed blocks."""
 ATTEMPT_HISTORIES = 7
 """The failed and interrupted attempts of steps and handlers are stored."""
+
+CALL_OWNERSHIP = 8
+"""A caller's kill or cancellation stops only the invocations that no other caller needs."""
 
 
 def version_of_release(release: str) -> int:

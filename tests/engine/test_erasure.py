@@ -237,4 +237,4 @@ def test_batch_with_another_label_outlives_its_only_caller(version: int) -> None
     shared = replace(command.call, labels=(("customer", "shared"),))
     harness.effects(parent, replace(command, call=shared))
     erase(harness, parent)
-    assert (harness.row(batch) is not None) == (harness.partitions[0].store.apply_version == 7)
+    assert (harness.row(batch) is not None) == (harness.partitions[0].store.apply_version >= 7)

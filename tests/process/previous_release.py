@@ -1,4 +1,4 @@
-"""Fixtures that extract earlier releases from the Git history."""
+"""A fixture that extracts an earlier release from the Git history."""
 
 import os
 import subprocess
@@ -16,19 +16,9 @@ def previous(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
     """The command of the previous release."""
     if command := os.environ.get("PREVIOUS_PERDURE"):
         return (command,)
-    return _extract(_PREVIOUS_COMMIT, tmp_path_factory)
-
-
-@pytest.fixture(scope="module")
-def release_0_6(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
-    """The command of the last release without apply version 7, row blocks and pins."""
-    return _extract("a4e39efb", tmp_path_factory)
-
-
-def _extract(commit: str, tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
     folder = tmp_path_factory.mktemp("previous")
     archive = subprocess.run(
-        ["git", "-C", ROOT, "archive", commit], capture_output=True, check=False
+        ["git", "-C", ROOT, "archive", _PREVIOUS_COMMIT], capture_output=True, check=False
     )
     if archive.returncode:
         pytest.skip("the previous release isn't in this checkout's history")

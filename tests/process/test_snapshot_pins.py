@@ -21,7 +21,6 @@ from tests.process.cluster import ClusterRun, ClusterServers
 from tests.process.crash import load, run_round
 from tests.process.driver import CrashRun, RunOptions
 from tests.process.previous_release import previous
-from tests.process.previous_release import release_0_6 as release_0_6
 from tests.process.programs import CELL
 from tests.support.child_process import ROOT
 from tests.support.polling import DEADLINE_SECONDS, until
@@ -211,11 +210,9 @@ class RollbackInPlace(Operator):
         await self.command(*_ERASE, release=self.old)
 
 
-@pytest.mark.parametrize("release", ["previous", "release_0_6"])
-def test_earlier_release_keeps_pins_until_they_are_deleted(
-    tmp_path: Path, release: str, request: pytest.FixtureRequest
+def test_previous_release_keeps_pins_until_they_are_deleted(
+    tmp_path: Path, previous: tuple[str, ...]
 ) -> None:
-    previous = request.getfixturevalue(release)
     server = ServerProcess(tmp_path, command=previous)
     server.environment |= _settings(tmp_path)
     asyncio.run(

@@ -1,6 +1,4 @@
-"""Tries an upgrade under load, as docs/upgrading.md describes it, starting from release 0.6.0.
-
-A hold only takes effect if the upgrade raises the apply version, so 0.7.0 is too recent.
+"""Tries an upgrade under load, as docs/upgrading.md describes it, with the real previous release.
 
 All nodes are upgraded with a hold, rolled back, and upgraded again with zones. Then the upgrade is
 finalized. After each restart, the operator runs ``perdure cluster wait`` against that node.
@@ -20,13 +18,14 @@ from tests.process.cluster import ClusterRun, ClusterServers
 from tests.process.crash import load, run_round
 from tests.process.driver import CrashRun, RunOptions
 from tests.process.previous_release import CURRENT
-from tests.process.previous_release import release_0_6 as release_0_6
+from tests.process.previous_release import previous as previous
 from tests.process.processes import EXIT_START
 from tests.process.programs import CELL
 from tests.support.polling import until
 from tests.support.server_process import ServerProcess
 
-from perdure.storage.blocks import BLOCK_MAGIC
+from perdure.admin.maintenance.pending_features import FEATURES
+from perdure.engine.commands.apply_version import APPLY_VERSION
 
 pytestmark = pytest.mark.long
 
@@ -38,16 +37,6 @@ def _install(node: ServerProcess, release: Sequence[str], *, holds: bool = False
     node.environment.pop(_HOLD, None)
     if holds:
         node.environment[_HOLD] = "true"
-
-
-def _has_blocks(node: ServerProcess) -> bool:
-    files = node.data.glob("partitions/*/data.mdb")
-    return any(BLOCK_MAGIC in file.read_bytes() for file in files)
-
-
-async def _is_migrated(node: ServerProcess) -> bool:
-    partitions = (await request(node.admin_port, "GET", "/perdure/disk")).json()["partitions"]
-    return _has_blocks(node) and not any(each["is_migrating"] for each in partitions)
 
 
 class Trial:
@@ -94,11 +83,9 @@ class Trial:
             status = (await request(node.admin_port, "GET", "/perdure/cluster")).json()
             notes = [each for each in status["problems"] if "is held" in each["what"]]
             assert [each["severity"] for each in notes] == ["note"], status["problems"]
-            assert "reusable workflow keys" in notes[0]["what"]
-            assert not _has_blocks(node)
+            assert FEATURES[APPLY_VERSION][0] in notes[0]["what"]
 
     async def _check_final(self, node: ServerProcess) -> None:
-        await until(lambda: _is_migrated(node))
         assert await asyncio.to_thread(node.terminate) == 0
         _install(node, self._old)
         node.start()
@@ -135,22 +122,22 @@ def _settings(folder: Path) -> dict[str, str]:
     }
 
 
-def test_single_node(tmp_path: Path, release_0_6: tuple[str, ...]) -> None:
-    server = ServerProcess(tmp_path, command=release_0_6)
+def test_single_node(tmp_path: Path, previous: tuple[str, ...]) -> None:
+    server = ServerProcess(tmp_path, command=previous)
     server.environment |= _settings(tmp_path)
     options = RunOptions(seed=71, kills=0, clients=4)
-    asyncio.run(run_round(tmp_path, options, server, lambda run: Trial(run, [server], release_0_6)))
+    asyncio.run(run_round(tmp_path, options, server, lambda run: Trial(run, [server], previous)))
 
 
-def test_cluster(tmp_path: Path, release_0_6: tuple[str, ...]) -> None:
+def test_cluster(tmp_path: Path, previous: tuple[str, ...]) -> None:
     cluster = ClusterServers(tmp_path, _settings(tmp_path))
     for node in cluster.nodes:
-        _install(node, release_0_6)
+        _install(node, previous)
     run = ClusterRun(tmp_path, RunOptions(seed=72, kills=0, clients=4), cluster)
 
     async def main() -> None:
         await run.start()
-        await load(run, Trial(run, cluster.nodes, release_0_6))
+        await load(run, Trial(run, cluster.nodes, previous))
         run.check(await run.read_cells())
         await run.attach_all()
 
