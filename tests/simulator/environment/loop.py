@@ -275,7 +275,7 @@ class SimLoop(asyncio.BaseEventLoop):
             if handle._context.get(OWNER) not in self._dead:
                 raise
         except BaseException as failure:
-            self._collect(self, {"exception": failure})
+            self._collect(self, {"exception": failure, "handle": handle})
 
     def _drop_cancelled(self) -> None:
         self._timers[:] = [entry for entry in self._timers if not entry[2]._cancelled]
@@ -293,6 +293,17 @@ class SimLoop(asyncio.BaseEventLoop):
         if isinstance(failure, SystemExit):
             return  # the loop raised it already, or its process was killed
         self.failures.append(failure or RuntimeError(str(context.get("message"))))
+
+
+class OrderedLoop(SimLoop):
+    """A simulated loop that keeps asyncio's order of callbacks, which handlers rely on."""
+
+    def call_soon(
+        self, callback: Callable[..., object], *args: Any, context: Context | None = None
+    ) -> asyncio.Handle:
+        handle = _Handle(callback, args, context)
+        self._ready.append(handle)
+        return handle
 
 
 def _close(work: Any) -> None:

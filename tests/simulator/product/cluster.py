@@ -110,10 +110,11 @@ class Cluster:
         self._disruptions: list[asyncio.Task[None]] = []
         self._is_healing = asyncio.Event()
         self._changed_at = 0.0
+        self._known_leaders = set[tuple[int, int]]()
 
     @property
     def has_faults(self) -> bool:
-        return bool(self.faults)
+        return bool(self.faults) or self._leaders() != self._known_leaders
 
     @property
     def is_on_old_version(self) -> bool:
@@ -330,18 +331,18 @@ class Cluster:
 
     async def _watch(self) -> None:
         """Records changes of leaders, and slows down periodic checks while nothing changes."""
-        known_leaders, polled_at = self._leaders(), self.clock.monotonic()
+        self._known_leaders, polled_at = self._leaders(), self.clock.monotonic()
         while True:
             await asyncio.sleep(_POLL_S)
             leaders, now = self._leaders(), self.clock.monotonic()
-            if leaders != known_leaders:
+            if leaders != self._known_leaders:
                 self.faults.append(FaultWindow("leader change", polled_at, now))
-            if leaders != known_leaders or not self._is_healthy():
+            if leaders != self._known_leaders or not self._is_healthy():
                 self._changed_at = now
                 self._loop.speed_up()
             elif now - self._changed_at >= _STABLE_S:
                 self._loop.slow_down()
-            known_leaders, polled_at = leaders, now
+            self._known_leaders, polled_at = leaders, now
 
     def _leaders(self) -> set[tuple[int, int]]:
         """Returns each partition that has a leader, with the leader's epoch."""

@@ -12,14 +12,14 @@ from collections.abc import Callable
 from contextvars import Context, copy_context
 from typing import Any
 
-from tests.simulator.environment.loop import SimLoop, _Handle
+from tests.simulator.environment.loop import OrderedLoop
 
 _SLOWDOWN = 40
 # The functions that schedule periodic checks. Those that detect silence count ticks instead of
 # reading the clock, so they still agree with each other when they all slow down.
 _PERIODIC = frozenset(
     {
-        "Backend._watch",
+        "Cluster._watch",
         "Controller.run",
         "Fabric._tick",
         "Gossiper.run",
@@ -42,8 +42,8 @@ _TIMER_WRAPPERS = (
 )
 
 
-class ProductLoop(SimLoop):
-    """A simulated loop that runs callbacks in order, and can slow down periodic checks."""
+class ProductLoop(OrderedLoop):
+    """A simulated loop that can slow down periodic checks."""
 
     def __init__(self, seed: int) -> None:
         super().__init__(seed)
@@ -62,14 +62,6 @@ class ProductLoop(SimLoop):
         self.task_contexts[task] = context
         task.add_done_callback(self.task_contexts.pop)
         return task
-
-    def call_soon(
-        self, callback: Callable[..., object], *args: Any, context: Context | None = None
-    ) -> asyncio.Handle:
-        """Keeps asyncio's order, which handlers and in-process requests rely on."""
-        handle = _Handle(callback, args, context)
-        self._ready.append(handle)
-        return handle
 
     def call_at(
         self,

@@ -8,10 +8,12 @@ from typing import cast
 from unittest.mock import patch
 from uuid import UUID
 
+from tests.simulator.environment.handler_threads import simulated_handler_threads
 from tests.simulator.environment.loop import OWNER
 from tests.simulator.environment.ports import SimEntropy
 from tests.simulator.product.cluster_nodes import options_of_release
 from tests.simulator.product.cluster_workers import WorkerProcess, send_alone
+from tests.simulator.product.manifests import cached_schemas
 
 from perdure.cluster.protocol import controller
 from perdure.core.clock import Clock
@@ -76,4 +78,6 @@ def simulated_environment(dice: random.Random, clock: Clock) -> Iterator[None]:
             stack.enter_context(patch.object(owner, name, replacement))
         stack.enter_context(patch.dict(local_servers))
         stack.enter_context(patch.dict(os.environ))  # The backend sets the workers' API key.
+        stack.enter_context(cached_schemas())
+        stack.enter_context(simulated_handler_threads(dice))
         yield

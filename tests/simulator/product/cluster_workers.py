@@ -19,6 +19,7 @@ from tests.simulator.environment.step_threads import StepThreads
 from tests.simulator.product.backend import HOST
 from tests.simulator.product.cluster_loop import ProductLoop
 from tests.simulator.product.cluster_nodes import ProductMachine
+from tests.simulator.product.manifests import restarted
 
 from perdure import App
 from perdure.sdk.serving.connecting import Connector, Program
@@ -50,7 +51,7 @@ class WorkerProcess:
     def _serve(self, app: App, program: Program) -> None:
         OWNER.set(self)
         # ``App.copy`` would keep the original's context, and its handlers would outlive a kill.
-        own_app = App(*app.services.values(), codec=app.payloads)
+        own_app = restarted(app)
         self._endpoint = Endpoint(own_app, SimClock(self._loop))
         connector = _Connector(own_app, self._endpoint, program, f"http://{_HOST}", self._report)
         connector._id, connector._details = self.name, f"machine={HOST.get(self.name)}&pid=1"

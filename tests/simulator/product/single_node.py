@@ -15,8 +15,11 @@ from unittest.mock import patch
 from urllib.parse import parse_qs, urlsplit
 
 import msgspec
+from tests.simulator.environment.handler_threads import simulated_handler_threads
+from tests.simulator.environment.loop import OrderedLoop
 from tests.simulator.environment.sockets import Sockets
 from tests.simulator.product.backend import HOST
+from tests.simulator.product.manifests import cached_schemas, restarted
 
 from perdure import App, Client, PayloadCodec, Unreachable
 from perdure.admin.metrics.listener_statistics import Listener
@@ -45,39 +48,23 @@ _EPOCH_MS = 1_800_000_000_000
 _FIRST_VERSION = "first"
 _LINGER_S = 0.05  # the kernel still delivers what a process has sent before it exits
 _NODE = "node"
-_TICK_S = 1e-6
 
 
-class _VirtualLoop(asyncio.BaseEventLoop):
-    """An event loop and clock that skip to the next timer. Callbacks run in their usual order."""
+class _VirtualLoop(OrderedLoop):
+    """The event loop, which is also the clock."""
+
+    monotonic = OrderedLoop.time
 
     def __init__(self) -> None:
-        super().__init__()
-        self._now = 0.0
-        self._selector = self
-        self.failures: list[BaseException] = []
-        self.set_exception_handler(self._collect)
-
-    def _collect(self, _: object, context: dict[str, Any]) -> None:
-        if "handle" in context:  # a callback has raised, as opposed to a task that was abandoned
-            self.failures.append(context["exception"])
-
-    def time(self) -> float:
-        return self._now
-
-    monotonic = time
+        super().__init__(seed=0)
+        self.set_task_factory(None)
 
     def now_ms(self) -> int:
         return _EPOCH_MS + round(self._now * 1000)
 
-    def select(self, timeout: float | None) -> tuple[()]:
-        assert timeout is not None, "every task is waiting, and no timer is set"
-        self._now += timeout and max(timeout, _TICK_S)
-        return ()
-
-    def _process_events(self, events: object) -> None: ...
-
-    def _write_to_self(self) -> None: ...
+    def _collect(self, loop: object, context: dict[str, Any]) -> None:
+        if "handle" in context:  # a callback has raised, as opposed to a task that was abandoned
+            self.failures.append(context["exception"])
 
 
 class _OrderedSet(dict[T, None], MutableSet[T]):
@@ -182,6 +169,8 @@ class SingleNode:
             patch.object(async_client, "SystemClock", lambda: self.clock),
             patch.object(connecting, "random", self._dice),
             patch.object(running_steps, "unfinished", _OrderedSet()),
+            cached_schemas(),
+            simulated_handler_threads(self._dice),
         ):
             yield
 
@@ -244,7 +233,8 @@ class SingleNode:
         else:
             await self.stop()
             await self._boot()
-            await self._start_worker(self._workers[-1].app.copy(), self._workers[-1].version)
+            old = self._workers[-1]
+            await self._start_worker(old.app.context.run(restarted, old.app), old.version)
 
     async def heal(self) -> None:
         """Does nothing, because a crashed node restarts immediately."""
