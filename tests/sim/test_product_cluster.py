@@ -10,7 +10,7 @@ import pytest
 from tests.simulator.product.cluster import NODE_FAULTS, WORKER_FAULTS, Cluster
 
 from perdure import App, Pool, Service, TerminalError, step, streams
-from perdure.engine.commands.apply_version import APPLY_VERSION, LIFECYCLE
+from perdure.engine.commands.apply_version import APPLY_VERSION
 
 pytestmark = [
     pytest.mark.slow,
@@ -141,7 +141,7 @@ def test_partitions_are_upgraded_with_work_in_flight() -> None:
 
     async def scenario() -> None:
         order = await backend.client().send(shop.buy, 1, 60)
-        assert {store.apply_version for store in backend.stores()} == {LIFECYCLE - 1}
+        assert {store.apply_version for store in backend.stores()} == {APPLY_VERSION - 1}
         assert backend.upgraded_at is None
         await asyncio.sleep(50)
         assert {store.apply_version for store in backend.stores()} == {APPLY_VERSION}

@@ -29,7 +29,7 @@ from perdure.admin.metrics.listener_statistics import Listener
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.core.invariant import InvariantViolation
 from perdure.core.task_supervisor import spawn_critical
-from perdure.engine.commands.apply_version import APPLY_VERSION, LIFECYCLE
+from perdure.engine.commands.apply_version import APPLY_VERSION
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.access.store import create_access
 from perdure.node.config.cluster_settings import ClusterConfig
@@ -141,7 +141,7 @@ class Cluster:
         """Forms the cluster, and waits until workers have registered ``app`` as version 0."""
         old_machine = self._dice.choice(self._machines)
         if self.is_upgrading:
-            old_machine.apply_version = LIFECYCLE - 1
+            old_machine.apply_version = APPLY_VERSION - 1
         await create_access(self._world.registers)
         await self._world.start()
         await self._until(self._is_formed, "the cluster has formed")
