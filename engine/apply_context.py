@@ -21,6 +21,7 @@ from perdure.engine.commands.commands import (
     RequestResult,
     Signal,
     TraceStart,
+    Withdraw,
 )
 from perdure.engine.commands.erasure_commands import Erase
 from perdure.engine.commands.pool_commands import PoolMessage, ReleaseSlot
@@ -53,6 +54,7 @@ Message = (
     | StreamMessage
     | PoolMessage
     | LeaveInvocation
+    | Withdraw
 )
 
 

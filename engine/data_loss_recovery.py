@@ -11,15 +11,22 @@ acknowledged. Recovery has three parts:
 An era's first number is derived from the epoch of the loss. DESIGN.md describes the protocol.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Iterator
 
 from perdure.core.errors import CallLost
-from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of, partition_of
+from perdure.core.ids import (
+    InvocationId,
+    format_invocation_id,
+    parse_invocation_id,
+    partition_key_of,
+    partition_of,
+)
 from perdure.core.invariant import invariant
 from perdure.core.limits import OUTBOX_ERA_COUNT
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import ScanLostCalls
-from perdure.engine.commands.apply_version import LIFECYCLE
+from perdure.engine.commands.apply_version import LIFECYCLE, REBUILT_CALLS
 from perdure.engine.commands.commands import (
     Attach,
     AttachWorkflow,
@@ -30,6 +37,7 @@ from perdure.engine.commands.commands import (
     RequestResult,
     RequestResults,
     SkipMessages,
+    Withdraw,
 )
 from perdure.engine.invocations import notifications
 from perdure.engine.invocations.accept import accept_call
@@ -37,7 +45,12 @@ from perdure.engine.invocations.admission import add_attacher
 from perdure.engine.invocations.callers import encode_completion
 from perdure.engine.invocations.coalesced_callers import invocation_of_call, reported_callee
 from perdure.engine.invocations.completions import attach_workflow, awaits_results
-from perdure.engine.invocations.journal_commands import attach_target, make_child
+from perdure.engine.invocations.journal_commands import (
+    attach_target,
+    make_child,
+    without_cleanup_mark,
+)
+from perdure.engine.invocations.keyed_calls import make_withdrawal
 from perdure.engine.invocations.repeated_starts import attach_or_refuse
 from perdure.engine.invocations.workflow_uses import resolve_key
 from perdure.engine.outcomes import ALREADY_INVOKED
@@ -46,9 +59,12 @@ from perdure.engine.schedules import request_run_results
 from perdure.engine.sources import forget_samples
 from perdure.engine.tables.invocations import (
     CallerSink,
+    Cancellation,
+    CancelReason,
     Completed,
     Failure,
     HandlerKind,
+    Inboxed,
     Spec,
     attacher_suffix,
 )
@@ -189,12 +205,49 @@ def request_results(context: ApplyContext, command: RequestResults) -> None:
             context.store.sequences.delete(result_request_key(partition))
 
 
-def _requests_of(context: ApplyContext, caller: InvocationId) -> Iterable[RequestResult | Attach]:
-    """Returns a request for each result that an invocation or schedule is waiting for."""
+def _requests_of(
+    context: ApplyContext, caller: InvocationId
+) -> Iterable[RequestResult | Attach | Withdraw]:
+    """Returns a request for each result that an invocation or schedule is waiting for.
+
+    The cancellations of those calls follow, because they may have been lost too.
+    """
     if is_schedule_address(caller):
         return request_run_results(context, caller)
     row = context.store.invocations.get(caller)
-    return _missing_results(context, caller, row.spec) if awaits_results(row) else ()
+    if not awaits_results(row):
+        return ()
+    journal = [entry for _, entry in context.store.journal.scan(caller)]
+    cancellation = None if isinstance(row, Inboxed) else row.progress.cancellation
+    requests = list(_missing_results(context, caller, row.spec, journal, cancellation))
+    if context.store.apply_version < REBUILT_CALLS:
+        return requests
+    cancelled = _cancelled_callees(journal)
+    is_awaited = cancellation is not None and cancellation.is_awaited
+    withdrawals = [
+        make_withdrawal(request.id, caller, row.spec, CancelReason.PARENT, is_awaited)
+        for request in requests
+        if request.id in cancelled and request.sink.type == MessageType.CALL_COMPLETION
+    ]
+    return [*requests, *withdrawals]
+
+
+def _cancelled_callees(journal: list[Entry]) -> set[InvocationId]:
+    """Returns the invocations whose calls in ``journal`` have all been cancelled.
+
+    Unique, debounced and batched calls are omitted, because a rebuilt one may join a different
+    invocation.
+    """
+    calls, cancels = Counter[InvocationId](), Counter[InvocationId]()
+    for entry in journal:
+        if entry.type == MessageType.CALL_COMMAND and entry.call and entry.call.coalescing is None:
+            calls[entry.call.child] += 1
+        elif entry.type == MessageType.SEND_SIGNAL_COMMAND:
+            signal = pb.SendSignalCommandMessage.FromString(entry.payload)
+            target = parse_invocation_id(signal.target_invocation_id)
+            if signal.idx == notifications.CANCEL_SIGNAL and cancels[target] < calls[target]:
+                cancels[target] += 1
+    return {callee for callee, count in calls.items() if cancels[callee] == count}
 
 
 def handle_result_request(context: ApplyContext, command: RequestResult) -> None:
@@ -261,12 +314,17 @@ def _is_run_of_another(spec: Spec, request: RequestResult) -> bool:
 
 
 def _missing_results(
-    context: ApplyContext, caller: InvocationId, spec: Spec
+    context: ApplyContext,
+    caller: InvocationId,
+    spec: Spec,
+    journal: list[Entry],
+    cancellation: Cancellation | None,
 ) -> Iterator[RequestResult | Attach]:
     """Yields a request for each result that ``caller`` is still waiting for."""
-    for _, entry in context.store.journal.scan(caller):
+    cleanup_index = _cleanup_index(journal, cancellation)
+    for index, entry in enumerate(journal):
         for request in (
-            _result_request(context, caller, spec, entry),
+            _result_request(context, caller, spec, entry, index >= cleanup_index),
             _id_request(caller, spec, entry),
         ):
             if request is not None:
@@ -275,8 +333,19 @@ def _missing_results(
                     yield request
 
 
+def _cleanup_index(journal: list[Entry], cancellation: Cancellation | None) -> int:
+    """Returns the index from which the entries were recorded by a cancelled invocation."""
+    if cancellation is None:
+        return len(journal)
+    for index, entry in enumerate(journal):
+        is_simultaneous = entry.appended_at_ms == cancellation.requested_at_ms
+        if is_simultaneous and notifications.is_cancel_signal(entry):
+            return index
+    return 0  # An earlier run received the signal, and continued as new.
+
+
 def _result_request(
-    context: ApplyContext, caller: InvocationId, spec: Spec, entry: Entry
+    context: ApplyContext, caller: InvocationId, spec: Spec, entry: Entry, is_cancelled: bool
 ) -> RequestResult | Attach | None:
     version = context.store.apply_version
     match entry.type:
@@ -287,7 +356,9 @@ def _result_request(
             if entry.call is None:  # an earlier run made the call, and this one has attached to it
                 callee = reported_callee(context.store, caller, id_completion)
                 return None if callee is None else Attach(callee, sink, True)
-            child = make_child(caller, spec, entry.call, call, sink, 0)
+            child = make_child(caller, spec, entry.call, call, is_cancelled)
+            if version < REBUILT_CALLS:
+                child = without_cleanup_mark(child)
             known = invocation_of_call(context.store, caller, entry.call, id_completion)
             callee = known or child.id
             # If this partition has lost records, the call may have ended and been deleted since.

@@ -71,6 +71,7 @@ from perdure.engine.commands.commands import (
     StartRuns,
     TraceStart,
     TrimOutbox,
+    Withdraw,
 )
 from perdure.engine.commands.erasure_commands import Erase, ErasePool, EraseState, ScheduleScrub
 from perdure.engine.commands.pool_commands import (
@@ -101,6 +102,7 @@ from perdure.engine.invocations.idempotent_signals import signal_once
 from perdure.engine.invocations.invocation_streams import open_stream
 from perdure.engine.invocations.journal_writer import build_invoked_index
 from perdure.engine.invocations.key_claims import apply_claim
+from perdure.engine.invocations.ownership import withdraw
 from perdure.engine.invocations.records import begin_outcome_index
 from perdure.engine.invocations.repeated_starts import trace_start
 from perdure.engine.invocations.rerun import rerun, restart
@@ -320,6 +322,8 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
             completions.attach_workflow(context, command)
         case TraceStart():
             trace_start(context, command)
+        case Withdraw():
+            withdraw(context, command)
         case LeaveInvocation():
             leave_invocation(context, command)
         case Erase() | EraseState() | ErasePool() | ScheduleScrub():

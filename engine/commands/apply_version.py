@@ -131,6 +131,8 @@ ATTEMPT_HISTORIES = 7
 
 CALL_OWNERSHIP = 8
 """A caller's kill or cancellation stops only the invocations that no other caller needs."""
+REBUILT_CALLS = 8
+"""A call that is rebuilt after data loss is still part of a cleanup, or still cancelled."""
 
 
 def version_of_release(release: str) -> int:

@@ -9,6 +9,7 @@ from typing import get_args
 
 from perdure.engine.commands.apply_version import (
     ACCOUNTED_CALLS,
+    CALL_OWNERSHIP,
     COALESCING,
     COMPARES_TABLES,
     COMPLETE_ERASURE,
@@ -50,6 +51,7 @@ from perdure.engine.commands.commands import (
     SourceCommand,
     StartRuns,
     TraceStart,
+    Withdraw,
 )
 from perdure.engine.commands.erasure_commands import ErasePool, ErasureCommand
 from perdure.engine.commands.pool_commands import (
@@ -74,6 +76,7 @@ _SINCE: dict[type[Command], int] = {
     SignalOnce: ACCOUNTED_CALLS,
     AttachWorkflow: REUSABLE_WORKFLOWS,
     TraceStart: LIFECYCLE,
+    Withdraw: CALL_OWNERSHIP,
     **dict.fromkeys(get_args(PoolMessage), SHARED_POOLS),
     HoldPool: POOL_HOLDS,
     AcquirePermit: RATE_LIMITED_RETRIES,

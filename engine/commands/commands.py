@@ -503,6 +503,26 @@ class LeaveInvocation(msgspec.Struct, frozen=True, array_like=True, tag=54, gc=F
     first_discarded: int = 0
 
 
+class Withdraw(msgspec.Struct, frozen=True, array_like=True, tag=75, gc=False):
+    """Tells a callee that ``caller`` was killed or has stopped waiting for it.
+
+    ``invocations/ownership.py`` decides whether the callee stops.
+    """
+
+    id: InvocationId
+    caller: InvocationId
+    # The caller's current run, and the calls that it has inherited (see ``Prefix.adopted``).
+    accepted_lsn: int
+    adopted: tuple[tuple[int, int], ...]
+    # The first run in the caller's chain of reruns.
+    origin: InvocationId
+    origin_lsn: int
+    # A ``CancelReason``, or None if the caller was killed.
+    reason: int | None
+    # See ``Cancellation``.
+    is_awaited: bool
+
+
 class ReleaseParked(msgspec.Struct, frozen=True, array_like=True, tag=53, gc=False):
     """Retries or discards parked source records.
 
@@ -562,6 +582,7 @@ Command = (
     | StreamCommand
     | SourceCommand
     | LeaveInvocation
+    | Withdraw
 )
 
 _ENCODER = msgspec.msgpack.Encoder()

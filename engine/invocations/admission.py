@@ -7,14 +7,22 @@ from perdure.core.ids import InvocationId
 from perdure.core.invariant import invariant
 from perdure.engine.apply_context import TIME_MS_MAX, ApplyContext
 from perdure.engine.commands.actions import Accepted, CallRejected, Existing, Rejected
-from perdure.engine.commands.apply_version import HOST_QUEUES, LABELS, SEEDS_BY_TIME, UNIQUE_KEYS
+from perdure.engine.commands.apply_version import (
+    CALL_OWNERSHIP,
+    HOST_QUEUES,
+    LABELS,
+    SEEDS_BY_TIME,
+    UNIQUE_KEYS,
+)
 from perdure.engine.commands.commands import Attach, Complete, Invoke
 from perdure.engine.invocations import notifications
 from perdure.engine.invocations.invocation_streams import expect_end
 from perdure.engine.invocations.journal_writer import JournalWriter, run_session, update_indexes
+from perdure.engine.invocations.keyed_calls import one_way_sink
 from perdure.engine.invocations.repeated_starts import attach_or_refuse
 from perdure.engine.pools.shared_pools import request_first_slot
 from perdure.engine.tables.invocations import (
+    FROM_SERVICES,
     CallerSink,
     Completed,
     Failure,
@@ -281,7 +289,15 @@ def _handle_existing(context: ApplyContext, command: Invoke, known: Invocation) 
             context.send(sink.caller, Complete(sink, payload, isinstance(result, Failure)))
         else:
             add_attacher(context, command.id, known, sink)
+    elif _can_be_abandoned(known) and context.store.apply_version >= CALL_OWNERSHIP:
+        add_attacher(context, command.id, known, one_way_sink(command.id, command.source))
     return msgspec.structs.replace(existing, is_repeat=_is_repeat(command, known.spec))
+
+
+def _can_be_abandoned(row: Invocation) -> bool:
+    """Returns whether an invocation stops with its last caller, so that each must be recorded."""
+    is_shareable = row.spec.idempotency_key is not None and not isinstance(row, Completed)
+    return is_shareable and row.spec.source.kind in FROM_SERVICES
 
 
 def _rerun_to_attach_to(

@@ -4,8 +4,9 @@ from collections.abc import Iterable, Iterator
 
 from perdure.core.ids import InvocationId, parse_invocation_id
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.commands.apply_version import COMPLETE_ERASURE
+from perdure.engine.commands.apply_version import CALL_OWNERSHIP, COMPLETE_ERASURE
 from perdure.engine.commands.commands import Cancel, Kill, LeaveInvocation
+from perdure.engine.invocations.keyed_calls import is_keyed, make_withdrawal
 from perdure.engine.invocations.notifications import CANCEL_SIGNAL
 from perdure.engine.invocations.transition_types import ContinueHandover, RerunHandover, Termination
 from perdure.engine.outcomes import ERASED
@@ -17,7 +18,7 @@ from perdure.engine.tables.invocations import (
     Spec,
     origin_of,
 )
-from perdure.engine.tables.journal import Entry, completion_suffix, parse_joined_suffix
+from perdure.engine.tables.journal import CallInfo, Entry, completion_suffix, parse_joined_suffix
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.workflow_uses import handler_kind
@@ -33,11 +34,16 @@ def children(
     One-way calls are included. Debounced, batched and unique calls are omitted, because their
     invocations may have other callers.
     """
+    return (call.child for _, call in _direct_calls(context.store, target, progress))
+
+
+def _direct_calls(
+    store: PartitionStore, target: InvocationId, progress: Progress
+) -> Iterator[tuple[Entry, CallInfo]]:
     for index in range(1, progress.journal_length):
-        entry = context.store.journal.get(target, index_suffix(index))
-        child = entry.call.own_child if entry is not None and entry.call is not None else None
-        if child is not None:
-            yield child
+        entry = store.journal.get(target, index_suffix(index))
+        if entry is not None and entry.call is not None and entry.call.coalescing is None:
+            yield entry, entry.call
 
 
 def joined_invocations(context: ApplyContext, target: InvocationId) -> list[InvocationId]:
@@ -102,10 +108,23 @@ def kill_all(end: Termination) -> None:
     context, is_erased = end.context, end.result is ERASED
     if end.progress.pin is None or (is_erased and context.store.apply_version >= COMPLETE_ERASURE):
         return
-    for child in () if is_erased else children(context, end.id, end.progress):
-        context.send(child, Kill(child))
+    for entry, call in () if is_erased else _direct_calls(context.store, end.id, end.progress):
+        _kill_child(end, entry, call)
     for shared in joined_invocations(context, end.id):
         context.send(shared, LeaveInvocation(shared, end.id, 0, first_own_lsn(end.spec)))
+
+
+def _kill_child(end: Termination, entry: Entry, call: CallInfo) -> None:
+    context, store = end.context, end.context.store
+    kind = pb.CallCommandMessage if entry.type == T.CALL_COMMAND else pb.OneWayCallCommandMessage
+    message = kind.FromString(entry.payload)
+    if store.apply_version < CALL_OWNERSHIP or not is_keyed(call, message):
+        context.send(call.child, Kill(call.child))
+    elif (
+        isinstance(message, pb.OneWayCallCommandMessage)
+        or store.notifications.get(end.id, completion_suffix(message.result_completion_id)) is None
+    ):
+        context.send(call.child, make_withdrawal(call.child, end.id, end.spec, None))
 
 
 def detach(handover: ContinueHandover) -> None:

@@ -190,8 +190,7 @@ def is_adopted(spec: Spec, sink: CallerSink) -> bool:
     A rerun can keep a prefix of the earlier run's journal, and accepts the results of the commands
     in that prefix.
     """
-    adopted = spec.prefix.adopted if spec.prefix is not None else ()
-    return any(sink.accepted_lsn == lsn and sink.completion_id <= last for lsn, last in adopted)
+    return spec.prefix is not None and sink.is_among(spec.prefix.adopted)
 
 
 def _notify(

@@ -26,6 +26,7 @@ from perdure.engine import objects
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.apply_version import (
     APPLY_VERSION,
+    CALL_OWNERSHIP,
     LIFECYCLE,
     REUSABLE_WORKFLOWS,
     TIMED_KEYS,
@@ -42,6 +43,7 @@ from perdure.engine.commands.effects import Append
 from perdure.engine.invocations import notifications
 from perdure.engine.invocations.children import first_own_lsn
 from perdure.engine.invocations.journal_writer import JournalWriter
+from perdure.engine.invocations.keyed_calls import has_called, make_withdrawal, note_call
 from perdure.engine.invocations.workflow_state import save_initial_values
 from perdure.engine.invocations.workflow_uses import NOT_RUNNING, has_use_ended
 from perdure.engine.pools.scopes import parse_flow
@@ -128,14 +130,22 @@ def make_child(
     spec: Spec,
     call: CallInfo,
     message: pb.CallCommandMessage | pb.OneWayCallCommandMessage,
-    sink: CallerSink | None,
-    execute_at_ms: int,
+    is_cancelled: bool,
 ) -> Invoke:
     """Builds the ``Invoke`` command for a call between handlers.
 
-    Recovery from data loss also uses this to rebuild the command from the journal. Only the labels
-    can differ from the original, because the child inherits the caller's current ones.
+    ``is_cancelled`` is true if the caller had been cancelled when it made the call.
+
+    Recovery from data loss also uses this to rebuild the command from the journal, so every field
+    must be set here. A rebuilt call inherits the caller's current labels.
     """
+    sink, execute_at_ms, is_cleanup = None, 0, message.is_compensation
+    if isinstance(message, pb.CallCommandMessage):
+        completion_id = message.result_completion_id
+        sink = CallerSink(caller, spec.accepted_lsn, completion_id, T.CALL_COMPLETION)
+        is_cleanup = is_cleanup or is_cancelled or spec.source.is_cleanup
+    else:  # A one-way call is independent of its sender, unless it is a saga's compensation.
+        execute_at_ms = message.invoke_time
     headers = [(header.key, header.value) for header in message.headers]
     if call.traceparent is not None and all(name != "traceparent" for name, _ in headers):
         headers.append(("traceparent", call.traceparent))
@@ -154,7 +164,7 @@ def make_child(
     return Invoke(
         call.child,
         Target(message.service_name, message.handler_name, call.key, kind),
-        Source(source_kind, caller, called_by, 0, lineage),
+        Source(source_kind, caller, called_by, 0, lineage, is_cleanup and call.coalescing is None),
         sink,
         execute_at_ms,
         message.idempotency_key if has_key else None,
@@ -167,6 +177,12 @@ def make_child(
         deadline_ms=call.deadline_ms,
         host=call.host,
     )
+
+
+def without_cleanup_mark(call: Invoke) -> Invoke:
+    """Clears ``Source.is_cleanup``, for apply versions that didn't set it."""
+    source = msgspec.structs.replace(call.source, is_cleanup=False)
+    return msgspec.structs.replace(call, source=source)
 
 
 def _coalesce(
@@ -298,24 +314,19 @@ def _sleep(invocation: CommandContext, command: Append) -> None:
 
 
 def _call(invocation: CommandContext, command: Append) -> None:
-    message = pb.CallCommandMessage.FromString(command.payload)
-    sink = invocation.sink(message.result_completion_id, T.CALL_COMPLETION)
-    _invoke_child(invocation, command, message, sink, 0)
+    _invoke_child(invocation, command, pb.CallCommandMessage.FromString(command.payload))
 
 
 def _one_way_call(invocation: CommandContext, command: Append) -> None:
-    message = pb.OneWayCallCommandMessage.FromString(command.payload)
-    _invoke_child(invocation, command, message, None, message.invoke_time)
+    _invoke_child(invocation, command, pb.OneWayCallCommandMessage.FromString(command.payload))
 
 
 def _invoke_child(
     invocation: CommandContext,
     command: Append,
     message: pb.CallCommandMessage | pb.OneWayCallCommandMessage,
-    sink: CallerSink | None,
-    execute_at_ms: int,
 ) -> None:
-    call = command.call
+    call, store = command.call, invocation.context.store
     invariant(call is not None, "calls are resolved by the leader", id=invocation.id)
     assert call is not None
     # A coalesced call receives its id later, from the shared invocation's partition.
@@ -323,19 +334,13 @@ def _invoke_child(
         completion_id = message.invocation_id_notification_idx
         payload = notifications.invocation_id(completion_id, format_invocation_id(call.child))
         invocation.journal.complete(T.CALL_INVOCATION_ID_COMPLETION, completion_id, payload)
-    child = make_child(invocation.id, invocation.spec, call, message, sink, execute_at_ms)
-    # A one-way call is independent of its sender, unless it is a saga's compensation.
-    is_cleaning_up = invocation.journal.cancellation or invocation.spec.source.is_cleanup
-    if (message.is_compensation or (is_cleaning_up and sink)) and call.coalescing is None:
-        child = _as_cleanup(invocation.context, child)
+        if isinstance(message, pb.CallCommandMessage):
+            note_call(store, invocation.id, call, message)
+    is_cancelled = invocation.journal.cancellation is not None
+    child = make_child(invocation.id, invocation.spec, call, message, is_cancelled)
+    if store.apply_version < LIFECYCLE:
+        child = without_cleanup_mark(child)
     invocation.context.send(call.child, child)
-
-
-def _as_cleanup(context: ApplyContext, call: Invoke) -> Invoke:
-    if context.store.apply_version < LIFECYCLE:
-        return call
-    source = msgspec.structs.replace(call.source, is_cleanup=True)
-    return msgspec.structs.replace(call, source=source)
 
 
 def _send_signal(invocation: CommandContext, command: Append) -> None:
@@ -379,7 +384,14 @@ def _cancel(invocation: CommandContext, target: InvocationId, is_propagated: boo
         return False
     own = invocation.journal.cancellation
     reason = CancelReason.PARENT if is_propagated else CancelReason.REQUESTED
-    context.send(target, Cancel(target, reason, own is not None and own.is_awaited))
+    is_awaited = own is not None and own.is_awaited
+    # Restate's SDKs don't mark the signals with which a cancelled handler cancels its calls.
+    is_passed_on = own is not None and has_called(context.store, invocation.id, target)
+    if (is_propagated or is_passed_on) and context.store.apply_version >= CALL_OWNERSHIP:
+        withdrawal = make_withdrawal(target, invocation.id, invocation.spec, reason, is_awaited)
+        context.send(target, withdrawal)
+    else:
+        context.send(target, Cancel(target, reason, is_awaited))
     return True
 
 

@@ -10,6 +10,7 @@ from perdure.engine.invocations.admission import first_progress
 from perdure.engine.invocations.children import callees
 from perdure.engine.invocations.journal_commands import EFFECTS, CommandContext
 from perdure.engine.invocations.journal_writer import JournalWriter
+from perdure.engine.invocations.keyed_calls import note_call
 from perdure.engine.invocations.notifications import FIRST_AWAKEABLE
 from perdure.engine.invocations.workflow_uses import group_of
 from perdure.engine.tables.invocations import Spec
@@ -175,6 +176,9 @@ def write_journal(
         if is_command(entry.type):
             if entry.call is not None and entry.call.coalescing is not None:
                 gathered |= completion_ids(entry)
+            elif entry.call is not None and entry.type == T.CALL_COMMAND:
+                call = pb.CallCommandMessage.FromString(entry.payload)
+                note_call(context.store, target, entry.call, call)
             continue
         message = parse_notification(entry)
         if message.completion_id in gathered and message.WhichOneof("result") == "invocation_id":

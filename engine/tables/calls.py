@@ -6,6 +6,8 @@
 | | id, ``CALLER``, call ID or input number | ``HandlerCall`` |
 | | id, ``REPEATED``, call ID | ``Mark``: a rerun of this workflow makes the call again |
 | | id, ``SIGNAL``, digest of an idempotency key | ``Mark``: the signal has been delivered |
+| | id, ``STARTER_LEFT`` | ``Mark``: the call that started the invocation has been withdrawn |
+| | id, ``CANCELLED``, caller, its accepted LSN | ``CancelCount`` |
 | | ID derived from an idempotency key, ``CLAIM`` | ``KeyClaim``, which has no invocation |
 
 An invocation can have rows here only if its ``has_attachers`` flag is set or it has had several
@@ -19,8 +21,10 @@ from perdure.core.ids import InvocationId
 SUMMARY = b"a"
 CALLER = b"c"
 CLAIM = b"k"
+STARTER_LEFT = b"l"
 REPEATED = b"r"
 SIGNAL = b"s"
+CANCELLED = b"x"
 
 
 class CallSummary(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):
@@ -78,4 +82,10 @@ class KeyClaim(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
     check_at_ms: int
 
 
-CallRow = CallSummary | HandlerCall | Mark | KeyClaim
+class CancelCount(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
+    """How many of its calls with the same idempotency key a handler has cancelled so far."""
+
+    count: int
+
+
+CallRow = CallSummary | HandlerCall | Mark | KeyClaim | CancelCount

@@ -160,6 +160,10 @@ class CallerSink(msgspec.Struct, frozen=True, array_like=True, gc=False):
     # The completion's type code, or a ``SinkType``.
     type: int
 
+    def is_among(self, adopted: tuple[tuple[int, int], ...]) -> bool:
+        """Returns whether a rerun has inherited this address (see ``Prefix.adopted``)."""
+        return any(self.accepted_lsn == lsn and self.completion_id <= last for lsn, last in adopted)
+
 
 PRIORITY_DEFAULT = 3
 PRIORITY_LOWEST = 7

@@ -8,6 +8,7 @@ Every key starts with the id of the invocation that owns the journal.
 | ``notifications`` | id, completion id or signal id | journal index and failure flag |
 | | id, id of a shared callee, such as a batch | the number of cancelled calls to the callee |
 | | id, digest of a reusable workflow's key | how many times this run has started the workflow |
+| | id, id of a callee that is a workflow or has an idempotency key | 0 |
 | ``events`` | id, u32 number | a diagnostic ``Event``, such as a failed attempt |
 | ``late_awakeables`` | id, u32 number | a signal's ``Entry``, received after the invocation ended |
 | ``awakeable_forwards`` | id, id of a rerun that inherited the awakeables | 0 |
@@ -52,7 +53,10 @@ class CallInfo(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def own_child(self) -> InvocationId | None:
-        """The id of the child invocation, or None if the child may be shared with other calls."""
+        """The callee's id, or None for a unique, debounced or batched call, which learns it later.
+
+        Knowing the id doesn't entitle the caller to stop the callee (see ``ownership.py``).
+        """
         return self.child if self.coalescing is None else None
 
 
@@ -121,6 +125,11 @@ def joined_suffix(shared: InvocationId) -> bytes:
     be withdrawn once all have been cancelled.
     """
     return _JOINED + shared
+
+
+def keyed_call_suffix(callee: InvocationId) -> bytes:
+    """Returns the key suffix in ``notifications`` that records a keyed call to ``callee``."""
+    return b"k" + callee
 
 
 def start_count_suffix(digest: bytes) -> bytes:

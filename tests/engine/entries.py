@@ -138,6 +138,7 @@ def send(
     parameter: bytes = b"",
     *,
     invoke_time: int = 0,
+    idempotency_key: str | None = None,
     retention: tuple[int, int] = (DAY_MS, DAY_MS),
 ) -> Append:
     message = pb.OneWayCallCommandMessage(
@@ -146,6 +147,7 @@ def send(
         key=target.key or "",
         parameter=parameter,
         invoke_time=invoke_time,
+        idempotency_key=idempotency_key,
         invocation_id_notification_idx=id_completion,
     )
     info = CallInfo(child, target.kind, target.key, *retention)
@@ -162,6 +164,13 @@ def send_signal(target: InvocationId, signal: int | str, value: bytes | None = N
         message.void.SetInParent()
     else:
         message.value.CopyFrom(pb.Value(content=value))
+    return Append(T.SEND_SIGNAL_COMMAND, message.SerializeToString())
+
+
+def stop_waiting(callee: InvocationId) -> Append:
+    """Returns the cancellation that perdure's SDK propagates to a call."""
+    message = pb.SendSignalCommandMessage.FromString(send_signal(callee, 1).payload)
+    message.is_propagated = True
     return Append(T.SEND_SIGNAL_COMMAND, message.SerializeToString())
 
 

@@ -47,6 +47,7 @@ _AT_LATEST_VERSION = (
 _AS_WRITTEN = (
     "test_attach.py",
     "test_early_signals.py",
+    "test_ownership.py",
     "test_rate_limited_retries.py",
     "test_rerun_streams.py",
     "test_restart.py",
