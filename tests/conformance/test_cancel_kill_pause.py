@@ -6,7 +6,7 @@ import pytest
 from tests.conformance import protocol
 from tests.conformance.conftest import Deploy
 from tests.conformance.http_client import CallOptions
-from tests.conformance.scripted_endpoint import manifest, service
+from tests.conformance.scripted_endpoint import Attempt, manifest, service
 from tests.conformance.server import Server
 from tests.conformance.services_client import ServicesClient, unique_name
 from tests.support.polling import wait_for
@@ -63,6 +63,42 @@ def test_killing_caller_kills_callee(client: ServicesClient) -> None:
     assert client.ingress.attach(callee).status == 409
     assert client.ledger.count(f"{key} caller failed") == 0
     assert client.ledger.count(f"{key} callee failed") == 0
+
+
+@pytest.mark.differs("call-ownership")
+def test_killing_caller_spares_shared_callee(server: Server, deploy: Deploy) -> None:
+    name = unique_name("Shared")
+
+    async def callee(attempt: Attempt) -> None:
+        await protocol.accept(attempt)
+        await attempt.wait_for_reset()
+
+    async def caller(attempt: Attempt) -> None:
+        await protocol.accept(attempt)
+        # Both callees have the same object key, so the kill reaches them in this order.
+        for number, handler in enumerate(("shared", "own")):
+            call = protocol.call(
+                name, handler, id_completion=2 * number + 1, result_completion=2 * number + 2
+            )
+            call.key, call.idempotency_key = "k", "monday"
+            attempt.send(protocol.CALL, call)
+        await attempt.wait_for_reset()
+
+    scripts = {"caller": caller, "shared": callee, "own": callee}
+    handlers = [{"name": handler, "ty": "SHARED"} for handler in scripts]
+    endpoint = deploy(
+        manifest([service(name, ty="VIRTUAL_OBJECT", handlers=handlers)]),
+        {f"{name}/{handler}": script for handler, script in scripts.items()},
+    )
+    options = CallOptions(key="k", idempotency_key="monday")
+    shared = server.ingress.send(name, "shared", "x", options).invocation_id
+    killed = server.ingress.send(name, "caller", "x", options).invocation_id
+    own = endpoint.wait_for_attempt(f"/invoke/{name}/own").invocation_id
+
+    server.admin.kill(killed)
+
+    assert server.ingress.attach(own).status == 409
+    assert server.admin.kill(shared).status == 200
 
 
 def test_killing_releases_lock_of_key(client: ServicesClient) -> None:
