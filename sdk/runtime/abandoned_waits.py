@@ -1,7 +1,8 @@
 """Detects waits for a signal that the handler has abandoned without cancelling them.
 
-``asyncio.wait`` doesn't cancel the futures that lose a race. Such a future is still first in line,
-so it takes the signal that a later ``signal()`` call is waiting for. Nothing here affects delivery.
+``asyncio.wait`` and ``as_completed`` don't cancel the futures that lose a race. Such a future is
+still first in line, so it takes the signal that a later ``signal()`` call is waiting for. Nothing
+here affects delivery.
 """
 
 import asyncio
@@ -15,7 +16,7 @@ from perdure.proto.frames import MessageType
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.runtime.awaited import note_waiting
 from perdure.sdk.runtime.loop import DurableFuture
-from perdure.sdk.runtime.waiting import find_unattended
+from perdure.sdk.runtime.waiting import find_unattended, has_lost_race
 from perdure.sdk.source_location import is_users
 
 if TYPE_CHECKING:
@@ -32,7 +33,7 @@ class IdleWait(NamedTuple):
 
     @property
     def has_lost_race(self) -> bool:
-        return getattr(self.holder, "_has_lost_race", False)
+        return has_lost_race(self.holder)
 
     @property
     def is_read(self) -> bool:
@@ -81,7 +82,7 @@ def report_unread(attempt: "HandlerAttempt", taker: IdleWait, later: DurableFutu
 
 def _is_listener(holder: "asyncio.Future[Any]") -> bool:
     """Returns whether a future is a task that is meant to run without being awaited."""
-    return isinstance(holder, asyncio.Task) and not getattr(holder, "_has_lost_race", False)
+    return isinstance(holder, asyncio.Task) and not has_lost_race(holder)
 
 
 class _ReadTracker(asyncio.Future[Any]):

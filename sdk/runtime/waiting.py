@@ -175,14 +175,15 @@ def find_unattended(future: _Future) -> _Future | None:
     """Returns the end of the chain of tasks, ``gather`` and ``shield`` calls that await a future.
 
     That is ``future`` itself if nothing awaits it. Returns None if the chain branches, or leads to
-    any other callback, such as that of ``asyncio.wait``.
+    any other callback, such as that of ``asyncio.wait``. An idle ``as_completed`` doesn't count.
     """
     visited = set[int]()  # deadlocked tasks may be awaiting each other
     while id(future) not in visited:
         visited.add(id(future))
         dependents = list[_Future]()
         for callback in _waiters(future):
-            if getattr(callback, "__name__", "") in _PASSIVE_CALLBACKS:
+            name = getattr(callback, "__name__", "")
+            if name in _PASSIVE_CALLBACKS or _is_idle_iterator(callback):
                 continue
             owner = getattr(callback, "__self__", None)
             dependent = owner if isinstance(owner, asyncio.Task) else _outer_of(callback)
@@ -194,6 +195,28 @@ def find_unattended(future: _Future) -> _Future | None:
             return future
         future = dependents[0]
     return None
+
+
+def has_lost_race(future: _Future) -> bool:
+    """Returns whether ``wait``, ``shield`` or ``as_completed`` has moved on without a future."""
+    return getattr(future, "_has_lost_race", False) or any(map(_is_idle_iterator, _waiters(future)))
+
+
+def _is_idle_iterator(callback: Any) -> bool:
+    """Returns whether a callback belongs to an ``as_completed`` whose next result isn't awaited.
+
+    Unlike ``asyncio.wait``, it leaves its callbacks in place when the caller stops iterating.
+    """
+    code = getattr(callback, "__code__", None)
+    if code is None or code.co_filename != _TASKS:
+        return False
+    if code.co_name == "_handle_completion":  # from Python 3.13 on
+        queue = callback.__self__._done
+    elif code.co_qualname.startswith("as_completed."):
+        queue = callback.__closure__[code.co_freevars.index("done")].cell_contents
+    else:
+        return False
+    return not queue._getters
 
 
 def _waiters(future: "asyncio.Future[Any]") -> list[Any]:

@@ -42,6 +42,21 @@ async def abandon(kind: str) -> int:
     return await bell()
 
 
+@tower.handler
+async def abandon_iterator(kind: str) -> int:
+    await next(asyncio.as_completed([WAITS[kind](), asyncio.sleep(1)]))
+    return await next(asyncio.as_completed([bell()]))
+
+
+@tower.handler
+async def iterate_slowly(kind: str) -> list[int]:
+    values = []
+    for result in asyncio.as_completed([WAITS[kind]() for _ in range(3)]):
+        values.append(await result)
+        await signal("go", int)
+    return [*values, await bell()]
+
+
 @sync_tower.handler
 def abandon_in_thread(kind: str) -> int:
     sync.wait(lose_race(kind))
@@ -83,7 +98,7 @@ async def share_with_listener() -> list[int]:
     return [await listener, second]
 
 
-@pytest.mark.parametrize("handler", [abandon, abandon_in_thread])
+@pytest.mark.parametrize("handler", [abandon, abandon_in_thread, abandon_iterator])
 @pytest.mark.parametrize("kind", WAITS)
 def test_strict_mode_warns_before_any_signal_arrives(durable, handler, kind):
     with pytest.warns(RuntimeWarning, match=f"{LINE} waits for signal 'bell'.*{LINE}.*or cancel"):
@@ -91,9 +106,10 @@ def test_strict_mode_warns_before_any_signal_arrives(durable, handler, kind):
 
 
 @pytest.mark.parametrize("kind", WAITS)
-def test_unread_signal_is_logged_and_delivery_is_unchanged(durable, caplog, kind):
+@pytest.mark.parametrize("handler", [abandon, abandon_iterator])
+def test_unread_signal_is_logged_and_delivery_is_unchanged(durable, caplog, handler, kind):
     with guard.paused():
-        run = durable.run(abandon, kind)
+        run = durable.run(handler, kind)
         assert not caplog.messages
         run.signal("bell", 1)
         run.signal("bell", 2)
@@ -130,3 +146,11 @@ def test_several_waits_for_one_name_are_not_a_mistake(durable, caplog, handler):
     run.signal("bell", 1)
     run.signal("bell", 2)
     assert (run.result, caplog.messages) == ([1, 2], [])
+
+
+@pytest.mark.parametrize("kind", ["future", "task"])
+def test_signal_may_arrive_between_the_rounds_of_as_completed(durable, caplog, kind):
+    run = durable.run(iterate_slowly, kind)
+    for value, name in enumerate(["bell", "bell", "go", "go", "bell", "go", "bell"]):
+        run.signal(name, value)
+    assert (run.result, caplog.messages) == ([0, 1, 4, 6], [])
