@@ -2,7 +2,7 @@
 
 import asyncio
 import os
-from collections import Counter
+from collections import Counter, OrderedDict
 from collections.abc import Callable
 
 from perdure.core.limits import FREE_SLOTS_MAX, STEP_THREADS_MAX
@@ -67,6 +67,8 @@ class Slots:
         self.abandoned = Counter[str]()  # counts steps that still run without a slot, by name
         # Waiting steps, oldest first. The flag is true if the step needs a thread.
         self.waiting: dict[asyncio.Future[None], tuple[HandlerSlots, bool]] = {}
+        # Steps that count against ``threads`` but haven't been given to the pool, oldest first.
+        self.thread_queue = OrderedDict[asyncio.Future[None], None]()
         # Called whenever a step releases a slot or stops waiting for one.
         self.on_release: Callable[[], None] | None = None
 
@@ -86,6 +88,15 @@ class Slots:
         for future in granted:
             del self.waiting[future]
 
+    def hand_over_threads(self) -> None:
+        """Gives free threads to the oldest steps in ``thread_queue``."""
+        threads, queue = self.threads, self.thread_queue
+        assert threads.size is not None, "the pool is bounded"
+        while queue and threads.running - len(queue) < threads.size:
+            future, _ = queue.popitem(last=False)
+            if not future.cancelled():
+                future.set_result(None)
+
 
 class HandlerSlots:
     """Acquires and releases slots for the steps of one handler.
@@ -97,6 +108,7 @@ class HandlerSlots:
     def __init__(self, slots: Slots, service: Limit) -> None:
         self.attempts = 0
         self.threads, self.abandoned = slots.threads, slots.abandoned
+        self.thread_queue = slots.thread_queue
         self.reserved: dict[bytes, bool] = {}  # invocation id -> whether a thread is reserved too
         self._slots = slots
         self._total = slots.total
@@ -171,6 +183,20 @@ class HandlerSlots:
         self._slots.waiting[future] = self, in_thread
         return future
 
+    async def wait_for_thread(self) -> None:
+        """Waits until the pool can start a step immediately. The step must hold its slot.
+
+        Steps normally queue inside the pool, but an at-most-once step would do so with its start
+        already committed. While it waits here instead, later steps must too, or it could starve.
+        """
+        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.thread_queue[future] = None
+        self._slots.hand_over_threads()
+        try:
+            await future
+        finally:
+            self.thread_queue.pop(future, None)
+
     def take(self, in_thread: bool) -> bool:
         if self._total.is_full or self._service.is_full:
             return False
@@ -186,6 +212,8 @@ class HandlerSlots:
             self._total.running -= 1
             self._service.running -= 1
             self.threads.running -= in_thread
+            if slots.thread_queue:
+                slots.hand_over_threads()
             if slots.waiting:
                 slots.hand_over()
         if slots.on_release is not None:

@@ -607,6 +607,10 @@ class StepExecution:
                 self._set_awaited_limit(slots.full_limit)
                 await turn
                 self._set_awaited_limit(None)
+            if in_thread and slots is not None and (self._guard or slots.thread_queue):
+                self._set_awaited_limit(slots.threads)
+                await slots.wait_for_thread()
+                self._set_awaited_limit(None)
             if self._guard and (
                 refusal := await self._guard.commit_start(lambda: self._invocation)
             ):

@@ -7,6 +7,7 @@ from contextlib import closing
 
 import pytest
 from msgspec.structs import replace
+from tests.embed.admin_requests import admin
 
 from perdure import (
     OutcomeUnknown,
@@ -24,6 +25,7 @@ from perdure import (
 from perdure.node.workers.workers import Workers
 from perdure.sdk.api.middleware import around_steps
 from perdure.sdk.protocol import journal
+from perdure.sdk.runtime import slots
 from perdure.sdk.steps.start_guard import StartGuard
 from perdure.testing import Stuck
 
@@ -138,6 +140,22 @@ def test_step_runs_during_cleanup(durable):
     assert attempts == [1]
 
 
+def test_start_is_not_committed_until_a_thread_is_free(durable, monkeypatch):
+    def count_starts() -> int:
+        return len(current_step().invocation.steps.marks.latest)
+
+    service = Service("AtMostOnceThreads", elsewhere=True)
+
+    @service.handler
+    async def crowd() -> list[int]:
+        guarded = step(count_starts, at_most_once=True)
+        return await asyncio.gather(guarded(), guarded(), step(count_starts)(), guarded())
+
+    monkeypatch.setattr(slots, "thread_limit", lambda: 1)
+    durable.serve(service)
+    assert durable.run(crowd).result == [1, 2, 2, 3]
+
+
 def test_crash_during_a_backoff_loses_nothing(durable):
     run = durable.client.send(publish, [600])
     durable.advance(seconds=100)
@@ -172,6 +190,15 @@ def test_unconfirmed_start_is_not_an_unknown_outcome(durable, monkeypatch, event
     monkeypatch.setattr(StartGuard, "_write", write_and_interrupt)
     assert durable.run(publish, []).result == "posted"
     assert attempts == [1]
+
+
+def test_journal_shows_what_each_mark_records(durable):
+    run = durable.run(publish, [5])
+    assert run.result == "posted"
+    entries = admin(durable, "GET", f"/perdure/invocations/{run.id}")["journal"]
+    assert [each["name"] for each in entries if each["type"] == "StepMark"] == [
+        f"{kind} (completion 1)" for kind in ("started", "cleared", "started")
+    ]
 
 
 def test_exception_is_not_retried(durable):

@@ -34,11 +34,12 @@ from perdure.engine.tables.invocations import (
 )
 from perdure.engine.tables.journal import AttemptFailure, Entry, Event, EventKind
 from perdure.node.invoker.session_statistics import SessionStatistics
-from perdure.node.invoker.step_starts import is_mark_entry
+from perdure.node.invoker.step_starts import read_mark
 from perdure.proto import service_pb2 as pb
 from perdure.proto import step_errors
 from perdure.proto.frames import is_command
 from perdure.proto.journal_commands import COMMANDS, decode_entry, type_name
+from perdure.proto.step_marks import MARK_BASE
 
 _Event = Literal["transient_error", "paused", "suspended"]
 _EVENTS: dict[int, _Event] = {
@@ -323,13 +324,17 @@ def entry_json(index: int, entry: Entry) -> JournalEntry:
     child = entry.call.own_child if entry.call is not None else None
     document = JournalEntry(
         index=index,
-        type="StepMark" if is_mark_entry(entry) else type_name(entry.type),
+        type=type_name(entry.type),
         is_command=is_command(entry.type),
         size=len(entry.payload),
         appended_at=format_time(entry.appended_at_ms),
         invocation_id=format_invocation_id(child) if child is not None else UNSET,
     )
     _add_content(document, entry)
+    if (mark := read_mark(entry)) is not None and document.completion_ids:
+        # The mark keeps its own ID, because clients would take the step's for a result.
+        step = document.completion_ids[0] - MARK_BASE
+        document.type, document.name = "StepMark", f"{mark.kind.value} (completion {step})"
     return document
 
 

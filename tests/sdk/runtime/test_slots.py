@@ -72,3 +72,22 @@ def test_by_default_only_threads_are_limited() -> None:
     for _ in range(1000):
         assert asynchronous.request(False) is None
     assert (threaded.free, asynchronous.free, unknown.free) == (0, FREE_SLOTS_MAX, -1)
+
+
+def test_cancelled_wait_for_a_thread_passes_its_turn_on() -> None:
+    async def check() -> None:
+        handler = Slots().for_handler("Shop", None)
+        for _ in range(STEP_THREADS_MAX + 3):
+            handler.request(True)
+        first, second, third = (asyncio.create_task(handler.wait_for_thread()) for _ in range(3))
+        await asyncio.sleep(0)
+        first.cancel()
+        handler.release(True, None)  # a running step
+        await asyncio.wait([first])
+        handler.release(True, None)  # the cancelled one
+        await second
+        assert not third.done()
+        handler.release(True, None)
+        await third
+
+    asyncio.run(check())
