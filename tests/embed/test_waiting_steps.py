@@ -3,6 +3,8 @@
 import asyncio
 
 import pytest
+from tests.embed.admin_requests import admin
+from tests.support.polling import until
 
 from perdure import (
     PauseForPeople,
@@ -73,6 +75,11 @@ async def retry_for(total: float | None, tries: int | None) -> None:
 @bank.handler(pools=[Pool("waiting-bank", concurrency=1)])
 async def retry_in_pool() -> None:
     await throttled(600)
+
+
+@bank.handler
+async def transfer_and_back_off() -> None:
+    await asyncio.gather(transfer("bug"), throttled(600))
 
 
 @bank.handler
@@ -177,3 +184,28 @@ def test_options_for_an_existing_step_cause_a_warning():
     with pytest.warns(RuntimeWarning, match=r"passes retry to.*slow\.using\("):
         step(slow, retry=Retry(tries=1))
     assert step(transfer, name="transfer").options == transfer.options
+
+
+def test_paused_invocation_is_explained_by_the_step_that_paused_it(durable):
+    run = durable.client.send(transfer_and_back_off)
+    assert (
+        admin(durable, "GET", f"/perdure/invocations/{run.id}/times")["failing_completion_id"] == 1
+    )
+
+
+@pytest.mark.parametrize(("handler", "args"), [(retry_for, (None, None)), (retry_in_pool, ())])
+def test_attempt_numbers_match_the_history_after_a_resume(durable, handler, args):
+    async def pause_and_fail(_):
+        if len(stub.calls) == 1:
+            raise PauseForPeople
+        detail = await until(lambda: durable._read(path), lambda found: "running_step" in found)
+        calls.append((current_step().attempt, detail["reason"]["short"]))
+        raise RetryLater(600)
+
+    stub = durable.stub(throttled, pause_and_fail)
+    run = durable.client.send(handler, *args)
+    path = f"/perdure/invocations/{run.id}"
+    run.resume()
+    assert calls == [(1, "attempt 2, step 'throttled'")]
+    assert admin(durable, "GET", path)["step_attempts"] == [{"step": "throttled", "failed": 2}]
+    assert admin(durable, "GET", f"{path}/attempts/1")["attempts"][-1]["number"] == 2

@@ -2,19 +2,25 @@
 
 import re
 from collections.abc import Iterator
+from itertools import islice
 from typing import Any
+
+from msgspec.structs import replace
 
 from perdure.admin.api.invocations.running_steps import report_of
 from perdure.core.ids import InvocationId
 from perdure.core.limits import MIB
 from perdure.engine.outcomes import outcome_of
 from perdure.engine.tables.attempt_history import AttemptHistory, AttemptOutcome
+from perdure.engine.tables.futures import Future
 from perdure.engine.tables.invocations import (
     Completed,
     Failure,
     Inboxed,
     Invocation,
     InvocationOutcome,
+    Paused,
+    RunningSteps,
     Scheduled,
 )
 from perdure.engine.tables.journal import completion_suffix
@@ -24,7 +30,7 @@ from perdure.node.invoker.session_statistics import SessionStatistics
 from perdure.node.partition.invocation_phases import InvocationTimeline
 from perdure.proto.frames import MessageType
 from perdure.proto.journal_commands import decode_entry
-from perdure.proto.step_reports import HANDLER
+from perdure.proto.step_reports import HANDLER, encode_report
 
 # One response reads at most this many histories, and stops early if their texts are this large.
 _HISTORIES_MAX = 300
@@ -53,6 +59,34 @@ def count_attempts(
         or (session is not None and session.is_running)
     )
     return max(known, history.latest.number + has_another)
+
+
+def renumber_steps(
+    store: PartitionStore, id: InvocationId, steps: RunningSteps | None, awaited: Future | None
+) -> RunningSteps | None:
+    """Returns ``steps`` with the attempt numbers that their histories use.
+
+    A worker counts from 1 again when a step that paused its invocation is resumed, whereas the
+    history keeps counting. Until that step fails again, only ``awaited`` has its completion ID.
+    """
+    if steps is None or not steps.report:
+        return steps
+    report = report_of(steps)
+    counts = {each.completion: each for each in report.failed_attempts}
+    attempt = 0
+    for completion in islice(dict.fromkeys([*counts, *_completions_in(awaited)]), _HISTORIES_MAX):
+        history = store.attempt_histories.get(id, index_suffix(completion))
+        if history is None or history.latest.outcome != AttemptOutcome.FAILED:
+            continue
+        own = counts.get(completion)
+        reported = own.count if own is not None else 0
+        failures = max(reported, history.latest.number)
+        if own is not None:
+            counts[completion] = replace(own, count=failures)
+        if (history.step, reported + 1) == (report.step, report.attempt):
+            attempt = attempt or failures + 1
+    report = replace(report, attempt=attempt or report.attempt, failed_attempts=(*counts.values(),))
+    return replace(steps, report=encode_report(report))
 
 
 def read_histories(
@@ -110,10 +144,19 @@ def find_failing(
             if store.notifications.get(id, completion_suffix(completion)) is None
             and (completion in retried or (handler is not None and handler.step == history.step))
         ]
+        if isinstance(row, Paused):  # prefer the cause to a sibling that is only backing off
+            steps = [each for each in steps if each not in retried] or steps
     if steps:
         return max(steps, key=lambda completion: failed[completion].recorded_at_ms)
     is_current = handler is not None and handler.command_count >= row.progress.command_count
     return HANDLER if is_current else None
+
+
+def _completions_in(future: Future | None) -> Iterator[int]:
+    if future is not None:
+        yield from future.completions[:_HISTORIES_MAX]
+        for nested in future.nested:
+            yield from _completions_in(nested)
 
 
 def _steps_failed_with(course: InvocationTimeline, result: Failure) -> Iterator[int]:

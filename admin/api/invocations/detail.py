@@ -10,7 +10,7 @@ from perdure.admin.api.http.payload_response import RANGE, payload_response
 from perdure.admin.api.http.permissions import limited_viewer
 from perdure.admin.api.http.requests import Request, Response, json_response, parse_invocation
 from perdure.admin.api.invocations import invocation_json
-from perdure.admin.api.invocations.attempt_reading import count_attempts
+from perdure.admin.api.invocations.attempt_reading import count_attempts, renumber_steps
 from perdure.admin.api.invocations.entry_json import EntryDetail, entry_detail, payload_of
 from perdure.admin.api.invocations.invocation_json import (
     InvocationDetail,
@@ -18,6 +18,7 @@ from perdure.admin.api.invocations.invocation_json import (
     JournalEntry,
 )
 from perdure.admin.api.invocations.reading import ENTRIES_SHOWN, EncodedRows, InvocationReader
+from perdure.admin.api.invocations.running_steps import attempts_of, report_of
 from perdure.core.errors import NotFound
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of
 from perdure.core.limits import (
@@ -26,7 +27,7 @@ from perdure.core.limits import (
     PAYLOAD_SHOWN_BYTES,
     PAYLOAD_SHOWN_BYTES_MAX,
 )
-from perdure.engine.tables.invocations import Inboxed, Invocation, Scheduled
+from perdure.engine.tables.invocations import Inboxed, Invocation, Scheduled, Started
 from perdure.engine.tables.keys import index_suffix
 from perdure.node.access.authenticator import check_permission
 from perdure.node.access.permissions import Permission
@@ -78,13 +79,14 @@ async def get_invocation(context: Context, request: Request) -> InvocationDetail
     reader = InvocationReader(context, ENTRIES_SHOWN, viewer, caller=request.caller)
     await reader.query_pool(parse_invocation(request.parameters["id"]))
     target, row = find_invocation(context, request)
+    session = reader.session(target, row)
     invocation = invocation_json.detail(
-        reader.summary(target, row),
-        row,
-        reader.session(target, row),
-        shows_progress=reader.shows_progress(row),
+        reader.summary(target, row), row, session, shows_progress=reader.shows_progress(row)
     )
     store = context.gateway.store(partition_key_of(target))
+    if session is None and invocation.step_attempts and isinstance(row, Started):
+        steps = renumber_steps(store, target, row.progress.steps, None)
+        invocation.step_attempts = attempts_of(report_of(steps))
     if attempt_count := count_attempts(store, target, row, reader.session(target, row)):
         invocation.attempt_count = attempt_count
     events = EncodedRows(_EVENTS_COUNT)

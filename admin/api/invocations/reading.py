@@ -10,7 +10,7 @@ from msgspec import UNSET
 
 from perdure.admin.api.http.context import Context
 from perdure.admin.api.invocations import invocation_json
-from perdure.admin.api.invocations.attempt_reading import count_attempts
+from perdure.admin.api.invocations.attempt_reading import count_attempts, renumber_steps
 from perdure.admin.api.invocations.awaited import (
     Journal,
     Waiting,
@@ -168,14 +168,18 @@ class InvocationReader:
     def session(self, id: InvocationId, row: Invocation) -> SessionStatistics | None:
         """Returns the invoker's in-memory record of an invocation's attempts, if it has one.
 
-        The number of attempts includes earlier sessions, so that it matches the attempt history.
+        Attempt numbers include earlier sessions, so that they match the attempt histories.
         """
-        run = self._context.gateway.session_of(id) if isinstance(row, Invoked) else None
-        if run is None:
+        if not isinstance(row, Invoked) or (run := self._context.gateway.session_of(id)) is None:
             return None
         session = run.statistics()
-        attempts = count_attempts(run.ports.store, id, row, session)
-        return msgspec.structs.replace(session, attempts=attempts)
+        if not row.progress.has_attempt_history:
+            return session
+        return msgspec.structs.replace(
+            session,
+            attempts=count_attempts(run.ports.store, id, row, session),
+            steps=renumber_steps(run.ports.store, id, session.steps, session.awaiting_on),
+        )
 
     def shows_progress(self, row: Invocation) -> bool:
         """Returns whether the caller may see step progress, which requires ``read`` permission."""
