@@ -3,24 +3,16 @@
 from collections.abc import Callable
 from functools import partial
 
-from perdure.core.errors import (
-    NotFound,
-    NotReady,
-    PerdureError,
-)
+from perdure.core.errors import NotFound, NotReady, PerdureError
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.engine.tables.invocations import Target
 from perdure.node.access.caller import Caller
 from perdure.node.access.permissions import Permission
 from perdure.node.ingress import responses
 from perdure.node.ingress.invocation_targets import ByUniqueKey
-from perdure.node.ingress.pending_requests import (
-    PendingFetch,
-)
+from perdure.node.ingress.pending_requests import PendingFetch
 from perdure.node.ingress.responses import Response
-from perdure.node.ingress.routes import (
-    Verb,
-)
+from perdure.node.ingress.routes import Verb
 from perdure.node.partition.gateway import FoundInvocation, Gateway
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.registry.model import OutputRules

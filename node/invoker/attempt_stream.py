@@ -21,7 +21,6 @@ from urllib.parse import quote
 from perdure.core.errors import (
     AbortTimeout,
     AttemptError,
-    SelfCall,
     ServiceUnreachable,
     UnreadSignal,
 )
@@ -38,9 +37,9 @@ from perdure.engine.commands.actions import Outcome, Recorded, Stale
 from perdure.engine.commands.apply_version import (
     LABELS,
 )
-from perdure.engine.commands.effects import Append, AttemptFailed, Effect, HoldBack
+from perdure.engine.commands.effects import AttemptFailed, Effect, HoldBack
 from perdure.engine.pools.rules import rule_of
-from perdure.engine.tables.invocations import FlowControl, HandlerKind, Invoked, Target
+from perdure.engine.tables.invocations import FlowControl, Invoked
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import path_of, pools_of
@@ -54,13 +53,13 @@ from perdure.node.invoker.attempt_protocol import (
     fail,
 )
 from perdure.node.invoker.capabilities import capabilities_of
+from perdure.node.invoker.command_validation import find_self_call
 from perdure.node.invoker.effect_batches import batches, can_wait, is_lone_sleep
 from perdure.node.invoker.interfaces import CLOSED_STREAM, Session, Stream, StreamWriters
 from perdure.node.invoker.publications import ReceivedPublication, confirm
 from perdure.node.invoker.retries import retry_after_ms
 from perdure.node.invoker.start_message import pooled_frame, start_frame
 from perdure.node.registry.catalogue import Route
-from perdure.proto import service_pb2 as pb
 from perdure.proto import stream_frames
 from perdure.proto.frames import MessageType, encode_frame
 from perdure.proto.pool_holds import Hold
@@ -84,8 +83,6 @@ _STREAMS_HEADER = b"x-perdure-streams"
 _STREAM_FRAMES_HEADER = (stream_frames.HEADER.encode(), stream_frames.VERSION.encode())
 
 _UNRESERVED = re.compile(r"[\w.~-]*", re.ASCII)
-
-_CALL = int(MessageType.CALL_COMMAND)
 
 
 class Phase(IntEnum):
@@ -640,7 +637,7 @@ class AttemptStream:
         # Counted now, because a later failure may be handled before the record is applied.
         self.session.retry_state.on_progress(self.protocol.has_commands)
         if self.protocol.has_calls:
-            warning = _find_self_call(self.session.id, self._row.spec.target, effects)
+            warning = find_self_call(self.session.id, self._row.spec.target, effects)
             if warning is not None:
                 self._warn(warning)
         return True
@@ -866,33 +863,3 @@ def _inactivity_timeout_ms(route: Route, flow: FlowControl | None, store: Partit
     pools += (pool for name in flow.pools for pool in path_of(name))
     rules = (matched[1] for pool in pools if (matched := rule_of(ruleset, pool)) is not None)
     return min([timeout_ms, *(rule.idle_ms for rule in rules if rule.idle_ms is not None)])
-
-
-def _find_self_call(id: InvocationId, target: Target, effects: list[Effect]) -> SelfCall | None:
-    """Looks through ``effects`` for a call that could deadlock the invocation.
-
-    Returns a warning, or None if there is no such call. An object runs one exclusive handler at a
-    time, so an exclusive call to the same object can't start until the caller finishes. An
-    invocation may also call itself by reusing its own idempotency key.
-
-    These calls aren't rejected, because the handler might never await the result.
-    """
-    for effect in effects:
-        if not isinstance(effect, Append) or effect.type_code != _CALL or effect.call is None:
-            continue
-        call = effect.call
-        if call.child == id and call.kind != HandlerKind.WORKFLOW_RUN:  # a second run is refused
-            return SelfCall(
-                "the invocation calls itself, with its own idempotency key: awaiting the result "
-                "would take forever"
-            )
-        is_exclusive = call.kind == target.kind == HandlerKind.EXCLUSIVE
-        if is_exclusive and call.key == target.key:
-            message = pb.CallCommandMessage.FromString(effect.payload)
-            if message.service_name == target.service:
-                return SelfCall(
-                    f"the object calls its own handler {message.handler_name}, which starts when "
-                    "this invocation ends: awaiting the result would take forever. Use a shared "
-                    "handler or a function, or send the request without awaiting it"
-                )
-    return None

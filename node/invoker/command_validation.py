@@ -10,14 +10,16 @@ from typing import Any
 
 from google.protobuf.message import DecodeError
 
-from perdure.core.errors import AttemptError, CommandPrecondition, ScopeUnsupported
-from perdure.core.ids import IdError
+from perdure.core.errors import AttemptError, CommandPrecondition, ScopeUnsupported, SelfCall
+from perdure.core.ids import IdError, InvocationId
+from perdure.engine.commands.effects import Append, Effect
 from perdure.engine.invocations.journal_commands import attach_target
 from perdure.engine.invocations.notifications import find_value
 from perdure.engine.pools.scopes import ScopeError, parse_flow
-from perdure.engine.tables.invocations import HandlerKind
+from perdure.engine.tables.invocations import HandlerKind, Target
 from perdure.engine.tables.journal import CallInfo
 from perdure.node.registry.callee import Callee, Resolver
+from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType as T
 from perdure.proto.journal_commands import COMMANDS, JournalCommand, Sender, type_name
 
@@ -34,7 +36,7 @@ _WITH_STATE_KEY = frozenset(
 )
 
 
-_RUN, _OUTPUT = int(T.RUN_COMMAND), int(T.OUTPUT_COMMAND)
+_RUN, _CALL, _OUTPUT = int(T.RUN_COMMAND), int(T.CALL_COMMAND), int(T.OUTPUT_COMMAND)
 _SHORT_RUN_BYTES = 64
 
 
@@ -71,6 +73,36 @@ def check_command(type_code: int, payload: bytes, kind: int, resolver: Resolver)
         _check_id(command, message)
     check = _CHECKS.get(type_code)
     return None if check is None else check(message, resolver)
+
+
+def find_self_call(id: InvocationId, target: Target, effects: list[Effect]) -> SelfCall | None:
+    """Looks through ``effects`` for a call that could deadlock the invocation.
+
+    Returns a warning, or None if there is no such call. An object runs one exclusive handler at a
+    time, so an exclusive call to the same object can't start until the caller finishes. An
+    invocation may also call itself by reusing its own idempotency key.
+
+    These calls aren't rejected, because the handler might never await the result.
+    """
+    for effect in effects:
+        if not isinstance(effect, Append) or effect.type_code != _CALL or effect.call is None:
+            continue
+        call = effect.call
+        if call.child == id and call.kind != HandlerKind.WORKFLOW_RUN:  # a second run is refused
+            return SelfCall(
+                "the invocation calls itself, with its own idempotency key: awaiting the result "
+                "would take forever"
+            )
+        is_exclusive = call.kind == target.kind == HandlerKind.EXCLUSIVE
+        if is_exclusive and call.key == target.key:
+            message = pb.CallCommandMessage.FromString(effect.payload)
+            if message.service_name == target.service:
+                return SelfCall(
+                    f"the object calls its own handler {message.handler_name}, which starts when "
+                    "this invocation ends: awaiting the result would take forever. Use a shared "
+                    "handler or a function, or send the request without awaiting it"
+                )
+    return None
 
 
 @lru_cache(maxsize=1024)
