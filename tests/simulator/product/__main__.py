@@ -8,12 +8,18 @@ from collections import Counter, defaultdict
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 
+from msgspec.structs import replace
 from tests.simulator.product.backend import BackendFactory
 from tests.simulator.product.cluster import Cluster
-from tests.simulator.product.generator import generate
-from tests.simulator.product.invariants import INVARIANTS
+from tests.simulator.product.families import (
+    FAMILIES,
+    INVARIANT_NAMES,
+    family_of,
+    generate,
+    simulate,
+)
 from tests.simulator.product.shrinker import shrink
-from tests.simulator.product.simulation import CRASHED, OUT_OF_TIME, simulate
+from tests.simulator.product.simulation import CRASHED, OUT_OF_TIME
 from tests.simulator.product.single_node import SingleNode
 
 BACKENDS: dict[str, BackendFactory] = {"node": SingleNode, "cluster": Cluster}
@@ -31,6 +37,8 @@ def main() -> int:
     parser.add_argument("--shrink", type=int, metavar="SEED", help="reduce a seed's failures")
     parser.add_argument("--invariant", help="shrink only the violation of this invariant")
     parser.add_argument("--backend", choices=BACKENDS, default="node")
+    parser.add_argument("--family", choices=FAMILIES, help="skip the seeds of the other family")
+    parser.add_argument("--fail-fast", action="store_true", help="stop at the first failing seed")
     arguments = parser.parse_args()
     backend = BACKENDS[arguments.backend]
     _tune_collector()
@@ -39,7 +47,8 @@ def main() -> int:
     if arguments.shrink is not None:
         return _shrink(arguments.shrink, arguments.invariant, backend)
     seeds = range(arguments.first, arguments.first + arguments.seeds)
-    return _survey(seeds, arguments.jobs, backend)
+    chosen = [seed for seed in seeds if arguments.family in (None, family_of(seed))]
+    return _survey(chosen, arguments.jobs, backend, arguments.fail_fast)
 
 
 def _tune_collector() -> None:
@@ -50,7 +59,7 @@ def _tune_collector() -> None:
 def _show(seed: int, backend: BackendFactory) -> int:
     scenario = generate(seed)
     report = simulate(scenario, seed, backend)
-    print(*scenario.stories, *scenario.actions, scenario.setup, report.ledger.format(), sep="\n\n")
+    print(*scenario.stories, replace(scenario, stories=()), report.ledger.format(), sep="\n\n")
     for name, evidence in report.violations.items():
         print(f"\nviolated: {name}", *evidence, sep="\n  ")
     return bool(report.violations)
@@ -81,16 +90,19 @@ def _run_seed(backend: BackendFactory, seed: int) -> tuple[list[str], Counter[st
     return [*report.violations], report.cases, time.process_time() - started
 
 
-def _survey(seeds: range, jobs: int, backend: BackendFactory) -> int:
+def _survey(seeds: list[int], jobs: int, backend: BackendFactory, fail_fast: bool) -> int:
     failing, cases, cpu_s = defaultdict[str, list[int]](list), Counter[str](), 0.0
     with ProcessPoolExecutor(jobs, initializer=_tune_collector) as pool:
-        results = pool.map(partial(_run_seed, backend), seeds, chunksize=10)
+        results = pool.map(partial(_run_seed, backend), seeds, chunksize=1 if fail_fast else 10)
         for done, (seed, (violated, reached, seconds)) in enumerate(
             zip(seeds, results, strict=True), 1
         ):
             for name in violated:
                 failing[name].append(seed)
                 print(f"seed {seed} violates {name}", flush=True)
+            if violated and fail_fast:
+                pool.shutdown(cancel_futures=True)
+                return 1
             cases += reached
             cpu_s += seconds
             if done % _PROGRESS_SEEDS == 0 or done == len(seeds):
@@ -99,7 +111,7 @@ def _survey(seeds: range, jobs: int, backend: BackendFactory) -> int:
                     f"{done} seeds, {count} failing, {cpu_s / done:.3f} s of CPU each", flush=True
                 )
     print(f"\n{'invariant':36}{'cases':>9}{'failing':>9}  seeds")
-    for name in (*INVARIANTS, CRASHED, OUT_OF_TIME):
+    for name in (*INVARIANT_NAMES, CRASHED, OUT_OF_TIME):
         failed = failing.get(name, [])
         shown = " ".join(map(str, failed[:_SEEDS_SHOWN]))
         print(f"{name:36}{cases[name]:9}{len(failed):9}  {shown}")

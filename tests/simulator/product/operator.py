@@ -3,12 +3,11 @@
 import asyncio
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from datetime import datetime
-from math import inf
 from typing import Any
 from urllib.parse import quote
 
 from tests.simulator.product import scenario as s
+from tests.simulator.product.admin import call_admin, list_invocations
 from tests.simulator.product.backend import Backend
 from tests.simulator.product.call_tree import CallTree
 from tests.simulator.product.ledger import Event, Kind, Record
@@ -72,49 +71,13 @@ class Operator:
             self.ledger.record(Kind.SERVED, token)
 
     async def admin(self, method: str, path: str, body: Any = None) -> Any:
-        """Returns the response to an admin request, or raises what a client would raise."""
-        status, content = await self.backend.admin(method, path, body)
-        if status in (502, 503, 504):
-            raise Unreachable(str(content))
-        if status >= 400:
-            raise TerminalError(str(content), code=status)
-        return content
+        return await call_admin(self.backend, method, path, body)
 
     def handle(self, invocation_id: str) -> Started[Any]:
         return self.client.invocation(self._program.handlers["plain"], invocation_id)
 
     async def list_all(self) -> dict[str, Record]:
-        """Returns all invocations by id, oldest first."""
-        rows, cursor = [], ""
-        while True:
-            page = await self.admin("GET", f"/perdure/invocations?limit=1000&order=newest{cursor}")
-            if page.get("missing"):
-                raise Unreachable("some partitions have no leader")
-            rows += page["invocations"]
-            if not page.get("cursor"):
-                return {row["id"]: self._to_record(row) for row in reversed(rows)}
-            cursor = f"&cursor={quote(page['cursor'])}"
-
-    def _to_record(self, row: dict[str, Any]) -> Record:
-        def time(name: str) -> float:
-            if name not in row:
-                return inf
-            at_ms = round(datetime.fromisoformat(row[name]).timestamp() * 1000)
-            return (at_ms - self.ledger.origin_ms) / 1000
-
-        return Record(
-            id=row["id"],
-            handler=row["target"],
-            status=row["status"],
-            outcome=row["reason"]["code"] if "completed_at" in row else None,
-            reason=row["reason"]["short"],
-            cancel_reason=row.get("cancel_reason"),
-            is_rerun=row["invoked_by"] == "restart_as_new",
-            labels=row.get("labels", {}),
-            created=time("created_at"),
-            completed=time("completed_at"),
-            deadline=time("deadline_at"),
-        )
+        return await list_invocations(self.backend, self.ledger.origin_ms)
 
     # --- Actions ----------------------------------------------------------------------------------
 

@@ -2,13 +2,16 @@
 
 from collections.abc import Callable, Iterator
 from itertools import islice
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 from tests.simulator.product import scenario as s
+from tests.simulator.product.effects.tree import Block
+
+S = TypeVar("S", bound=s.Value)
 
 
-def shrink(scenario: s.Scenario, still_fails: Callable[[s.Scenario], bool]) -> s.Scenario:
+def shrink(scenario: S, still_fails: Callable[[S], bool]) -> S:
     """Applies simplifications for as long as the scenario still fails."""
     for story in scenario.stories:  # one story is usually enough
         if still_fails(alone := msgspec.structs.replace(scenario, stories=(story,))):
@@ -31,7 +34,7 @@ def _simplify(value: Any) -> Iterator[Any]:
         for index in range(len(value)):
             yield value[:index] + value[index + 1 :]
         for index, item in enumerate(value):
-            if isinstance(item, s.Timeout | s.Compensated):
+            if isinstance(item, s.Timeout | s.Compensated | Block):
                 yield value[:index] + item.body + value[index + 1 :]
             for simpler in _simplify(item):
                 yield (*value[:index], simpler, *value[index + 1 :])

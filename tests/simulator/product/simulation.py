@@ -10,8 +10,9 @@ from contextlib import contextmanager
 from typing import NamedTuple
 
 from tests.simulator.product.backend import BackendFactory
+from tests.simulator.product.effects.world import World as TreeWorld
 from tests.simulator.product.history import History
-from tests.simulator.product.invariants import HOLD_IN_ALL_VERSIONS, INVARIANTS
+from tests.simulator.product.invariants import HOLD_IN_ALL_VERSIONS, INVARIANTS, Verdicts
 from tests.simulator.product.ledger import Ledger
 from tests.simulator.product.player import OutOfTime, play
 from tests.simulator.product.program import RETENTION_S, World, acting_on
@@ -30,7 +31,13 @@ class Report(NamedTuple):
 
     violations: dict[str, list[str]]
     cases: Counter[str]
-    ledger: Ledger
+    ledger: Ledger | TreeWorld
+
+    def add(self, name: str, verdicts: Verdicts) -> None:
+        for holds, evidence in verdicts:
+            self.cases[name] += 1
+            if not holds:
+                self.violations.setdefault(name, []).append(str(evidence))
 
 
 def simulate(
@@ -41,7 +48,7 @@ def simulate(
     world = World(Ledger(backend.clock))
     report = Report({}, Counter(), world.ledger)
     try:
-        with acting_on(world), _quiet():
+        with acting_on(world), quiet():
             backend.run(play(scenario, backend, world))
     except OutOfTime:
         report.cases[OUT_OF_TIME] += 1
@@ -53,15 +60,13 @@ def simulate(
     names = HOLD_IN_ALL_VERSIONS if history.has_used_old_lifecycle() else INVARIANTS
     for name in sorted(names):
         invariant = INVARIANTS[name]
-        for holds, evidence in invariant.check(history) if invariant.applies(history) else ():
-            report.cases[name] += 1
-            if not holds:
-                report.violations.setdefault(name, []).append(str(evidence))
+        if invariant.applies(history):
+            report.add(name, invariant.check(history))
     return report
 
 
 @contextmanager
-def _quiet() -> Iterator[None]:
+def quiet() -> Iterator[None]:
     """Silences the logs and warnings about the failures that scenarios provoke."""
     level = logging.root.manager.disable
     logging.disable(logging.CRITICAL)

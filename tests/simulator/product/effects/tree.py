@@ -82,6 +82,10 @@ class Stumble(Node):
     """Raises a retryable error in the handler, the first time that it is reached."""
 
 
+class Draw(Node):
+    """Reads a random value and the time."""
+
+
 class Receive(Node):
     """Waits for the next signal."""
 
@@ -158,7 +162,7 @@ class Call(Block):
     """Calls a handler that runs the body."""
 
     target: Target = "service"
-    mode: Literal["await", "shield", "send"] = "await"
+    mode: Literal["await", "shield", "send", "attach"] = "await"  # "attach" awaits a send
     key: int = 0  # for the target and for ``sharing``. Defaults to the call's place
     sharing: Sharing | None = None
     is_undone_by_caller: bool = False  # the caller's saga refunds the body's top-level bookings
@@ -174,7 +178,7 @@ class Call(Block):
 
 Nodes = tuple[
     Book | Write | Check | Sleep | Raise | Stumble | Receive | Approval | Change | Continue
-    | Sequence | Loop | Gather | Group | Wait | Timeout | Try | Saga | Call,
+    | Draw | Sequence | Loop | Gather | Group | Wait | Timeout | Try | Saga | Call,
     ...,
 ]  # fmt: skip
 

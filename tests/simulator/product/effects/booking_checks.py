@@ -1,0 +1,138 @@
+"""Invariants about the supplier's books, as a customer would judge them."""
+
+from itertools import combinations, pairwise
+from math import inf
+
+from tests.simulator.product.effects import tree as t
+from tests.simulator.product.effects.history import RERUNS, History, Verdicts
+from tests.simulator.product.effects.services import REFUND_HANDLER
+from tests.simulator.product.effects.world import Effect, Run
+
+
+def success_means_booked(history: History) -> Verdicts:
+    """Whatever the latest run of a successful call has confirmed is still booked."""
+    for place, call in history.calls.items():
+        runs = history.runs_at(place)
+        is_final = not call.is_undone_by_caller
+        if runs and is_final and history.outcome(runs[-1]) == "succeeded":
+            for item, confirmation in (runs[-1].detail("returned", place) or {}).items():
+                if not history.was_duplicated(history.sites[item].handler):
+                    held = (each for each in history.world.bookings(item) if each.refunded == inf)
+                    yield confirmation in (each.work.key for each in held), item
+
+
+def failure_means_refunded(history: History) -> Verdicts:
+    """What a saga has booked is refunded unless it succeeds, or a person has to take over."""
+    for booking in history.world.bookings():
+        if (run := _find_debtor(history, booking)) and not _has_failed_refund(history, booking):
+            yield booking.refunded < inf, (booking, run)
+
+
+def refunds_precede_new_bookings(history: History) -> Verdicts:
+    """An item isn't booked again while the refund of an earlier booking is outstanding."""
+    for old, new in _find_repeats(history):
+        lineage = history.places.lineage(history.sites[old.work.place].handler)
+        is_manual = any(each.sent < new.at for each in history.requests(*RERUNS, at=lineage))
+        if _find_debtor(history, old) and not (is_manual and _has_failed_refund(history, old)):
+            yield old.refunded < new.at, (old, new)
+
+
+def nothing_is_booked_twice(history: History) -> Verdicts:
+    """An item is booked once, and at most once more for each rerun or bulk retry."""
+    for booking in history.world.bookings():
+        item = booking.work.place
+        lineage = history.places.lineage(history.sites[item].handler)
+        repeats = history.requests(*RERUNS, at=lineage) + history.requests("retry")
+        earlier = [each for each in history.world.bookings(item) if each.at < booking.at]
+        yield len(earlier) <= sum(each.sent < booking.at for each in repeats), booking
+
+
+def refunds_run_in_reverse(history: History) -> Verdicts:
+    """A saga refunds only after its block has failed, and starts with its latest booking."""
+    for run, saga, _ in history.visits(t.Saga):
+        items = [place for event, place in run.notes if event == "registered"]
+        items = [each for each in items if history.places.saga_of(each) == saga]
+        failed_at = run.when("undoing", saga)
+        early = [each for each in items if run.when("registered", each) < failed_at]
+        times = [min(run.when("refund", each), run.when(REFUND_HANDLER, each)) for each in early]
+        for later, earlier in pairwise([*times, failed_at]):
+            if later < inf:
+                yield earlier < later, (saga, run)
+
+
+def newest_write_wins(history: History) -> Verdicts:
+    """A bulk retry doesn't let a debounced or replaced call overwrite a newer call's value."""
+    writes = [each for each in history.world.effects.values() if each.work.action == "write"]
+    written = {history.sites[each.work.place].handler: each.at for each in writes}
+    retried_at = min((each.sent for each in history.requests("retry")), default=inf)
+    for older, newer in combinations(history.requests("send"), 2):
+        call, rival = history.calls[older.place], history.calls[newer.place]
+        if call.key != rival.key or newer.place not in written or older.answered > newer.sent:
+            continue
+        if history.requests(*RERUNS, at=[older.place]):
+            continue  # the operator has made it the newest call
+        if call.sharing == "replace" and not history.has_faults:
+            yield written.get(older.place, 0) < written[newer.place], (older, newer)
+        elif call.sharing == "replace" or call.target == "debounced":  # runs can overlap
+            yield written.get(older.place, 0) < retried_at, (older, newer)
+
+
+CHECKS = (
+    success_means_booked,
+    failure_means_refunded,
+    refunds_precede_new_bookings,
+    nothing_is_booked_twice,
+    refunds_run_in_reverse,
+    newest_write_wins,
+)
+
+
+def _find_repeats(history: History) -> list[tuple[Effect, Effect]]:
+    pairs = combinations(history.world.bookings(), 2)
+    return [(old, new) for old, new in pairs if old.work.place == new.work.place]
+
+
+def _find_debtor(history: History, booking: Effect) -> Run | None:
+    """Returns the run whose saga owes a refund for a booking, if there is one."""
+    item = booking.work.place
+    saga, booker = history.places.saga_of(item), history.sites[item].handler
+    if saga is None or history.was_duplicated(booker):
+        return None
+    handler = history.sites[saga].handler
+    # If the saga is in the caller, the booking belongs to the run that made the call.
+    made_at = booking.work.began
+    if handler != booker:
+        callees = (r for r in history.runs_at(booker) if r.invocation == booking.work.invocation)
+        made_at = max(each.began for each in callees if each.began < made_at and not each.part)
+    runs = [run for run in history.runs_at(handler) if run.when("registered", item) < made_at]
+    run = [each for each in runs if handler != booker or each.invocation == booking.work.invocation]
+    if run[-1].when("ended", saga) < inf or _was_interrupted(history, run[-1], saga):
+        return None
+    return run[-1]
+
+
+def _was_interrupted(history: History, run: Run, saga: str) -> bool:
+    """Returns whether the operator or the program has chosen to stop a saga's compensations."""
+    if history.was_cut_short(run):
+        return True
+    failed_at = run.when("undoing", saga)
+    for place in history.places.enclosing(saga, t.Timeout):
+        due = run.when("began", place) + history.sites[place].node.seconds
+        is_cause = run.detail("undoing", saga) == "CancelledError" and 0 <= failed_at - due < 0.05
+        if not is_cause and due < min(run.when("raised", saga), history.end_of(run)) + 0.01:
+            return True
+    cancels = [r for r in history.requests("cancel") if r.invocation == run.invocation]
+    return len(cancels) + (history.record(run).cancel_reason not in (None, "requested")) > 1
+
+
+def _has_failed_refund(history: History, booking: Effect) -> bool:
+    """Returns whether an item's refund has failed permanently, or was skipped after a failure."""
+    item, places = booking.work.place, history.places
+    saga = places.saga_of(item)
+    carries_on = history.sites[saga].node.continue_on_error
+    return any(
+        work.outcome == "TerminalError" or history.sites[work.place].node.refund.failure == "down"
+        for work in history.world.work
+        if work.action == "refund" and work.began > booking.work.began
+        if (work.place == item if carries_on else places.saga_of(work.place) == saga)
+    )

@@ -1,0 +1,190 @@
+"""Invariants about calls: who starts, stops and repeats them, and in which order they run."""
+
+from collections.abc import Iterator
+from itertools import combinations
+from math import inf
+
+from tests.simulator.product.effects import tree as t
+from tests.simulator.product.effects.history import CANCELLED, RERUNS, SLACK_S, History, Verdicts
+from tests.simulator.product.effects.services import key_of
+from tests.simulator.product.effects.world import Run
+from tests.simulator.product.ledger import Record
+
+
+def calls_happen_once(history: History) -> Verdicts:
+    """A call that nobody stops starts one invocation, and calls that share a key start one."""
+    for place, call in history.calls.items():
+        made = [run.when("began", at) for run, at in _find_callers(history, place)]
+        made += [each.sent for each in history.requests("send", at=[place]) if each.status == 200]
+        if not made:
+            continue
+        repeats = history.requests(*RERUNS, at=[place]) + history.requests("retry")
+        records = history.records_at(place)
+        originals = [each for each in records if not (each.is_rerun and repeats)]
+        yield len(originals) <= (1 if call.sharing == "idempotency" else len(made)), records
+        if records:
+            yield history.runs_at(place)[0].began > min(made) + call.delay - 0.01, (place, "early")
+        lineage = history.places.lineage(place)
+        is_certain = call.mode != "await" or place in history.places.roots
+        is_dropped = call.deadline or call.sharing == "replace" or call.target == "debounced"
+        is_stopped = history.requests("kill", "interrupt", at=lineage)
+        if is_certain and not (is_dropped or is_stopped or history.requests("cancel", at=[place])):
+            yield bool(records), (place, "never ran")
+
+
+def callers_get_the_result(history: History) -> Verdicts:
+    """Callers receive what the handler returned, and the listed outcome is the handler's own."""
+
+    def returned(place: str) -> list[object]:
+        return [run.detail("returned", place) for run in history.runs_at(place)]
+
+    for run, place, call in history.visits(t.Call):
+        if call.mode != "send" and run.when("ended", place) < inf:
+            yield run.detail("ended", place) in returned(t.place_of_callee(call, place)), place
+    for request in history.requests("result"):
+        if request.status == 200:
+            yield request.response in returned(request.place), request
+    for run in history.runs:
+        if (outcome := history.outcome(run)) not in (None, "killed"):
+            endings = [each for each in run.attempts[-1] if each.event in ("returned", "failed")]
+            has_returned = [each.event for each in endings] == ["returned"]
+            yield has_returned == (outcome == "succeeded"), (run, outcome)
+
+
+def only_owners_stop_a_call(history: History) -> Verdicts:
+    """A call is cancelled or killed only on request, or once all its callers have withdrawn."""
+    for place, call in history.calls.items():
+        if call.deadline or call.sharing == "replace":
+            continue
+        if history.requests("cancel", "kill", *RERUNS, at=[place]):
+            continue
+        for record in history.records_at(place):
+            if record.outcome in ("cancelled", "killed"):
+                claims = [*_find_claims(history, place, record)]
+                first_left = min((left for _, left in claims), default=inf)
+                rivals = [left for came, left in claims if came + history.slack_s < first_left]
+                last_left = max([first_left, *rivals * call.is_shared])
+                yield last_left < record.completed + 0.01, (place, record, claims)
+
+
+def stops_reach_callees(history: History) -> Verdicts:
+    """A cancellation reaches the calls that a handler awaits, and a kill reaches all its calls."""
+    for run, place, call in history.visits(t.Call):
+        callees = history.runs_at(place)
+        if not callees or not history.is_original(callees[-1]) or not history.is_original(run):
+            continue
+        callee = history.record(callees[0])
+        if history.outcome(run) == "killed":
+            stopped_at = history.record(run).completed
+            yield callee.completed < stopped_at + history.slack_s, (place, callee)
+        is_cancelled = call.mode == "await" and run.detail("raised", place) == CANCELLED
+        if is_cancelled and history.is_unhindered(run) and not history.was_cut_short(run):
+            has_ended = callee.completed < run.when("raised", place) + SLACK_S
+            yield has_ended or callee.cancel_reason is not None, (place, callee)
+
+
+def objects_keep_the_order(history: History) -> Verdicts:
+    """An object runs one call at a time, in order of arrival, and a bulk retry keeps that order."""
+    runs = [run for run in history.runs if history.calls[run.place].target == "object"]
+    retries = [each.sent for each in history.requests("retry")]
+    for first, second in combinations(runs, 2):
+        calls = [history.calls[each.place] for each in (first, second)]
+        if key_of(calls[0], first.place) != key_of(calls[1], second.place):
+            continue
+        if first.invocation == second.invocation:
+            continue
+        yield history.record(first).completed <= second.began + 0.01, (first, second, "overlap")
+        sends = [history.requests("send", at=[each.place]) for each in (first, second)]
+        rounds = {sum(at < each.began for at in retries) for each in (first, second)}
+        is_moved = any(each.delay for each in calls) or history.requests(
+            *RERUNS, at=[first.place, second.place]
+        )
+        may_depend = rounds != {0} and any(map(_may_have_dependencies, calls))
+        if all(sends) and len(rounds) == 1 and not is_moved and not may_depend:
+            yield sends[0][0].sent < sends[1][0].answered, (first, second, "order")
+
+
+def retries_repeat_what_is_wanted(history: History) -> Verdicts:
+    """A bulk retry repeats a client's failed call, but not one whose caller has carried on."""
+    for retry in history.requests("retry"):
+        for place, call in history.calls.items():
+            before = [run for run in history.runs_at(place) if run.began < retry.sent]
+            if not before or retry.detail.get(before[-1].invocation) != "failed":
+                continue
+            is_repeated = any(
+                _has_new_work(history, run, retry.sent) for run in history.runs_at(place)
+            )
+            callers = _find_callers(history, place)
+            if place in history.places.roots:
+                is_superseded = call.sharing == "replace" or call.target == "debounced"
+                is_rerun = any(
+                    r.sent > before[-1].began for r in history.requests(*RERUNS, at=[place])
+                )
+                if retry.status == 200 and not (
+                    is_superseded or is_rerun or _may_have_dependencies(call)
+                ):
+                    yield history.runs_at(place) != before, (place, "not retried", retry.response)
+            elif all(
+                history.sites[at].node.mode == "await"
+                and retry.detail.get(run.invocation) == "succeeded"
+                for run, at in callers
+            ):
+                yield not is_repeated, (place, "retried")
+
+
+CHECKS = (
+    calls_happen_once,
+    callers_get_the_result,
+    only_owners_stop_a_call,
+    stops_reach_callees,
+    objects_keep_the_order,
+    retries_repeat_what_is_wanted,
+)
+
+
+def _has_new_work(history: History, run: Run, since: float) -> bool:
+    steps = (each for each in history.world.work if each.invocation == run.invocation)
+    return any(each.began > since and each.action != "refund" for each in steps)
+
+
+def _find_callers(history: History, callee: str) -> list[tuple[Run, str]]:
+    places = history.places.callers[callee]
+    return [(run, at) for at in places for run in history.runs if ("began", at) in run.notes]
+
+
+def _find_claims(history: History, place: str, record: Record) -> Iterator[tuple[float, float]]:
+    """Yields when each caller of an invocation made its call, and when it first may have left."""
+    call, callers = history.calls[place], _find_callers(history, place)
+    first_call = min((run.when("began", at) for run, at in callers), default=inf)
+    for send in history.requests("send", at=[place]):
+        if send.invocation == record.id and (
+            call.target != "workflow" or send.answered < first_call
+        ):
+            yield send.answered, inf
+    for run, at in callers:
+        came, mode = run.when("began", at), history.sites[at].node.mode
+        if run.detail("raised", at) == "AlreadyRunning":
+            continue
+        lineage = history.places.lineage(run.place)
+        if record.outcome == "killed":
+            reasons = [each.sent for each in history.requests("kill", at=lineage)]
+        else:
+            reasons = [each.sent for each in history.requests("interrupt", at=[run.place])]
+        if call.is_shared and history.was_cut_short(run):
+            reasons += [each.sent for each in history.requests("kill", "interrupt", at=lineage)]
+        if mode == "await" and (call.is_shared or record.outcome == "cancelled"):
+            reasons += [run.when("raised", at)] * (run.detail("raised", at) == CANCELLED)
+        may_be_elsewhere = (
+            came > record.created if call.target == "workflow" else came < record.created - SLACK_S
+        )
+        if reasons or not may_be_elsewhere:
+            yield came, min(reasons, default=inf)
+
+
+def _may_have_dependencies(call: t.Call) -> bool:
+    """Returns whether a retry may have to wait for, or be refused because of, other work."""
+    return any(
+        (isinstance(node, t.Call) and (node.target == "workflow" or node.sharing))
+        or (isinstance(node, t.Book) and node.refund.failure in ("broken", "declined", "down"))
+        for node in t.walk(call.body)
+    )

@@ -1,0 +1,316 @@
+"""Generates trees and stories from a seed. Each seed enables only some of the features."""
+
+import random
+from collections.abc import Callable
+from itertools import count
+from typing import NamedTuple, TypeVar, get_args
+
+from msgspec.structs import replace
+from tests.simulator.product.effects import stories as s
+from tests.simulator.product.effects import tree as t
+from tests.simulator.product.scenario import Action, Deploy, Disrupt
+
+T = TypeVar("T")
+
+FEATURES = {
+    # Programs
+    "saga": 0.75,
+    "gather": 0.55,
+    "group": 0.4,
+    "wait": 0.25,
+    "timeout": 0.35,
+    "try": 0.4,
+    "loop": 0.15,
+    "call": 0.6,
+    "detached": 0.4,
+    "continue": 0.3,
+    "signal": 0.3,
+    "draw": 0.15,
+    "stumble": 0.15,
+    # Steps
+    "retries": 0.4,
+    "pauses": 0.15,
+    "slow stops": 0.3,
+    "failing refunds": 0.3,
+    "continue on error": 0.3,
+    # Callees
+    "object": 0.3,
+    "workflow": 0.35,
+    "idempotency": 0.15,
+    "shared": 0.3,
+    "queue": 0.3,
+    "deadline": 0.15,
+    "delay": 0.15,
+    # Actions
+    "cancel": 0.5,
+    "kill": 0.25,
+    "pause": 0.15,
+    "rerun": 0.4,
+    "interrupt": 0.4,
+    "repeated signal": 0.5,
+    "deploy": 0.1,
+    "faults": 0.2,
+}
+"""How likely a seed is to enable each feature."""
+
+_STORIES = 3
+_BLOCKS_MAX = 4  # in one story
+_SECONDS = (0, 0, 0.5, 1, 2, 3, 6)
+
+
+class _Position(NamedTuple):
+    """Where in a program a node goes."""
+
+    target: t.Target
+    in_saga: bool = False
+    is_concurrent: bool = False
+    holds_key: bool = False  # calling another shared key from here could deadlock
+
+
+def generate(seed: int) -> s.Scenario:
+    """Returns the scenario of a seed."""
+    return _Generator(random.Random(seed)).scenario()
+
+
+class _Generator:
+    def __init__(self, dice: random.Random) -> None:
+        self._dice = dice
+        self._features = {name for name, share in FEATURES.items() if dice.random() < share}
+        self._token = count(1).__next__
+        self._blocks_left = 1
+        self._object_key = self._token()
+
+    def scenario(self) -> s.Scenario:
+        dice = self._dice
+        stories = self._meeting() if self._has("shared") else []
+        if self._has("queue"):
+            stories += self._queue()
+        stories += [self._story(self._root()) for _ in range(_STORIES - len(stories) // 2)]
+        actions: list[Action] = [Deploy(after=self._pause())] * self._has("deploy")
+        for _ in range(dice.randint(1, 3) * self._has("faults")):
+            actions.append(Disrupt(after=self._pause()))
+        return s.Scenario(
+            tuple(stories),
+            tuple(actions),
+            suspends_early=dice.random() < 0.3,
+            has_lazy_state=dice.random() < 0.3,
+            retries_before_fix=dice.random() < 0.15,
+        )
+
+    # --- Choices ----------------------------------------------------------------------------------
+
+    def _has(self, feature: str) -> bool:
+        assert feature in FEATURES, feature
+        return feature in self._features
+
+    def _maybe(self, feature: str, probability: float = 0.5) -> bool:
+        return self._has(feature) and self._dice.random() < probability
+
+    def _pick(self, *rows: tuple[float, Callable[[], T]]) -> T:
+        """Calls the function of one row, chosen by weight. A disabled row has the weight 0."""
+        weights, functions = zip(*rows, strict=True)
+        return self._dice.choices(functions, weights)[0]()
+
+    def _pause(self) -> float:
+        return round(self._dice.uniform(0, self._dice.choice((0.3, 3, 3, 7))), 2)
+
+    # --- Calls ------------------------------------------------------------------------------------
+
+    def _root(self) -> t.Call:
+        self._blocks_left = self._dice.randint(2, _BLOCKS_MAX)
+        return self._call(None)
+
+    def _call(self, caller: _Position | None) -> t.Call:
+        dice, maybe, token = self._dice, self._maybe, self._token()
+        target = dice.choice(["service", *filter(self._has, ("object", "workflow"))])
+        holds_key = caller is not None and caller.holds_key
+        key = self._object_key if target == "object" and not holds_key else 0
+        is_detached = caller is not None and maybe("detached")
+        mode = dice.choice(("shield", "send", "send", "attach")) if is_detached else "await"
+        is_undone = bool(caller and caller.in_saga and not is_detached and dice.random() < 0.5)
+        body = self._handler_body(_Position(target, holds_key=holds_key or key != 0), caller)
+        can_delay = caller is None or mode in ("send", "attach")
+        return t.Call(
+            token,
+            (self._book(), *body) if is_undone else body,
+            target,
+            mode,
+            key,
+            sharing="idempotency" if target == "service" and maybe("idempotency") else None,
+            is_undone_by_caller=is_undone,
+            delay=dice.choice((1, 4)) if can_delay and maybe("delay") else 0,
+            deadline=dice.randint(1, 8) if maybe("deadline") else None,
+        )
+
+    def _shared_call(self) -> t.Call:
+        """Returns a call that several stories make, and that lasts long enough for them to meet."""
+        token, sharing = self._token(), self._dice.choice((None, "idempotency", "join"))
+        target: t.Target = "service" if sharing else "workflow"
+        # A unique key is free again afterwards, so each caller might book once more.
+        body = () if sharing == "join" else self._body(_Position(target, holds_key=True), 1)
+        return t.Call(token, (t.Sleep(self._token(), 7), *body), target, key=token, sharing=sharing)
+
+    def _meeting(self) -> list[s.Story]:
+        """Returns stories that all make the same call, and may give up on it."""
+        dice, token, shared = self._dice, self._token, self._shared_call()
+        stories = [s.Story(shared, at=self._pause() / 2)] if dice.random() < 0.35 else []
+        for _ in range(dice.choice((2, 2, 3)) - len(stories)):
+            node: t.Node = replace(shared, mode="send" if dice.random() < 0.15 else "await")
+            if dice.random() < 0.4:
+                node = t.Timeout(token(), (node,), dice.choice((2, 4)))
+            if self._maybe("saga", 0.3):
+                node = t.Saga(token(), (self._book(), node))
+            if shared.target == "workflow":
+                node = t.Try(token(), (node,), (t.Sleep(token(), 6),))
+            story = self._story(caller := t.Call(token(), (node,)))
+            stop = s.Manage(dice.choice(("cancel", "kill")), caller.token, after=self._pause())
+            actions = (stop,) if dice.random() < 0.4 else story.actions
+            stories.append(s.Story(caller, actions, story.at / 2))
+        return stories
+
+    def _queue(self) -> list[s.Story]:
+        """Returns short calls that write to the same key."""
+        dice, stories = self._dice, []
+        target: t.Target = dice.choice(("object", "object", "debounced", "service"))
+        key = self._object_key if target == "object" else self._token()
+        for _ in range(3):
+            body: t.Nodes = (self._failure(),) if dice.random() < 0.6 else ()
+            body += (t.Write(self._token(), self._step()),)
+            if target == "object":
+                body = (self._change(), *body)
+            sharing: t.Sharing | None = "replace" if target == "service" else None
+            call = t.Call(self._token(), body, target, key=key, sharing=sharing)
+            story = self._story(call)
+            rerun = s.Rerun(call.token, dice.randrange(2), after=2 + self._pause())
+            actions = dice.choice(((), (), story.actions, (rerun,)))
+            stories.append(replace(story, actions=() if target == "debounced" else actions))
+        return stories
+
+    # --- Trees ------------------------------------------------------------------------------------
+
+    def _handler_body(self, position: _Position, caller: _Position | None) -> t.Nodes:
+        body = self._body(position, 2 if caller else 3)
+        if self._maybe("continue", 0.2 if caller else 0.6):
+            body += (t.Continue(self._token()), *self._body(position, 2))
+        return (*body, self._failure()) if self._dice.random() < 0.2 else body
+
+    def _body(self, position: _Position, length_max: int = 2) -> t.Nodes:
+        return tuple(self._node(position) for _ in range(self._dice.randint(1, length_max)))
+
+    def _node(self, position: _Position) -> t.Node:
+        if self._blocks_left > 0 and self._dice.random() < 0.6:
+            self._blocks_left -= 1
+            return self._block(position)
+        return self._leaf(position)
+
+    def _leaf(self, position: _Position) -> t.Node:
+        has, token = self._has, self._token
+        return self._pick(
+            (3, self._book),
+            (0.8, self._failure),
+            (1.2, lambda: t.Sleep(token(), self._dice.choice(_SECONDS))),
+            (3 * has("signal"), lambda: t.Receive(token())),
+            (has("draw"), lambda: t.Draw(token())),
+            (has("stumble") and not position.is_concurrent, lambda: t.Stumble(token())),
+            (3 * (position.target != "service"), self._change),
+            (2 * (position.target == "workflow"), lambda: t.Approval(token())),
+        )
+
+    def _block(self, position: _Position) -> t.Node:
+        dice, has, token, body = self._dice, self._has, self._token, self._body
+        return self._pick(
+            (0.1, self._book),
+            (has("saga") * (0.7 if position.in_saga else 2.5), lambda: self._saga(position)),
+            (has("call") * 2, lambda: self._call(position)),
+            (has("gather"), lambda: t.Gather(token(), self._fork(position), dice.random() < 0.3)),
+            (has("group"), lambda: t.Group(token(), self._fork(position))),
+            (has("wait"), lambda: t.Wait(token(), self._fork(position), dice.random() < 0.5)),
+            (has("timeout"), lambda: t.Timeout(token(), body(position), dice.choice((1, 2.5, 5)))),
+            (has("try"), lambda: t.Try(token(), body(position), body(position, 1))),
+            (has("loop"), lambda: t.Loop(token(), body(position, 1))),
+        )
+
+    def _fork(self, position: _Position) -> t.Nodes:
+        inside = position._replace(is_concurrent=True)
+        return tuple(self._branch(inside) for _ in range(self._dice.choice((2, 2, 3))))
+
+    def _branch(self, position: _Position) -> t.Node:
+        return self._pick(
+            (1, lambda: self._node(position)),
+            (1, lambda: t.Sequence(self._token(), (self._node(position), self._node(position)))),
+            (0.5, self._failure),
+            (self._has("saga") * 1.5, lambda: self._saga(position)),
+        )
+
+    def _saga(self, position: _Position) -> t.Saga:
+        dice, token = self._dice, self._token()
+        body: t.Nodes = (self._book(),) if dice.random() < 0.7 else ()
+        body += self._body(position._replace(in_saga=True))
+        if dice.random() < 0.35:
+            body += (self._failure(),)
+        return t.Saga(token, body, self._maybe("continue on error"))
+
+    def _book(self) -> t.Book:
+        dice, refund = self._dice, self._step()
+        if self._maybe("failing refunds", 0.4):
+            refund = t.Step(refund.seconds, dice.choice(("broken", "broken", "declined", "down")))
+        return t.Book(self._token(), self._step(), refund, self._maybe("call", 0.4))
+
+    def _change(self) -> t.Change:
+        return t.Change(self._token(), self._dice.choice((*get_args(t.Field), "appended")))
+
+    def _failure(self) -> t.Node:
+        token, seconds = self._token(), self._dice.choice(_SECONDS[:5])
+        return self._pick(
+            (6, lambda: t.Check(token, t.Step(seconds, "broken"))),
+            (1, lambda: t.Raise(token)),
+            (self._has("retries"), lambda: t.Check(token, t.Step(seconds, "down"))),
+        )
+
+    def _step(self) -> t.Step:
+        dice = self._dice
+        step = t.Step(dice.choice(_SECONDS), stop_seconds=2 * self._maybe("slow stops"))
+        if self._maybe("retries", 0.3):
+            failure = dice.choice(("flaky", "lost"))
+            return replace(step, failure=failure, backoff=dice.choice((0.25, 3)))
+        return replace(step, failure="pauses") if self._maybe("pauses", 0.2) else step
+
+    # --- Actions ----------------------------------------------------------------------------------
+
+    def _story(self, root: t.Call) -> s.Story:
+        dice, actions = self._dice, list[Action]()
+        calls = [node for node in t.walk((root,)) if isinstance(node, t.Call)]
+        for call in calls:
+            actions += self._messages(call)
+        dice.shuffle(actions)
+        for _ in range(dice.choice((0, 1, 1, 2, 2))):
+            actions += self._episode(root, dice.choice(calls) if dice.random() < 0.3 else root)
+        return s.Story(root, tuple(actions), self._pause())
+
+    def _messages(self, call: t.Call) -> list[Action]:
+        """Returns signals and approvals, which mostly arrive before the handler waits for them."""
+        dice, kinds = self._dice, {type(node) for node in t.walk(call.body)}
+        messages = list[Action]()
+        for _ in range(dice.randint(0, 3) * (t.Receive in kinds)):
+            copies = 1 + self._maybe("repeated signal")
+            messages.append(s.Signal(call.token, copies, after=self._pause() / 4))
+        for _ in range(dice.randint(0, 2) * (t.Approval in kinds and call.target == "workflow")):
+            messages.append(s.Approve(call.token, after=self._pause() / 4))
+        return messages
+
+    def _episode(self, root: t.Call, call: t.Call) -> list[Action]:
+        dice, has, pause = self._dice, self._has, self._pause
+        step = dice.randrange(12) if dice.random() < 0.7 else None
+        fix = [s.Fix()] * (dice.random() < 0.5)
+
+        def apply(*verbs: str) -> list[Action]:
+            return [s.Manage(verb, call.token, after=pause()) for verb in verbs]
+
+        return self._pick(
+            (0.1, list),
+            (has("cancel"), lambda: apply("cancel")),
+            (has("kill"), lambda: apply("kill")),
+            (has("pause"), lambda: apply("pause", dice.choice(("resume", "cancel")))),
+            (has("rerun"), lambda: [s.Rerun(root.token, step, after=pause()), *fix]),
+            (has("interrupt"), lambda: [s.Rerun(root.token, step, True, after=pause()), *fix]),
+        )

@@ -1,0 +1,195 @@
+"""Invariants about what a handler observes: its steps, timers, signals, promises and state."""
+
+from collections import defaultdict
+from itertools import pairwise
+from math import inf
+
+from tests.simulator.product.effects import tree as t
+from tests.simulator.product.effects.history import CANCELLED, RERUNS, SLACK_S, History, Verdicts
+from tests.simulator.product.effects.services import key_of
+from tests.simulator.product.effects.world import Request, Run, Work
+
+_EXPECTED_ERRORS = {CANCELLED, "TerminalError", "StepFailed", "ExceptionGroup"} | {
+    "AlreadyRunning", "Cancelled", "DeadlineExceeded",
+}  # fmt: skip
+
+
+def replays_agree(history: History) -> Verdicts:
+    """A replay observes the same results in the same order, and no errors of its own."""
+    for run in history.runs:
+        errors = {each.detail for each in run.notes.values() if each.event == "raised"}
+        yield errors <= _EXPECTED_ERRORS, (run, errors)
+        for earlier, later in pairwise(run.attempts):
+            for old, new in zip(earlier, later, strict=False):
+                site = history.sites.get(old.place)
+                # A fault can lose a clock reading before anything depends on it.
+                is_lost = history.has_faults and site and isinstance(site.node, t.Draw)
+                if old[1:] != new[1:] and not is_lost:
+                    yield False, (run, old, new)
+                    break
+
+
+def reruns_keep_the_past(history: History) -> Verdicts:
+    """Until it reaches its step, a rerun observes what the original run did."""
+    for request in history.requests(*RERUNS):
+        if request.detail is not None and (rerun := _find_rerun(history, request)):
+            original, step = request.detail
+            for at, event, place, detail in original.notes.values():
+                if (
+                    event == "ended"
+                    and at < step.at
+                    and type(history.sites[place].node) is not t.Draw
+                ):
+                    yield (
+                        (event, place) in rerun.notes and rerun.detail(event, place) == detail,
+                        (request, place),
+                    )
+
+
+def steps_follow_their_policy(history: History) -> Verdicts:
+    """A step is retried after its backoff until it has a result, and never after that."""
+    attempts = defaultdict[str, list[Work]](list)
+    for work in history.world.work:
+        attempts[work.key].append(work)
+    for run, place, node in history.visits(t.Book):
+        if (key := run.detail("ended", place)) is not None:
+            yield attempts[key][-1].began < run.when("ended", place), attempts[key]
+        elif node.step.failure in (None, "flaky", "lost") and not history.has_faults:
+            yield run.detail("raised", place) in (None, CANCELLED), (run, place)
+    for series in attempts.values():
+        first, node = series[0], history.sites[series[0].place].node
+        yield all(w.place == first.place and w.action == first.action for w in series), series
+        step = node.refund if first.action == "refund" else node.step
+        is_paused = any(
+            r.invocation == first.invocation for r in history.requests("pause", "resume")
+        )
+        if history.has_faults or is_paused or history.requests("deploy"):
+            continue
+        yield len(series) <= t.TRIES, series
+        for old, new in pairwise(series):
+            has_failed = old.outcome in ("OSError", "KeyError")
+            yield has_failed and new.began > old.ended + step.backoff - 0.01, series
+
+
+def timers_are_punctual(history: History) -> Verdicts:
+    """Sleeps and timeouts never end early, and a sleep ends on time unless its handler is held."""
+    for run, place, node in (*history.visits(t.Sleep), *history.visits(t.Timeout)):
+        began = min(each.when("began", place) for each in history.runs_at(run.place))
+        ended, is_sleep = run.when("ended", place), isinstance(node, t.Sleep)
+        if ended < inf and (is_sleep or run.detail("ended", place)):
+            yield ended > began + node.seconds - 0.01, (run, place, "early")
+        if history.is_unhindered(run) and (is_sleep or run.detail("ended", place) is False):
+            left = min(ended, run.when("raised", place), history.end_of(run))
+            yield left < run.when("began", place) + node.seconds + SLACK_S, (run, place, "late")
+
+
+def signals_arrive_once_in_order(history: History) -> Verdicts:
+    """A handler receives each signal once and in order, even across ``continue_as_new``."""
+    received = defaultdict[str, list[int]](list)
+    for run in history.runs:
+        numbers = [
+            note.detail
+            for note in run.notes.values()
+            if note.event == "ended" and isinstance(history.sites[note.place].node, t.Receive)
+        ]
+        if history.is_original(run):
+            received[run.invocation] += numbers
+        elif numbers:
+            yield len(set(numbers)) == len(numbers), (run, numbers)
+    for id, numbers in received.items():
+        signals = [r for r in history.world.requests if r.verb == "signal" and r.invocation == id]
+        sent = [each.detail for each in signals if each.status == 200 or each.detail in numbers]
+        for index, number in enumerate(numbers):
+            yield [number] == sent[index : index + 1], (id, numbers, sent)
+
+
+def promises_keep_their_value(history: History) -> Verdicts:
+    """The first approval stands, unless a rerun goes back to a time before it was given."""
+    approvals = history.requests("approve")
+    for first in (each for each in approvals if each.response is True):
+        reruns = history.requests(*RERUNS, at=[first.place]) + history.requests("retry")
+        resets = (r for r in reruns if r.answered > first.sent and not _keeps(history, r, first))
+        until = min((each.sent for each in resets), default=inf)
+        for other in approvals:
+            if (
+                other.place == first.place
+                and first.answered < other.sent
+                and other.answered < until
+            ):
+                yield other.response is not True, (first, other)
+        for run, place, _ in history.visits(t.Approval):
+            if run.place == first.place and first.answered < run.when("ended", place) < until:
+                yield run.detail("ended", place) == first.detail, (first, place)
+
+
+def state_keeps_every_change(history: History) -> Verdicts:
+    """An object has the changes of all its calls, and a workflow has those of its latest run."""
+    for read in history.requests("read"):
+        call = history.calls[read.place]
+        key, stored = key_of(call, read.place), read.response
+        runs = [r for r in history.runs if key_of(history.calls[r.place], r.place) == key]
+        if read.status != 200:
+            continue
+        made = [place for run in runs for place in _find_changes(run)]
+        if call.target == "workflow" and runs:
+            if history.outcome(runs[-1]) in (None, "killed"):
+                continue
+            runs = [*{run.part: run for run in runs if run.part <= runs[-1].part}.values()]
+            expected = [place for run in runs for place in _find_changes(run)]
+            yield sorted(stored) == sorted(expected), (read, expected)
+            continue
+        yield all(stored.count(each) <= made.count(each) for each in stored), (read, made)
+        stale = _find_stale_fields(history, runs)
+        for run in (each for each in runs if not history.was_cut_short(each)):
+            for place in _find_changes(run):
+                if history.sites[place].node.field not in stale:
+                    yield place in stored, (read, place)
+
+
+CHECKS = (
+    replays_agree,
+    reruns_keep_the_past,
+    steps_follow_their_policy,
+    timers_are_punctual,
+    signals_arrive_once_in_order,
+    promises_keep_their_value,
+    state_keeps_every_change,
+)
+
+
+def _find_rerun(history: History, request: Request) -> Run | None:
+    """Returns the run that a rerun from a step has started, if that can be told for certain."""
+    runs = (r for r in history.runs if r.invocation == request.response and r.began > request.sent)
+    run = next(runs, None)
+    if run is None or run.part != request.detail.run.part:
+        return None
+    others = (each for each in history.requests(*RERUNS, at=[run.place]) if each is not request)
+    since = request.detail.run.began - history.slack_s
+    return None if any(since < each.sent < run.began for each in others) else run
+
+
+def _keeps(history: History, rerun: Request, approval: Request) -> bool:
+    if rerun.verb == "retry" or rerun.detail is None or not _find_rerun(history, rerun):
+        return False
+    step = rerun.detail.step
+    return all(approval.answered < r.when(step.event, step.place) for r in history.runs)
+
+
+def _find_changes(run: Run) -> list[str]:
+    return [place for event, place in run.notes if event == "changed"]
+
+
+def _find_stale_fields(history: History, runs: list[Run]) -> set[t.Field]:
+    """Returns the fields that a rerun has read before its step and written after it."""
+    stale = set[t.Field]()
+    for request in history.requests(*RERUNS):
+        for run in runs if request.detail is not None else ():
+            if run.place == request.place and run.began > request.sent:
+                at = run.when(request.detail.step.event, request.detail.step.place)
+                before, after = set[t.Field](), set[t.Field]()
+                for place in _find_changes(run):
+                    (before if run.when("changed", place) < at else after).add(
+                        history.sites[place].node.field
+                    )
+                stale |= (before & after) - {"mapped"}
+    return stale

@@ -1,0 +1,56 @@
+"""Scenarios whose programs are trees, and what clients and operators do to them."""
+
+from typing import Literal
+
+from tests.simulator.product.effects.tree import Call
+from tests.simulator.product.scenario import Action, Value
+
+
+class Manage(Action):
+    """Applies an admin verb to the latest invocation of a call."""
+
+    verb: Literal["cancel", "kill", "pause", "resume"]
+    call: int
+
+
+class Rerun(Action):
+    """Reruns the latest invocation of a call. Unless it interrupts, it first awaits the result."""
+
+    call: int
+    from_step: int | None = None  # counts the run's steps and calls, and wraps around
+    interrupt: bool = False
+
+
+class Signal(Action):
+    """Signals the latest invocation of a call, whether or not it is waiting."""
+
+    call: int
+    copies: int = 1  # which have the same idempotency key
+
+
+class Approve(Action):
+    """Resolves the promise of a workflow, even if it hasn't started or was approved before."""
+
+    call: int
+
+
+class Fix(Action):
+    """Fixes the bug in all broken steps."""
+
+
+class Story(Value):
+    """A call that a client sends ``at`` some time, and the actions that follow."""
+
+    call: Call
+    actions: tuple[Action, ...] = ()
+    at: float = 0
+
+
+class Scenario(Value):
+    """Stories, and the deploys and faults that happen alongside them."""
+
+    stories: tuple[Story, ...] = ()
+    actions: tuple[Action, ...] = ()
+    suspends_early: bool = False  # so that almost every wait is followed by a replay
+    has_lazy_state: bool = False
+    retries_before_fix: bool = False
