@@ -6,6 +6,8 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
 from perdure.sdk.api.states import (
     StateField,
+    States,
+    StatesOfStep,
     advise_on_writing,
     decode_state,
     encode_state,
@@ -42,7 +44,9 @@ class Entries(Generic[T]):
         prefix: str,
         codec: Codec,
         is_writable: bool,
+        states: States | StatesOfStep,
     ) -> None:
+        self._states = states
         self._invocation = invocation
         self._owner = owner
         self._prefix = prefix
@@ -89,21 +93,45 @@ class Entries(Generic[T]):
         self._check_writable()
         self._invocation.journal.add(commands.clear_state(self._prefix + key))
 
-    def clear(self) -> None:
-        """Removes all of the object's state, including fields outside this mapping.
-
-        Issues a ``RuntimeWarning`` if the object has such fields. To empty only this mapping,
-        delete each key returned by ``keys()``.
-        """
+    @guarded
+    async def delete_entries(self) -> None:
+        """Deletes all entries of this mapping, and leaves the object's other fields alone."""
         self._check_writable()
-        if others := _fields_outside(self._owner, self._prefix):
-            warnings.warn(
-                f"clear() deletes all state of {self._owner.__name__}, including "
-                f"{', '.join(others)}. To empty only the mapping, delete each of its keys(). To "
-                'delete everything without this warning, clear a mapping with prefix=""',
-                RuntimeWarning,
-                stacklevel=2,
-            )
+        # A short prefix, such as "", also matches the keys of other fields.
+        fields = _fields_of(self._owner).values()
+        names = {each.name for each in fields if isinstance(each, StateField)}
+        prefixes = (each.prefix or "" for each in fields if isinstance(each, MappingField))
+        longer = tuple(each for each in prefixes if len(each) > len(self._prefix))
+        for key in await self.keys():
+            if (name := self._prefix + key) not in names and not name.startswith(longer):
+                del self[key]
+
+    def delete_object_state(self) -> None:
+        """Deletes all of the object's state: every mapping is emptied, and every field is reset."""
+        self._check_writable()
+        assert isinstance(self._states, States), "steps can't use mappings"
+        self._states.remove_all(self._owner.state_fields.values())
+
+    def clear(self) -> None:
+        """Deprecated: use ``delete_entries`` or ``delete_object_state`` instead.
+
+        Despite its name, this deletes all of the object's state. It issues a ``RuntimeWarning`` if
+        the object has fields outside this mapping, and a ``DeprecationWarning`` otherwise.
+        """
+        self._clear()
+
+    def _clear(self) -> None:
+        self._check_writable()
+        others = _fields_outside(self._owner, self._prefix)
+        including = f", including {', '.join(others)}" if others else ""
+        warnings.warn(
+            f"clear() is deprecated, because it deletes all state of {self._owner.__name__}"
+            f"{including}. Use delete_entries() to empty only the mapping, or "
+            "delete_object_state() to delete everything",
+            RuntimeWarning if others else DeprecationWarning,
+            stacklevel=3,
+        )
+        # Fields keep their values until the handler ends, which existing journals may rely on.
         self._invocation.journal.add(commands.clear_all())
 
     def _check_writable(self) -> None:
@@ -132,7 +160,9 @@ class MappingField(Generic[T]):
         if instance is None:
             return self
         states = states_of(instance, f"{owner.__name__}.{self.prefix}")
-        return Entries(states.invocation, owner, self.prefix or "", self._codec, states.is_writable)
+        return Entries(
+            states.invocation, owner, self.prefix or "", self._codec, states.is_writable, states
+        )
 
 
 @overload
@@ -162,13 +192,20 @@ def mapping(kind: "TypeForm[T]", *, prefix: str | None = None) -> MappingField[T
     return MappingField(kind, prefix)
 
 
+def _fields_of(owner: type[Any]) -> dict[str, StateField[Any] | MappingField[Any]]:
+    return {
+        name: field
+        for base in reversed(owner.__mro__)
+        for name, field in vars(base).items()
+        if isinstance(field, StateField | MappingField)
+    }
+
+
 def _fields_outside(owner: type[Any], prefix: str) -> list[str]:
     """Returns the names of the state fields that ``owner`` stores outside ``prefix``."""
     keys = {
         name: field.name if isinstance(field, StateField) else field.prefix or ""
-        for base in owner.__mro__
-        for name, field in vars(base).items()
-        if isinstance(field, StateField | MappingField)
+        for name, field in _fields_of(owner).items()
     }
     return [name for name, key in keys.items() if not key.startswith(prefix)]
 

@@ -227,6 +227,12 @@ class States:
         self.invocation.journal.add(commands.clear_state(field.name))
         self._keep(field, field.make_default())
 
+    def remove_all(self, fields: Iterable[StateField[Any]]) -> None:
+        """Removes all of the object's state, so that ``fields`` have their defaults again."""
+        self.invocation.journal.add(commands.clear_all())
+        for field in fields:
+            self._keep(field, field.make_default())
+
     def _send(self, field: StateField[Any], content: bytes) -> None:
         stored = self.invocation.payloads.encode(content)
         self.invocation.journal.add(commands.set_state(field.name, stored))

@@ -536,12 +536,20 @@ class Entries(Generic[T]):
     def __delitem__(self, key: str) -> None:
         del self._entries[key]
 
-    def clear(self) -> None:
-        """Removes all of the object's state, including fields outside this mapping.
+    def delete_entries(self) -> None:
+        """Deletes all entries of this mapping, and leaves the object's other fields alone."""
+        wait(self._entries.delete_entries())
 
-        Issues a ``RuntimeWarning`` if the object has such fields.
+    def delete_object_state(self) -> None:
+        """Deletes all of the object's state: every mapping is emptied, and every field is reset."""
+        self._entries.delete_object_state()
+
+    def clear(self) -> None:
+        """Deprecated: use ``delete_entries`` or ``delete_object_state`` instead.
+
+        Despite its name, this deletes all of the object's state.
         """
-        self._entries.clear()
+        self._entries._clear()
 
 
 class MappingField(mappings.MappingField[T]):

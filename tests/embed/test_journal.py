@@ -75,7 +75,7 @@ def test_long_journal_is_complete(durable: Durable) -> None:
         async def fill(self) -> None:
             for number in range(1_100):
                 self.parts[str(number)] = number
-            self.parts.clear()  # the only field, so there is no warning
+            self.parts.delete_object_state()
 
     expected = [f"set parts/{number}" for number in range(1_100)]
     assert durable.run(Bin("tea").fill).journal == [*expected, "clear"]

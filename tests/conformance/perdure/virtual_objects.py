@@ -43,7 +43,7 @@ class Entries(Object):
 
     @handler
     async def clear_all(self) -> None:
-        self.entries.clear()
+        self.entries.delete_object_state()
 
     @handler
     async def write_empty(self) -> None:
@@ -72,7 +72,7 @@ def services(prefix: str, ledger: Ledger) -> list[Any]:
             results += [await entries.get("a"), await entries.keys()]
             del entries["a"]
             results += [await entries.get("a"), await entries.get("b")]
-            entries.clear()
+            entries.delete_object_state()
             results += [await entries.get("b"), await entries.keys()]
             entries["c"] = [3]
             if ledger.add(key) == 1:
