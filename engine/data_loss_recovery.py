@@ -39,7 +39,7 @@ from perdure.engine.commands.commands import (
     SkipMessages,
     Withdraw,
 )
-from perdure.engine.invocations import notifications
+from perdure.engine.invocations import notifications, rerun_cleanup
 from perdure.engine.invocations.accept import accept_call
 from perdure.engine.invocations.admission import add_attacher
 from perdure.engine.invocations.callers import encode_completion
@@ -321,6 +321,7 @@ def _missing_results(
     cancellation: Cancellation | None,
 ) -> Iterator[RequestResult | Attach]:
     """Yields a request for each result that ``caller`` is still waiting for."""
+    yield from rerun_cleanup.repeat_requests(context.store, caller, spec)
     cleanup_index = _cleanup_index(journal, cancellation)
     for index, entry in enumerate(journal):
         for request in (

@@ -97,11 +97,7 @@ def calls_of(store: PartitionStore, target: InvocationId) -> dict[bytes, CallerS
     The keys identify rows in the ``attachers`` table. Callers that merely attached to wait for the
     result are omitted.
     """
-    return {
-        suffix: sink
-        for suffix, sink in store.attachers.scan(target)
-        if sink.type != MessageType.ATTACH_INVOCATION_COMPLETION
-    }
+    return {suffix: sink for suffix, sink in store.attachers.scan(target) if not sink.is_observer}
 
 
 def completed_promises(store: PartitionStore, target: InvocationId) -> list[str]:

@@ -128,7 +128,9 @@ def peek_promise(store: PartitionStore, group: bytes, name: str) -> Result | Non
     return promise.result if promise is not None else None
 
 
-def complete_promise(context: ApplyContext, group: bytes, name: str, result: Result) -> bool:
+def complete_promise(
+    context: ApplyContext, group: bytes, name: str, result: Result, position: int
+) -> bool:
     """Completes a promise and notifies its listeners.
 
     Returns False, and changes nothing, if the promise already has a result.
@@ -138,7 +140,9 @@ def complete_promise(context: ApplyContext, group: bytes, name: str, result: Res
     if promise is not None and promise.result is not None:
         return False
     lsn = context.lsn if context.store.apply_version >= LIFECYCLE else 0
-    context.store.promises.put(group, suffix, Promise(name, result, lsn), result_bytes(result))
+    context.store.promises.put(
+        group, suffix, Promise(name, result, lsn, position), result_bytes(result)
+    )
     if promise is not None:
         listeners = listeners_group(group, suffix)
         for _, sink in context.store.listeners.scan(listeners):
@@ -148,7 +152,9 @@ def complete_promise(context: ApplyContext, group: bytes, name: str, result: Res
     return True
 
 
-def complete_pending_promise(context: ApplyContext, command: CompletePromise) -> OperatorResult:
+def complete_pending_promise(
+    context: ApplyContext, command: CompletePromise, position: int
+) -> OperatorResult:
     """Completes a promise at an operator's request.
 
     Returns ``NOT_FOUND`` if the workflow hasn't asked for the promise yet, or ``COMPLETED`` if the
@@ -157,7 +163,7 @@ def complete_pending_promise(context: ApplyContext, command: CompletePromise) ->
     group = object_group(command.service, command.key)
     if context.store.promises.get(group, text_suffix(command.name)) is None:
         return OperatorResult.NOT_FOUND
-    is_done = complete_promise(context, group, command.name, command.result)
+    is_done = complete_promise(context, group, command.name, command.result, position)
     return OperatorResult.DONE if is_done else OperatorResult.COMPLETED
 
 

@@ -106,6 +106,7 @@ from perdure.engine.invocations.ownership import withdraw
 from perdure.engine.invocations.records import begin_outcome_index
 from perdure.engine.invocations.repeated_starts import trace_start
 from perdure.engine.invocations.rerun import rerun, restart
+from perdure.engine.invocations.workflow_state import complete_for_operator
 from perdure.engine.pools import shared_pools, step_retries, ticket_renewal
 from perdure.engine.pools.queue import PoolTree
 from perdure.engine.streams import forks, streams
@@ -277,7 +278,7 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
                 LeaderAnnounced(command.epoch, command.incarnation, context.store.time_ms)
             )
         case CompletePromise():
-            return objects.complete_pending_promise(context, command)
+            return complete_for_operator(context, command)
         case Publish():
             return streams.publish(context, command, open_stream)
         case CreateStream():

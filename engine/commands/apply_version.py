@@ -129,6 +129,10 @@ PACKED_ROWS = 7
 ATTEMPT_HISTORIES = 7
 """The failed and interrupted attempts of steps and handlers are stored."""
 
+RERUNS_AWAIT_CLEANUP = 8
+"""A rerun starts only after the calls that it discards have finished cleaning up."""
+PROMISE_POSITIONS = 8
+"""A promise records how far its workflow had got, so that a rerun from a later step keeps it."""
 CALL_OWNERSHIP = 8
 """A caller's kill or cancellation stops only the invocations that no other caller needs."""
 REBUILT_CALLS = 8

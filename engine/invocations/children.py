@@ -1,10 +1,16 @@
 """Finds a run's child invocations, and kills, cancels or detaches them when the run ends."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
+
+import msgspec
 
 from perdure.core.ids import InvocationId, parse_invocation_id
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.commands.apply_version import CALL_OWNERSHIP, COMPLETE_ERASURE
+from perdure.engine.commands.apply_version import (
+    CALL_OWNERSHIP,
+    COMPLETE_ERASURE,
+    RERUNS_AWAIT_CLEANUP,
+)
 from perdure.engine.commands.commands import Cancel, Kill, LeaveInvocation
 from perdure.engine.invocations.keyed_calls import is_keyed, make_withdrawal
 from perdure.engine.invocations.notifications import CANCEL_SIGNAL
@@ -24,6 +30,17 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.workflow_uses import handler_kind
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType as T
+
+
+class RecordedCall(msgspec.Struct, frozen=True):
+    """A call or send in a journal. ``result`` is None for a send and for an unfinished call."""
+
+    index: int
+    callee: InvocationId
+    target: str
+    is_send: bool
+    has_idempotency_key: bool
+    result: pb.NotificationMessage | None
 
 
 def children(
@@ -61,6 +78,28 @@ def callees(entries: Iterable[Entry]) -> dict[int, InvocationId]:
         for message in messages
         if message.invocation_id
     }
+
+
+def calls_in(journal: Sequence[Entry]) -> Iterator[RecordedCall]:
+    """Yields the calls and sends whose callee is known, including those kept from earlier runs."""
+    called = callees(journal)
+    payloads = (entry.payload for entry in journal if entry.type == T.CALL_COMPLETION)
+    results = {
+        each.completion_id: each for each in map(pb.NotificationMessage.FromString, payloads)
+    }
+    for index, entry in enumerate(journal):
+        call: pb.CallCommandMessage | pb.OneWayCallCommandMessage
+        if is_send := entry.type == T.ONE_WAY_CALL_COMMAND:
+            call, result = pb.OneWayCallCommandMessage.FromString(entry.payload), None
+        elif entry.type == T.CALL_COMMAND:
+            call = pb.CallCommandMessage.FromString(entry.payload)
+            result = results.get(call.result_completion_id)
+        else:
+            continue
+        if (callee := called.get(call.invocation_id_notification_idx)) is not None:
+            target = "/".join(filter(None, (call.service_name, call.key, call.handler_name)))
+            has_key = call.HasField("idempotency_key")
+            yield RecordedCall(index, callee, target, is_send, has_key, result)
 
 
 def unfinished_cancelled_calls(store: PartitionStore, target: InvocationId) -> tuple[int, ...]:
@@ -152,9 +191,10 @@ def keep_or_cancel(rerun: RerunHandover) -> None:
     runs = (*(old.prefix.adopted if old.prefix else ()), (old.accepted_lsn, rerun.last_completion))
     rerun.set_prefix(adopted=tuple((lsn, min(last, rerun.last_completion)) for lsn, last in runs))
     context = rerun.context
+    is_awaited = context.store.apply_version >= RERUNS_AWAIT_CLEANUP
     for entry in rerun.journal[rerun.command.cut :]:
         if (child := _child_to_repeat(entry)) is not None:
-            context.send(child, Cancel(child, CancelReason.PARENT))
+            context.send(child, Cancel(child, CancelReason.PARENT, is_awaited))
     for shared in joined_invocations(context, rerun.id):
         leave = LeaveInvocation(shared, rerun.id, 0, first_own_lsn(old), rerun.last_completion + 1)
         context.send(shared, leave)

@@ -73,11 +73,7 @@ def leave_invocation(context: ApplyContext, command: LeaveInvocation) -> None:
     In that case, the invocation is killed if the handler was killed, and cancelled otherwise.
     """
     store, shared = context.store, command.id
-    calls = {
-        suffix: sink
-        for suffix, sink in store.attachers.scan(shared)
-        if sink.type != MessageType.ATTACH_INVOCATION_COMPLETION
-    }
+    calls = {suffix: sink for suffix, sink in store.attachers.scan(shared) if not sink.is_observer}
     is_killed = not command.cancel_count and not command.first_discarded
     leaving = _select_leaving(store, command, calls)
     if not leaving:

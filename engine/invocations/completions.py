@@ -6,11 +6,11 @@ from perdure.core.ids import InvocationId
 from perdure.engine.apply_context import ApplyContext, timers_of
 from perdure.engine.commands.apply_version import EARLY_SIGNALS
 from perdure.engine.commands.commands import Attach, AttachWorkflow, Complete, Signal
-from perdure.engine.invocations import awakeables, notifications
+from perdure.engine.invocations import awakeables, notifications, rerun_cleanup
 from perdure.engine.invocations.accept import start_scheduled
 from perdure.engine.invocations.admission import add_attacher, add_early_notification
 from perdure.engine.invocations.callers import encode_completion
-from perdure.engine.invocations.cancellation import cancel
+from perdure.engine.invocations.cancellation import cancel, is_cancelling
 from perdure.engine.invocations.coalesced_callers import note_joined
 from perdure.engine.invocations.ending import expire
 from perdure.engine.invocations.journal_writer import deliver_notification
@@ -51,6 +51,9 @@ def complete(context: ApplyContext, command: Complete) -> None:
         return
     if sink.type == SinkType.SUBSCRIPTION:
         end_sample(context, sink)
+        return
+    if sink.type == SinkType.CLEANUP:
+        rerun_cleanup.on_finished(context, sink)
         return
     row = context.store.invocations.get(sink.caller)
     if not awaits_results(row):
@@ -119,6 +122,13 @@ def attach(context: ApplyContext, command: Attach) -> None:
         case Completed():
             result = context.store.results.get(command.id)
             message = encode_completion(sink, result if result is not None else NOT_FOUND)
+        case _ if sink.type == SinkType.CLEANUP:
+            if is_cancelling(context.store, command.id):
+                add_attacher(context, command.id, row, sink)
+                # This sends no second signal, but extends the wait to the callee's own calls.
+                cancel(context, command.id, CancelReason.PARENT, is_awaited=True)
+                return
+            message = Complete(sink, b"", False)
         case _:
             if command.wait:
                 add_attacher(context, command.id, row, sink)

@@ -44,7 +44,7 @@ from perdure.engine.invocations import notifications
 from perdure.engine.invocations.children import first_own_lsn
 from perdure.engine.invocations.journal_writer import JournalWriter
 from perdure.engine.invocations.keyed_calls import has_called, make_withdrawal, note_call
-from perdure.engine.invocations.workflow_state import save_initial_values
+from perdure.engine.invocations.workflow_state import complete_for_handler, save_initial_values
 from perdure.engine.invocations.workflow_uses import NOT_RUNNING, has_use_ended
 from perdure.engine.pools.scopes import parse_flow
 from perdure.engine.tables.coalescing import CoalescingOptions
@@ -298,7 +298,9 @@ def _complete_promise(invocation: CommandContext, command: Append) -> None:
     )
     if has_use_ended(invocation.context.store, invocation.id, invocation.spec):
         _complete_with(invocation, T.COMPLETE_PROMISE_COMPLETION, completion_id, NOT_RUNNING)
-    elif objects.complete_promise(invocation.context, invocation.group, message.key, result):
+    elif complete_for_handler(
+        invocation.context, invocation.spec, invocation.group, message.key, result
+    ):
         payload = notifications.void(completion_id)
         invocation.journal.complete(T.COMPLETE_PROMISE_COMPLETION, completion_id, payload)
     else:

@@ -18,8 +18,9 @@ from perdure.engine.commands.actions import CheckBackOff, NotificationsAppended,
 from perdure.engine.commands.apply_version import CODE_MOVES, INVOKED_INDEX
 from perdure.engine.invocations.await_tree import Arrival, Lookup, evaluate_notification, node_count
 from perdure.engine.invocations.host_queues import update_queue
+from perdure.engine.invocations.notifications import CANCEL_SIGNAL
 from perdure.engine.pools.shared_pools import request_first_slot
-from perdure.engine.tables.futures import Future
+from perdure.engine.tables.futures import Combinator, Future
 from perdure.engine.tables.invocations import (
     CodeMove,
     Invoked,
@@ -292,7 +293,12 @@ def run_session(
 
     The invocation must already hold its lock and slots. ``before`` is the previous status, or None
     for a new invocation. ``counters`` holds the retry and failure counts so far.
+
+    A rerun that is waiting for cleanup is suspended instead (see ``rerun_cleanup.py``).
     """
+    if row.spec.prefix is not None and row.spec.prefix.cleanups:
+        _suspend_for_cleanup(context, target, row, before)
+        return
     context.store.invocations.put(target, row)
     update_indexes(context.store, target, row.spec, before, Status.INVOKED, row.session)
     context.actions.append(StartAttempt(target, row.session, counters))
@@ -357,6 +363,16 @@ def build_invoked_index(store: PartitionStore) -> None:
             store.invoked.add(row.spec, session, id)
         store.invoked.write_rows()
         lower = rows[-1][0] + b"\0"
+
+
+def _suspend_for_cleanup(
+    context: ApplyContext, target: InvocationId, row: Invoked, before: Status | None
+) -> None:
+    awaiting = Future(Combinator.FIRST_COMPLETED, signals=(CANCEL_SIGNAL,))
+    context.store.invocations.put(target, Suspended(row.spec, row.progress, awaiting, 0))
+    update_indexes(context.store, target, row.spec, before, Status.SUSPENDED)
+    if row.spec.flow is not None:  # The cleanup may need these slots.
+        context.leave_pools(target, row.spec.flow)
 
 
 def _arrival(suffix: bytes, failed: bool) -> Arrival:

@@ -22,6 +22,7 @@ from perdure.engine.invocations import (
     invocation_streams,
     key_holders,
     records,
+    rerun_cleanup,
     run_identity,
     shared_calls,
     workflow_state,
@@ -174,6 +175,13 @@ RESOURCES = (
         on_end=If("is_killed", children.kill_all),
         on_purge="They are independent of the record.",
         on_erase="The erasure follows them before it ends the invocation.",
+    ),
+    Resource(
+        name="awaited cleanup",
+        on_continue="It finished before the run started.",
+        on_rerun=rerun_cleanup.wait,
+        on_end=If("spec.run", rerun_cleanup.abandon),
+        on_purge="The wait was abandoned at the end.",
     ),
     Resource(
         name="running steps",

@@ -12,25 +12,43 @@ Virtual objects are never rolled back, because later invocations have already se
 
 from collections.abc import Iterable
 
+import msgspec
+
+from perdure.core.hashing import workflow_invocation_id
 from perdure.core.ids import InvocationId
 from perdure.engine import objects
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.commands.actions import WorkflowDropped
-from perdure.engine.commands.apply_version import ALL_DROP_WORKFLOWS
+from perdure.engine.commands.actions import OperatorResult, WorkflowDropped
+from perdure.engine.commands.apply_version import ALL_DROP_WORKFLOWS, PROMISE_POSITIONS
+from perdure.engine.commands.commands import CompletePromise
 from perdure.engine.invocations.transition_types import (
     ContinueHandover,
     Removal,
     RerunHandover,
     Termination,
 )
-from perdure.engine.invocations.workflow_uses import is_superseded, reject_pending_promises
-from perdure.engine.tables.invocations import HandlerKind, Spec
+from perdure.engine.invocations.workflow_uses import (
+    is_superseded,
+    key_id_of,
+    reject_pending_promises,
+    resolve_key,
+)
+from perdure.engine.tables.invocations import (
+    HandlerKind,
+    Inboxed,
+    Result,
+    Scheduled,
+    Spec,
+    result_bytes,
+    split_filed_service,
+)
 from perdure.engine.tables.journal import Entry
 from perdure.engine.tables.keys import state_suffix, text_suffix
 from perdure.engine.tables.objects import InitialValue
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType as T
+from perdure.proto.frames import is_command
 
 _PROMISE_COMMANDS = (T.GET_PROMISE_COMMAND, T.PEEK_PROMISE_COMMAND, T.COMPLETE_PROMISE_COMMAND)
 
@@ -48,6 +66,22 @@ def save_initial_values(
             value = objects.get_state(store, group, key)
             size = len(key) + len(value or b"")
             store.initial_state.put(target, state_suffix(key), InitialValue(key, value), size)
+
+
+def complete_for_handler(
+    context: ApplyContext, spec: Spec, group: bytes, name: str, result: Result
+) -> bool:
+    """Completes a promise for one of a workflow's handlers. Returns False if it has a result."""
+    is_in_journal = spec.target.kind == HandlerKind.WORKFLOW_RUN
+    position = 0 if is_in_journal else _position(context.store, key_id_of(spec.target, spec.flow))
+    return objects.complete_promise(context, group, name, result, position)
+
+
+def complete_for_operator(context: ApplyContext, command: CompletePromise) -> OperatorResult:
+    """Completes a promise that a handler has asked for, at an operator's request."""
+    service, scope = split_filed_service(command.service)
+    position = _position(context.store, workflow_invocation_id(service, command.key, scope))
+    return objects.complete_pending_promise(context, command, position)
 
 
 def commit(handover: ContinueHandover) -> None:
@@ -159,11 +193,13 @@ def roll_back_promises(
 ) -> None:
     """Resets the promises used in ``journal[cut:]``, the entries that a rerun discards.
 
-    A promise keeps its result if either of these is true:
+    A promise keeps its result if any of these is true:
 
+    - It was completed before the command at ``cut`` was recorded.
     - An entry before ``cut`` also used it. A peek that found no result doesn't count.
     - It was completed before the last ``continue_as_new``, and so belongs to an earlier run.
     """
+    position = sum(is_command(entry.type) for entry in journal[:cut])
     is_kept: dict[str, bool] = {}
     for index, entry in enumerate(journal):
         if entry.type not in _PROMISE_COMMANDS:
@@ -176,7 +212,24 @@ def roll_back_promises(
         is_kept[name] = is_kept.get(name, False) or (index < cut and not is_empty_peek)
     for name, keeps in is_kept.items():
         promise = None if keeps else context.store.promises.get(group, text_suffix(name))
-        if promise is None or promise.result is None:
+        if promise is None or promise.result is None or 0 < promise.position <= position:
             continue
         if not continued_lsn or promise.completed_lsn > continued_lsn:
             context.store.promises.delete(group, text_suffix(name))
+    # The remaining results precede all of the new run's steps, in case it is rerun in turn.
+    for suffix, promise in context.store.promises.scan(group):
+        if promise.result is not None and promise.position > position:
+            moved = msgspec.structs.replace(promise, position=position)
+            context.store.promises.put(group, suffix, moved, result_bytes(promise.result))
+
+
+def _position(store: PartitionStore, key_id: InvocationId) -> int:
+    """Returns the ``Promise.position`` for a promise of this workflow key that is completed now."""
+    if store.apply_version < PROMISE_POSITIONS:
+        return 0
+    row = store.invocations.get(resolve_key(store, key_id) or key_id)
+    if row is None:
+        return 1
+    if isinstance(row, Scheduled | Inboxed):
+        return row.spec.prefix.command_count if row.spec.prefix is not None else 1
+    return row.progress.command_count

@@ -4,6 +4,7 @@
 | --- | --- | --- |
 | ``calls`` | id, ``SUMMARY`` | ``CallSummary`` of a unique, debounced or batched invocation |
 | | id, ``CALLER``, call ID or input number | ``HandlerCall`` |
+| | id, ``CLEANUP``, u32 number | ``AwaitedCleanup`` of a rerun that hasn't run yet |
 | | id, ``REPEATED``, call ID | ``Mark``: a rerun of this workflow makes the call again |
 | | id, ``SIGNAL``, digest of an idempotency key | ``Mark``: the signal has been delivered |
 | | id, ``STARTER_LEFT`` | ``Mark``: the call that started the invocation has been withdrawn |
@@ -22,6 +23,7 @@ SUMMARY = b"a"
 CALLER = b"c"
 CLAIM = b"k"
 STARTER_LEFT = b"l"
+CLEANUP = b"w"
 REPEATED = b"r"
 SIGNAL = b"s"
 CANCELLED = b"x"
@@ -64,6 +66,14 @@ class HandlerCall(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False)
     span: tuple[int, int] | None = None
 
 
+class AwaitedCleanup(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
+    """A discarded call that a rerun is waiting for. ``target`` is only for display."""
+
+    number: int
+    callee: InvocationId
+    target: str
+
+
 class Mark(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
     """An empty row whose presence serves as a flag, such as "this signal has been delivered"."""
 
@@ -88,4 +98,4 @@ class CancelCount(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False)
     count: int
 
 
-CallRow = CallSummary | HandlerCall | Mark | KeyClaim | CancelCount
+CallRow = CallSummary | HandlerCall | Mark | KeyClaim | CancelCount | AwaitedCleanup

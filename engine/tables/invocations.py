@@ -21,6 +21,7 @@ from perdure.core.ids import INVOCATION_ID_BYTES, InvocationId
 from perdure.core.labels import Labels
 from perdure.engine.tables.futures import Future
 from perdure.engine.tables.keys import object_group
+from perdure.proto.frames import MessageType
 from perdure.proto.runs import Run
 
 
@@ -137,14 +138,16 @@ class Source(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class SinkType(IntEnum):
-    """Marks a ``CallerSink`` as belonging to a schedule or subscription, rather than a handler.
+    """Marks a ``CallerSink`` whose response doesn't go into a handler's journal.
 
-    Schedules and subscriptions are told how a call ended, but don't receive the result. The values
+    The owners of these sinks are told how a call ended, but don't receive the result. The values
     must not overlap with completion type codes, because ``CallerSink.type`` can hold either.
     """
 
     SCHEDULE = 0x10000
     SUBSCRIPTION = 0x10001
+    CLEANUP = 0x10002
+    """A rerun that waits for a discarded call to clean up (see ``rerun_cleanup.py``)."""
 
 
 class CallerSink(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -163,6 +166,11 @@ class CallerSink(msgspec.Struct, frozen=True, array_like=True, gc=False):
     def is_among(self, adopted: tuple[tuple[int, int], ...]) -> bool:
         """Returns whether a rerun has inherited this address (see ``Prefix.adopted``)."""
         return any(self.accepted_lsn == lsn and self.completion_id <= last for lsn, last in adopted)
+
+    @property
+    def is_observer(self) -> bool:
+        """True if the sink only waits for the invocation, and doesn't belong to a call."""
+        return self.type in (MessageType.ATTACH_INVOCATION_COMPLETION, SinkType.CLEANUP)
 
 
 PRIORITY_DEFAULT = 3
@@ -226,6 +234,8 @@ class Prefix(msgspec.Struct, frozen=True, array_like=True, gc=False):
     # After an unfinished invocation is rerun, the earlier runs whose results are still accepted, as
     # (accepted LSN, last retained completion id) pairs.
     adopted: tuple[tuple[int, int], ...] = ()
+    # The number of discarded calls that must finish cleaning up before this rerun may run.
+    cleanups: int = 0
 
 
 class Spec(msgspec.Struct, frozen=True, array_like=True, gc=False):

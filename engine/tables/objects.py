@@ -85,6 +85,9 @@ class Promise(msgspec.Struct, frozen=True, array_like=True, gc=False):
     name: str
     result: Result | None
     completed_lsn: int = 0
+    # The number of commands, including the input, that the workflow had recorded at that time. It
+    # is 0 before apply version 8, and if the workflow completed the promise itself.
+    position: int = 0
 
 
 class ObjectNames(msgspec.Struct, frozen=True, array_like=True, gc=False):

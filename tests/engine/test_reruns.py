@@ -6,17 +6,29 @@ from tests.engine import entries as e
 from tests.engine.coalesced_calls import BATCH, JOIN, REPLACE, joining, send
 from tests.engine.engine_harness import PIN, EngineHarness, upgraded
 from tests.engine.lifecycle_steps import continuation, rerun
+from tests.engine.lossy_partitions import LossyWorld
 
 from perdure.core.hashing import workflow_invocation_id
 from perdure.core.ids import InvocationId
 from perdure.engine.commands.actions import AbortAttempt, Accepted, OperatorResult, Outcome, Stale
-from perdure.engine.commands.apply_version import LIFECYCLE
+from perdure.engine.commands.apply_version import LIFECYCLE, PROMISE_POSITIONS, RERUNS_AWAIT_CLEANUP
 from perdure.engine.commands.command_versions import needed_version
-from perdure.engine.commands.commands import Cancel, CurrentOptions, Kill, Purge, Rerun, Restart
+from perdure.engine.commands.commands import (
+    Cancel,
+    CurrentOptions,
+    Kill,
+    Pause,
+    Purge,
+    RaiseApplyVersion,
+    Rerun,
+    Restart,
+    Resume,
+)
 from perdure.engine.invocations.cancellation import is_cancelling
 from perdure.engine.invocations.workflow_uses import resolve_key
 from perdure.engine.objects import peek_promise, state_entries
-from perdure.engine.tables.invocations import FlowControl, Success, object_of
+from perdure.engine.tables.calls import AwaitedCleanup
+from perdure.engine.tables.invocations import FlowControl, HandlerKind, Success, object_of
 from perdure.engine.tables.table_rows import TableId
 from perdure.engine.tables.workflow_uses import ReusableKind
 
@@ -274,3 +286,101 @@ def test_rerun_of_a_reusable_workflow_stays_the_latest_use() -> None:
     assert rerun(harness, use, 1) == (use, Accepted(0))
     key_id = workflow_invocation_id(start.service, "w", None)
     assert resolve_key(harness.partitions[0].store, key_id) == use
+
+
+def interrupted_with_children(harness: EngineHarness, **options) -> list[InvocationId]:
+    """Returns an interrupted invocation, followed by the call and the send that it cancelled."""
+    id = harness.invoke(id=harness.new_id(0), **options)
+    harness.deliver_messages()
+    called, sent = harness.new_id(1), harness.new_id(1)
+    harness.effects(id, e.call(2, called, e.OTHER), e.send(3, sent, e.OTHER))
+    interrupt(harness, id, 1)
+    return [id, called, sent]
+
+
+@pytest.mark.parametrize("commands", [(), (Cancel,), (Pause, Resume), (Rerun,)])
+@pytest.mark.parametrize("flow", [None, FlowControl("a"), FlowControl("", pools=("@p",))])
+def test_rerun_waits_for_cancelled_children_without_a_slot(commands, flow) -> None:
+    harness = upgraded(2)
+    harness.set_rules(**{"a": 1, "@p": 1})
+    id, *children = interrupted_with_children(harness, flow=flow)
+    for command in commands:
+        if command is Rerun:
+            interrupt(harness, id, 1)
+        else:
+            harness.operate(command, id)
+    other = harness.invoke(id=harness.new_id(0), flow=flow)
+    harness.deliver_messages()
+    harness.end(other, e.output())
+    for child in children:
+        assert harness.status(id) == "suspended"
+        assert harness.journal(child).count("Signal(#1)") == 1
+        harness.end(child, e.output())
+    assert harness.status(id) == "invoked"
+    harness.check()
+
+
+def test_rerun_does_not_wait_before_the_upgrade() -> None:
+    harness = upgraded(2, RERUNS_AWAIT_CLEANUP - 1)
+    assert harness.status(interrupted_with_children(harness)[0]) == "invoked"
+
+
+def test_killing_a_waiting_rerun_lets_the_cleanup_finish() -> None:
+    harness = upgraded(2)
+    id, called, _ = interrupted_with_children(harness)
+    harness.operate(Kill, id)
+    rows = harness.partitions[0].store.calls.scan(id)
+    assert not any(isinstance(row, AwaitedCleanup) for _, row in rows)
+    harness.end(called, e.output())
+    assert harness.status(id) == "completed"
+    harness.check()
+
+
+def test_rerun_stops_waiting_for_children_that_have_been_lost() -> None:
+    harness = LossyWorld()
+    for partition in harness.partitions:
+        harness.propose(RaiseApplyVersion(RERUNS_AWAIT_CLEANUP, "0.8.0"), partition)
+    length = len(harness.partitions[1].log)
+    id, *_ = interrupted_with_children(harness)
+    harness.lose(1, length)
+    harness.ask()
+    assert harness.status(id) == "invoked"
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_rerun_waits_for_a_unique_call_only_if_it_was_the_last_caller(is_shared: bool) -> None:
+    harness = upgraded()
+    id, callee = harness.invoke(), harness.new_id()
+    harness.effects(id, joining(e.call(2, callee, e.SERVICE), JOIN))
+    if is_shared:
+        assert send(harness, b"", JOIN) == callee
+    interrupt(harness, id, 1)
+    assert harness.status(id) == ("invoked" if is_shared else "suspended")
+
+
+@pytest.mark.parametrize(
+    ("version", "cut", "kept"),
+    [
+        (PROMISE_POSITIONS, 1, "a"),
+        (PROMISE_POSITIONS, 3, "ab"),
+        (PROMISE_POSITIONS, 5, "abc"),
+        (PROMISE_POSITIONS - 1, 5, ""),
+    ],
+)
+def test_rerun_keeps_promises_that_were_resolved_before_its_step(version, cut, kept) -> None:
+    harness, target = upgraded(1, version), e.workflow("w")
+
+    def resolve(name: str) -> None:
+        shared = harness.invoke(replace(target, kind=HandlerKind.WORKFLOW_SHARED))
+        harness.end(shared, e.resolve_promise(1, name, b"x"), e.output())
+
+    resolve("a")
+    id = harness.invoke(target, id=workflow_invocation_id(target.service, "w", None))
+    for number, name in enumerate("bc", 1):
+        harness.effects(id, e.run(number), e.run_result(number, b""))
+        resolve(name)
+    reads = (e.get_promise(number, name) for number, name in enumerate("abc", 3))
+    harness.end(id, *reads, e.output_failure(500, "no"))
+    rerun(harness, id, cut)
+    store, group = harness.partitions[0].store, object_of(harness.row(id).spec)
+    assert "".join(name for name in "abc" if peek_promise(store, group, name)) == kept

@@ -12,6 +12,8 @@ from perdure.admin.api.http.context import Context
 from perdure.admin.api.invocations import invocation_json
 from perdure.admin.api.invocations.attempt_reading import count_attempts, renumber_steps
 from perdure.admin.api.invocations.awaited import (
+    AWAITED_MAX,
+    AwaitedStep,
     Journal,
     Waiting,
     has_output,
@@ -23,10 +25,17 @@ from perdure.admin.api.invocations.queue_position import find_pool_wait
 from perdure.admin.api.invocations.redaction import visible_reason
 from perdure.admin.api.invocations.status_reason import Queue, ReasonInputs, reason_of
 from perdure.admin.api.invocations.wait_graph import Link, objects_of, search_locally
-from perdure.core.ids import InvocationId, parse_invocation_id, partition_key_of, partition_of
+from perdure.core.ids import (
+    InvocationId,
+    format_invocation_id,
+    parse_invocation_id,
+    partition_key_of,
+    partition_of,
+)
 from perdure.core.limits import INSPECTION_BYTES_MAX
 from perdure.engine.invocations.cancellation import is_cancelling
 from perdure.engine.invocations.coalesced_callers import reported_callee
+from perdure.engine.invocations.rerun_cleanup import awaited_cleanups
 from perdure.engine.tables.invocations import (
     Completed,
     Inboxed,
@@ -287,6 +296,14 @@ def _waiting_of(
 ) -> Waiting:
     if not isinstance(row, Suspended | Invoked):
         return Waiting()
+    if row.spec.prefix is not None and row.spec.prefix.cleanups:
+        calls = (
+            AwaitedStep(
+                kind="call", invocation=format_invocation_id(each.callee), target=each.target
+            )
+            for each in awaited_cleanups(store, id, row.spec, AWAITED_MAX)
+        )
+        return Waiting(tuple(calls), row.spec.prefix.cleanups, is_all=True)
     journal = _journal_of(store, id, row, row.progress.journal_length)
     if isinstance(row, Suspended):
         waiting = waiting_for(journal, row.awaiting, entries_max)

@@ -286,7 +286,7 @@ def _by_status(facts: ReasonInputs) -> Reason:
         case Invoked() as row:
             return _invoked(row, facts)
         case Suspended() as row:
-            return waits(facts.waiting, format_time(row.progress.modified_at_ms))
+            return _suspended(row, facts.waiting)
         case Paused() as row:
             return _paused(row, facts)
         case Completed() as row:
@@ -337,6 +337,14 @@ def _scheduled(row: Scheduled, facts: ReasonInputs) -> Reason:
         reason = Reason(code="key_held", short="unique key is in use", sentence=text, since=since)
     reason.waits_for = [AwaitedStep(kind="key", invocation=holder, is_unique=True)]
     reason.waits_for_count = 1
+    return reason
+
+
+def _suspended(row: Suspended, waiting: Waiting) -> Reason:
+    reason = waits(waiting, format_time(row.progress.modified_at_ms))
+    if row.spec.prefix is not None and row.spec.prefix.cleanups:
+        reason.short = "waiting for earlier calls to clean up"
+        reason.sentence = f"calls from its previous run are cleaning up; {reason.sentence}"
     return reason
 
 
