@@ -83,6 +83,7 @@ from perdure.admin.api.invocations import (
     replay,
     started_steps,
     times,
+    undone_calls,
 )
 from perdure.admin.api.invocations.actions import FROM_ENTRY, FROM_STEP
 from perdure.admin.api.objects import objects, promises, state
@@ -147,6 +148,7 @@ ROUTES: tuple[Route[Endpoint], ...] = (
     *batches.ROUTES,
     *repeated_calls.ROUTES,
     *started_steps.ROUTES,
+    *undone_calls.ROUTES,
     *jobs.ROUTES,
     *erase.ROUTES,
     *progress.ROUTES,

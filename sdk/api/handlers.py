@@ -664,8 +664,14 @@ class Object:
         cls, invocation: HandlerAttempt, handler: Handler[..., Any]
     ) -> tuple[Self]:
         instance = cls.__new__(cls)
-        states = States(invocation, is_writable=handler.kind != "SHARED")
-        instance._set_up(invocation.start.key, states)
+        start, is_writable = invocation.start, handler.kind != "SHARED"
+        if is_writable and start.run is not None and start.run.retained:
+            from perdure.sdk.api.rerun_states import RerunStates  # rarely needed
+
+            states: States = RerunStates(invocation, start.run)
+        else:
+            states = States(invocation, is_writable=is_writable)
+        instance._set_up(start.key, states)
         await states.load(cls.state_fields.values())
         return (instance,)
 

@@ -6,4 +6,5 @@ import json
 def admin(durable, method: str, path: str, body: object = None):
     content = json.dumps(body).encode() if body is not None else b""
     headers = {"content-type": "application/json"} if content else {}
-    return json.loads(durable._do(durable._engine.admin.request(method, path, content, headers)))
+    response = durable._do(durable._engine.admin.request(method, path, content, headers))
+    return json.loads(response) if response else None

@@ -17,6 +17,7 @@ from perdure.admin.api.http.requests import (
 )
 from perdure.admin.api.http.routes import Success
 from perdure.admin.api.invocations.rerun_points import find_cut, find_step
+from perdure.admin.api.invocations.undone_calls import check_undone_calls
 from perdure.core.entropy import ulid
 from perdure.core.errors import (
     BadRequest,
@@ -235,6 +236,7 @@ async def restart(
         command = msgspec.structs.replace(
             command, keeps_awakeables=serving.is_perdure_sdk, options=options
         )
+    await check_undone_calls(context, target, from_index + 1)
     outcome = await context.propose(command, partition_key_of(target))
     if outcome is OperatorResult.NOT_RESTARTABLE:
         raise Unprocessable(
@@ -282,6 +284,7 @@ async def rerun(
         raise Gone(f"the journal of {text} is no longer retained, so its input is unavailable")
     command = _plan_rerun(context, target, row, point, deployment)
     command = msgspec.structs.replace(command, is_retry=is_retry, input=input)
+    await check_undone_calls(context, target, command.cut)
     outcome = await context.propose(command, key)
     is_outdated = outcome in (OperatorResult.COMPLETED, OperatorResult.NOT_COMPLETED)
     if is_retry and (is_outdated or outcome is OperatorResult.SUPERSEDED):

@@ -60,9 +60,7 @@ def find_cut(journal: Sequence[Entry], index: int) -> int:
         previous -= 1
     if _names_of(journal[commands[previous]]) == (f"{name} begins",):
         number = previous  # also discard the entry that announces a `once` step
-    last = journal[commands[-1]]
-    outcome = output_ending(last.payload) if last.type == T.OUTPUT_COMMAND else None
-    for first, compensation in outcome.undone if outcome is not None else ():
+    for first, compensation in _undone_blocks(journal):
         undone = next((at for at in commands[first:number] if _names_of(journal[at])), None)
         if undone is not None and number < compensation:
             raise Unprocessable(
@@ -70,6 +68,23 @@ def find_cut(journal: Sequence[Entry], index: int) -> int:
                 f"valid: rerun from {_select(journal, undone)!r}, where the saga starts"
             )
     return commands[number]
+
+
+def undone_entries(journal: Sequence[Entry]) -> set[int]:
+    """Returns the journal indexes of the commands in saga blocks that have been compensated."""
+    commands = [at for at, entry in enumerate(journal) if is_command(entry.type)]
+    undone, covered = set[int](), 0
+    for first, compensation in sorted(_undone_blocks(journal)):  # Concurrent blocks overlap.
+        undone.update(commands[max(first, covered) : compensation])
+        covered = max(covered, compensation)
+    return undone
+
+
+def _undone_blocks(journal: Sequence[Entry]) -> Sequence[tuple[int, int]]:
+    """Returns the command numbers at which each compensated saga started and began to undo."""
+    last = next((entry for entry in reversed(journal) if is_command(entry.type)), None)
+    ending = output_ending(last.payload) if last and last.type == T.OUTPUT_COMMAND else None
+    return ending.undone if ending is not None else ()
 
 
 def _select(journal: Sequence[Entry], index: int) -> str:

@@ -1,0 +1,237 @@
+"""A rerun neither undoes earlier work nor relies on work that has been undone."""
+
+import asyncio
+import re
+
+import pytest
+from tests.embed.admin_requests import admin
+
+from perdure import (
+    Object,
+    Saga,
+    Service,
+    TerminalError,
+    Workflow,
+    handler,
+    signal,
+    state,
+    step,
+    sync,
+)
+from perdure.sdk.api.rerun_states import RerunStates
+from perdure.sdk.api.states import States
+
+tours = Service("Tours", elsewhere=True)
+effects: list[str] = []
+broken: set[str] = set()
+
+
+@pytest.fixture(autouse=True)
+def _serve(durable):
+    effects.clear()
+    broken.clear()
+    durable.serve(tours, Playlist, SyncPlaylist, Room, Diary)
+
+
+@step
+async def perform(action: str) -> None:
+    if action in broken:
+        raise TerminalError(f"can't {action}")
+    effects.append(action)
+
+
+# --- State that is changed in place ---------------------------------------------------------------
+
+
+class Playlist(Object, elsewhere=True):
+    songs = state(factory=list[str])
+
+    @handler
+    async def add(self, song: str, needs_approval: bool = False) -> None:
+        self.songs.append(song)
+        await asyncio.gather(perform("license"), perform("index"))
+        if needs_approval:
+            await signal("approved", bool)
+        await perform("announce")
+
+    @handler
+    async def play(self) -> None:
+        self.songs.append("intro")
+        await perform("license")
+        self.songs.append("outro")
+
+    @handler
+    async def read(self) -> list[str]:
+        return self.songs
+
+
+@sync.step(name="perform")
+def perform_in_thread() -> None:
+    effects.append("performed")
+
+
+class SyncPlaylist(sync.Object, elsewhere=True):
+    songs = state(factory=list[str])
+
+    @sync.handler
+    def add(self, song: str) -> None:
+        self.songs.append(song)
+        for _ in range(3):
+            perform_in_thread()
+
+    @sync.handler
+    def read(self) -> list[str]:
+        return self.songs
+
+
+class Diary(Workflow, elsewhere=True):
+    lines = state(factory=list[str])
+
+    @handler
+    async def run(self) -> None:
+        self.lines.append("opened")
+        await perform("write")
+
+    @handler
+    async def read(self) -> list[str]:
+        return self.lines
+
+
+@pytest.mark.parametrize("kind", [Playlist, SyncPlaylist])
+def test_reruns_do_not_overwrite_the_changes_of_later_calls(durable, kind):
+    run = durable.run(kind("p").add, "a")
+    durable.run(kind("p").add, "b")
+    for number in (1, 1, 2, 3, 1, 3):
+        run = run.rerun(from_step=f"perform#{number}")
+        assert (run.result, durable.run(kind("p").read).result) == (None, ["a", "b"])
+
+
+def test_change_after_the_chosen_step_is_stored(durable):
+    broken.add("license")
+    run = durable.run(Playlist("p").play)
+    broken.clear()
+    run.rerun(from_step="perform")
+    assert durable.run(Playlist("p").read).result == ["intro", "outro"]
+
+
+def test_workflow_stores_the_change_again_after_its_rollback(durable):
+    durable.run(Diary("d").run).rerun(from_step="perform")
+    assert durable.run(Diary("d").read).result == ["opened"]
+
+
+def test_rerun_that_an_earlier_release_recorded_replays(durable, monkeypatch):
+    run = durable.run(Playlist("p").add, "a", True)
+    run.signal("approved", True)
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(RerunStates, "_send", States._send)
+        again = run.rerun(from_step="perform#1")
+        durable.advance(hours=1)
+    again.signal("approved", True)
+    assert again.result is None
+    assert "set songs" in again.journal
+
+
+# --- Cleanup --------------------------------------------------------------------------------------
+
+
+@tours.handler
+async def hold(depth: int) -> None:
+    if depth:
+        return await hold(depth - 1)
+    await perform("hold")
+    try:
+        await asyncio.sleep(3600)
+    except asyncio.CancelledError:
+        await asyncio.sleep(600)
+        await perform("release")
+        raise
+
+
+@pytest.mark.parametrize(("depth", "interrupt"), [(1, True), (3, True), (1, False)])
+def test_rerun_starts_after_its_old_calls_have_cleaned_up(durable, depth, interrupt):
+    run = durable.start(hold, depth)
+    if not interrupt:
+        admin(durable, "PATCH", f"/invocations/{run.id}/cancel")
+        durable.advance(seconds=1)
+    path = f"/invocations/{run.id}/restart-as-new?from_entry=0&interrupt=true"
+    id = admin(durable, "PATCH", path)["new_invocation_id"]
+    reason = admin(durable, "GET", f"/perdure/invocations/{id}")["reason"]
+    assert "clean up" in reason["short"]
+    assert [each["target"] for each in reason["waits_for"]] == ["Tours/hold"]
+    durable.advance(hours=2)
+    assert effects == ["hold", "release", "hold"]
+
+
+# --- Work that has been undone --------------------------------------------------------------------
+
+
+class Room(Workflow, elsewhere=True):
+    @handler
+    async def run(self) -> None:
+        await perform("book")
+
+
+@tours.handler
+async def book() -> None:
+    await perform("book")
+
+
+@tours.handler
+async def book_room() -> None:
+    await Room("r").run()
+
+
+@tours.handler
+async def tour(how: str) -> None:
+    if how == "saga in a child":
+        await tour("workflow")
+        return
+    if how == "before the saga":
+        await Room("r").run()
+    async with Saga() as saga:
+        saga.undo(perform, "undo")
+        if how == "workflow":
+            await Room("r").run()
+        elif how == "indirect":
+            await book_room()
+        elif how == "key":
+            await book.using(idempotency_key="fixed")()
+        else:
+            await book()
+        await perform("pay")
+
+
+def failed_tour(durable, how: str, action: str = "pay"):
+    broken.add(action)
+    run = durable.run(tour, how)
+    assert effects[-1] == "undo"
+    broken.clear()
+    effects.clear()
+    return run
+
+
+@pytest.mark.parametrize("remedy", ["purge", "restart-as-new?from_entry=0"])
+@pytest.mark.parametrize("how", ["workflow", "indirect", "key", "saga in a child"])
+def test_rerun_is_refused_until_undone_work_can_be_redone(durable, how, remedy):
+    run = failed_tour(durable, how)
+    with pytest.raises(TerminalError, match="has compensated"):
+        admin(durable, "PATCH", f"/invocations/{run.id}/restart-as-new")
+    with pytest.raises(TerminalError, match="has compensated") as refusal:
+        run.rerun()
+    (callee,) = re.findall(r"inv_\w+", str(refusal.value))
+    admin(durable, "PATCH", f"/invocations/{callee}/{remedy}")
+    assert (run.rerun().result, effects) == (None, ["book", "pay"])
+
+
+@pytest.mark.parametrize("how", ["plain call", "before the saga"])
+def test_rerun_that_redoes_all_undone_work_is_accepted(durable, how):
+    assert (failed_tour(durable, how).rerun().result, effects) == (None, ["book", "pay"])
+
+
+def test_compensation_can_be_rerun(durable):
+    failed_tour(durable, "workflow").rerun(from_step="perform#last")
+    assert effects == ["undo"]
+
+
+def test_rerun_may_attach_to_a_failure(durable):
+    assert "can't book" in str(failed_tour(durable, "workflow", "book").rerun().outcome)
