@@ -76,6 +76,7 @@ class SnapshotBarrier:
         self._writer = writer
         self._partition_count = partition_count
         self._cut: _Cut | None = None
+        self._is_closed = False
         self._replies = DeferredResponses()
         transport.serve(CutStep, self._serve_step)
         transport.serve(StoreCut, self._serve_store)
@@ -133,7 +134,8 @@ class SnapshotBarrier:
             self._end(self._cut)
 
     def close(self) -> None:
-        """Aborts the snapshot in progress, and cancels pending requests from other nodes."""
+        """Aborts the snapshot in progress, cancels pending requests, and rejects later ones."""
+        self._is_closed = True
         if self._cut is not None:
             self._end(self._cut)
         self._replies.close()
@@ -141,6 +143,7 @@ class SnapshotBarrier:
     # --- Steps ----------------------------------------------------------------------------------
 
     async def _hold(self, token: int, partitions: Sequence[int]) -> tuple[MessageCounters, ...]:
+        self._check_open()
         if self._writer.is_busy:
             raise SnapshotsUnavailable("another snapshot is in progress: this one will be retried")
         led = [self._led_partition(partition) for partition in partitions]
@@ -197,7 +200,12 @@ class SnapshotBarrier:
         local.processor.check_available()
         return local
 
+    def _check_open(self) -> None:
+        if self._is_closed:
+            raise SnapshotsUnavailable("snapshot aborted: this node is stopping")
+
     def _current(self, token: int) -> _Cut:
+        self._check_open()
         if self._cut is None or self._cut.token != token:
             raise SnapshotsUnavailable("snapshot aborted: this node timed out and resumed")
         self._check(self._cut)

@@ -195,3 +195,17 @@ def test_freeze_fails_if_leadership_is_unconfirmed() -> None:
         await cluster.until(cluster._has_leaders, "every partition has one leader")
 
     play(body)
+
+
+@pytest.mark.slow
+def test_closed_barrier_rejects_later_requests() -> None:
+    async def body(cluster: ClusterWithSnapshots, life: ClusterLife, led: list[int]) -> None:
+        barrier = ClusterWithoutSchedule.barrier(life)
+        barrier.close()
+        for step in (HOLD, PAUSE, FREEZE):
+            with pytest.raises(SnapshotsUnavailable, match="is stopping"):
+                await barrier.step(1, step, led)
+        with pytest.raises(SnapshotsUnavailable, match="is stopping"):
+            await barrier.store(1, frozenset())
+
+    play(body)
