@@ -100,6 +100,8 @@ class PartitionConsumer:
         self._capacity_freed = asyncio.Event()
         self._waits_for = "the consumer is starting"
         self._is_failing = False
+        # Remembered until it is stored, because a source that grows again can hide the loss.
+        self._lost_position: PositionLost | None = None
         # The position and record count that will be stored once all proposals are applied.
         self._position = b""
         self._record_count = 0
@@ -124,8 +126,8 @@ class PartitionConsumer:
                     self._fail(str(error))
                     self._report(error)
             except PositionLost as error:
-                await self._stop(str(error))
-                return
+                self._lost_position = error
+                continue
             except Exception as error:  # bulkhead: other consumers keep running
                 self._fail(f"internal error: {error!r}")
                 log.error(
@@ -165,6 +167,9 @@ class PartitionConsumer:
         row = self._row()
         if is_stopped(row, self._subscription):
             self._fail(row.stop_reason)
+            return
+        if self._lost_position is not None:
+            await self._stop(str(self._lost_position))
             return
         position = row.position
         if not position or row.seek_version < self._subscription.seek_version:
@@ -280,7 +285,10 @@ class PartitionConsumer:
         raise _Moved
 
     async def _stop(self, reason: str) -> None:
-        """Durably marks the source partition as stopped until an operator intervenes."""
+        """Durably marks the source partition as stopped until an operator intervenes.
+
+        Raises ``PerdureError`` or ``_Moved`` if the mark may not have been stored.
+        """
         await self._settle()
         position = self._row().position
         version = self._subscription.version
@@ -293,7 +301,7 @@ class PartitionConsumer:
                 self._id, self._source_partition, version, position, position, stop_reason=reason
             )
         )
-        await self._settle()
+        await self._settle_first()
 
     # --- Proposals --------------------------------------------------------------------------------
 

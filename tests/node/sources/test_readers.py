@@ -54,6 +54,7 @@ class Reading:
         self.catalogue = make_catalogue()
         self.ruleset = Ruleset()
         self.refusals = 0
+        self.losses = 0
         self.proposed: list[Ingest] = []
         entropy = SimEntropy(random.Random(1))
         self.readers = SourceReaders(
@@ -103,6 +104,10 @@ class Reading:
         if self.refusals:
             self.refusals -= 1
             raise Overloaded("simulated")
+        if self.losses:
+            self.losses -= 1
+            on_lost(Overloaded("simulated"))
+            return
         self.proposed.append(command)
         on_applied(self.harness.propose(command, self.partition))
         self.act()
@@ -416,5 +421,26 @@ def test_backoff_starts_over_after_the_source_recovers(monkeypatch: pytest.Monke
         reading.subscribe()
         *_, failed_at, retried_at = [await attempts.get() for _ in range(5)]
         assert round((retried_at - failed_at) * 1000) == SOURCE_RETRY_MS_INITIAL
+
+    play(main)
+
+
+@pytest.mark.parametrize("fault", ["refusals", "losses"])
+def test_recording_a_lost_position_is_retried(fault: str) -> None:
+    async def main(reading: Reading) -> None:
+        reading.subscribe()
+        reading.broker.append("orders", 0, b"old")
+        await asyncio.sleep(1)
+        reading.term.stop()
+        reading.broker.topics["orders"].parts[0].clear()
+        setattr(reading, fault, 5)
+        reading.term = SourceLeaderTask(reading.readers, reading.ports)
+        reading.term.start()
+        await asyncio.sleep(SOURCE_RETRY_MS_INITIAL / 1000)
+        for key in (b"skipped", b"next"):  # The stored position looks valid again.
+            reading.broker.append("orders", 0, key)
+        await asyncio.sleep(300)
+        assert reading.part().stop_reason == "the part is shorter"
+        assert reading.calls() == ["old"]
 
     play(main)
