@@ -122,6 +122,10 @@ def _webhooks(node: NodeComponents, _: RuntimeStatistics) -> Failing:
     return failing
 
 
+def _webhook_keys(node: NodeComponents, _: RuntimeStatistics) -> Failing:
+    return node.webhooks.receiver.missing_keys()
+
+
 def _check_handler(
     node: NodeComponents, failing: dict[str, str], name: str, service: str, handler: str
 ) -> None:
@@ -273,6 +277,12 @@ PARTS = {
         "the webhook {} rejected its last request",
         "compare its settings (`perdure webhooks describe NAME`) with the sender's, then resend "
         "the event. This clears when a request is accepted, or after a day",
+    ),
+    "webhook keys": Component(
+        _webhook_keys,
+        "the webhook {} received events without a key, which share one object",
+        "compare its key (`perdure webhooks describe NAME`) with the sender's events. This clears "
+        "when you change the webhook, or a day after the last such event",
     ),
     "schedules": Component(
         _schedules,

@@ -31,7 +31,7 @@ from perdure.node.ingress.public_routes import WEBHOOKS
 from perdure.node.ingress.webhook_events import check_readable, read_event
 from perdure.node.registry.calls import HandlerCall, resolve
 from perdure.node.registry.catalogue import Catalogue
-from perdure.node.registry.templates import Template, TemplateValues
+from perdure.node.registry.templates import MISSING, Template, TemplateValues
 from perdure.node.ruleset.register import Ruleset
 from perdure.node.webhooks.inbound import AWAKEABLE, split_handler, verification_of
 from perdure.node.webhooks.secrets import read_secret
@@ -49,11 +49,12 @@ WEBHOOK_REJECTION_SHOWN_MS = 24 * 3600 * 1000
 _NOT_FORWARDED = frozenset({"connection", "host", "content-length", "transfer-encoding"})
 _RESERVED = ("x-restate-", "x-perdure-")
 """Handlers trust these headers, so only the server may set them."""
+_WORKFLOWS = (HandlerKind.WORKFLOW_RUN, HandlerKind.WORKFLOW_SHARED)
 _SOURCE = Source(SourceKind.INGRESS)
 
 
-class _Rejection(NamedTuple):
-    """Records why and when a webhook's latest request was rejected.
+class _Problem(NamedTuple):
+    """Records what was wrong with a webhook's request, and when.
 
     The ``webhook`` field holds the settings at that time. The record is discarded if they change.
     """
@@ -82,7 +83,8 @@ class WebhookReceiver:
         self._entropy = entropy
         # Request counts, keyed by webhook name and outcome.
         self.outcomes: Counter[tuple[str, str]] = Counter()
-        self._last_rejections: dict[str, _Rejection] = {}
+        self._last_rejections: dict[str, _Problem] = {}
+        self._missing_keys: dict[str, _Problem] = {}
 
     def failing(self) -> dict[str, str]:
         """Maps the name of each failing webhook to its latest error message.
@@ -90,14 +92,23 @@ class WebhookReceiver:
         A webhook is failing if its latest request was rejected. A rejection expires after a day, or
         when the webhook's settings change. This method also deletes expired rejections.
         """
+        return self._current(self._last_rejections)
+
+    def missing_keys(self) -> dict[str, str]:
+        """Describes, by webhook name, the object keys that events without a key have shared.
+
+        Like a rejection, this expires after a day, but later events don't clear it.
+        """
+        return self._current(self._missing_keys)
+
+    def _current(self, problems: dict[str, _Problem]) -> dict[str, str]:
+        """Deletes the problems that have expired, and returns the reasons for the others."""
         webhooks = self._ruleset().webhooks
         begin_ms = self._clock.now_ms() - WEBHOOK_REJECTION_SHOWN_MS
-        current = self._last_rejections = {
-            name: rejection
-            for name, rejection in self._last_rejections.items()
-            if webhooks.get(name) == rejection.webhook and rejection.at_ms > begin_ms
-        }
-        return {name: each.reason for name, each in current.items()}
+        for name, problem in list(problems.items()):
+            if webhooks.get(name) != problem.webhook or problem.at_ms <= begin_ms:
+                del problems[name]
+        return {name: each.reason for name, each in problems.items()}
 
     def receive(self, exchange: Exchange, recorded: RecordedHeaders) -> Invoke | Signal:
         """Verifies a request, and converts it to a handler call or an awakeable's completion.
@@ -119,7 +130,7 @@ class WebhookReceiver:
         except PerdureError as error:
             is_rejected = isinstance(error, WebhookRefused)
             self.outcomes[name, "wrong_signature" if is_rejected else "refused"] += 1
-            self._last_rejections[name] = _Rejection(webhook, error.message, self._clock.now_ms())
+            self._last_rejections[name] = _Problem(webhook, error.message, self._clock.now_ms())
             raise
         self.outcomes[name, "accepted"] += 1
         self._last_rejections.pop(name, None)
@@ -141,9 +152,13 @@ class WebhookReceiver:
         catalogue = self._catalogue()
         route = catalogue.latest(service, handler)
         check_readable(webhook, route.handler if route is not None else None, fields, body)
-        key = Template(webhook.key).fill(values) if webhook.key else None
+        template = Template(webhook.key)
+        complete_key = template.fill_if_complete(values)
+        key = (complete_key or template.fill(values)) if webhook.key else None
         if webhook.scheme == Scheme.NONE:
             check_permission(exchange.caller, Permission.CALL, service, handler, key)
+        if webhook.key and route is not None:
+            self._check_key(name, webhook, route.handler.kind, complete_key)
         kind = None if route is None else route.reusable_kind or route.handler.kind
         runs_once = kind == HandlerKind.WORKFLOW_RUN
         call = HandlerCall(
@@ -157,6 +172,21 @@ class WebhookReceiver:
             idempotency_key=None if delivery is None or runs_once else f"{name}:{delivery}",
         )
         return resolve(catalogue, call, _SOURCE, self._clock, self._entropy)
+
+    def _check_key(self, name: str, webhook: Webhook, kind: int, key: str | None) -> None:
+        """Rejects a workflow's event if its ``key`` is missing, and reports an object's event.
+
+        An object handles every event, even under a shared key. A workflow runs once per key, so it
+        would drop all but the first.
+        """
+        if not key and kind in _WORKFLOWS:
+            raise BadRequest(
+                f"the event has no value for the workflow's key {webhook.key!r}: correct the "
+                "webhook's key, or configure the sender to omit such events"
+            )
+        if key is None:
+            reason = f"{MISSING!r} was used for the missing value in {webhook.key!r}"
+            self._missing_keys[name] = _Problem(webhook, reason, self._clock.now_ms())
 
     def _verify(
         self, name: str, webhook: Webhook, fields: dict[str, str], body: bytes

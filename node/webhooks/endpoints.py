@@ -35,6 +35,10 @@ class Receiver(Protocol):
         """
         ...
 
+    def missing_keys(self) -> dict[str, str]:
+        """Describes, by webhook name, the object keys that events without a key have shared."""
+        ...
+
 
 class NodeWebhooks(msgspec.Struct, frozen=True):
     """A node's webhook sender and receiver."""

@@ -44,7 +44,7 @@ _FOLDERS = {
     "workers": ("workers", "crash loops", "abandoned steps", "blocked slots"),
     "invoker": ("long journals", "slow queues"),
     "sources": ("sources", "parked"),
-    "webhooks": ("hooks", "webhooks"),
+    "webhooks": ("hooks", "webhooks", "webhook keys"),
     "schedules": ("schedules",),
     "streams": ("stream workers",),
     "access": ("issuers", "access file", "audit head", "audit log"),
@@ -146,6 +146,15 @@ def break_webhooks(node: RunningNode, port: int) -> str:
     refused = request(node.ingress_url, "POST", "/perdure/webhooks/shop", b"{}", _JSON)
     assert refused.status == 401, refused
     return "the webhook shop"
+
+
+def break_webhook_keys(node: RunningNode, port: int) -> str:
+    settings = {"verify": "none", "to": "service://Keyed/put", "key": "{header:x-user}"}
+    put(node, "/perdure/webhooks/visits", settings)
+    for headers in (_JSON, {**_JSON, "x-user": "ada"}):  # A later event doesn't hide the problem.
+        sent = request(node.ingress_url, "POST", "/perdure/webhooks/visits", b'"x"', headers)
+        assert sent.status == 202, sent
+    return "the webhook visits"
 
 
 def break_schedules(node: RunningNode, port: int) -> str:
@@ -308,6 +317,7 @@ BREAK: dict[str, Callable[[RunningNode, int], str]] = {
     "parked": break_parked,
     "hooks": break_hooks,
     "webhooks": break_webhooks,
+    "webhook keys": break_webhook_keys,
     "schedules": break_schedules,
     "stream workers": break_stream_workers,
     "workers": break_workers,
