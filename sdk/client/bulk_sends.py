@@ -12,6 +12,7 @@ from perdure.proto.bulk_sends import JSON, VERB, Input
 from perdure.sdk.api.calls import target_of
 from perdure.sdk.errors import SendsRefused, TerminalError, Unreachable
 from perdure.sdk.own_log import log as _log
+from perdure.sdk.serialization.codec_interface import Codec
 
 if TYPE_CHECKING:
     from perdure.sdk.client.async_client import ClientCall
@@ -58,7 +59,24 @@ def list_sends(target: Any, inputs: Iterable[Any], key: str | None) -> Iterator[
                 f"{handler!r} needs {required} arguments, so each input must be a tuple of them, "
                 f"not a {type(input).__name__}"
             )
+        if required <= 1 and parameters and isinstance(input, tuple):
+            name = parameters[0].name
+            if problem := _find_mismatch(signature.arguments[name], input):
+                raise TypeError(
+                    f"each input is passed to {handler!r} as its argument {name}, which can't be "
+                    f"this tuple: {problem}. Tuples are unpacked only for handlers with several "
+                    "required parameters, so use send() to pass optional arguments"
+                )
         yield own_key, input if required > 1 else (input,)
+
+
+def _find_mismatch(codec: Codec, value: object) -> str | None:
+    """Returns why a handler couldn't receive ``value`` through ``codec``, or None if it could."""
+    try:
+        codec.record(value)
+    except (TypeError, ValueError) as error:
+        return str(error)
+    return None
 
 
 class BulkSend:

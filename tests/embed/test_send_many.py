@@ -40,6 +40,11 @@ async def measure(text: str, extra: int = 0) -> int:
 
 
 @mail.handler
+async def add_up(numbers: list[int], factor: int = 1) -> int:
+    return sum(numbers) * factor
+
+
+@mail.handler
 async def repeat(text: str, times: int) -> str:
     return text * times
 
@@ -111,6 +116,11 @@ def test_a_large_input_is_sent_alone(client: SyncClient, paths: list[str]) -> No
     assert [each.result() for each in handles] == sizes
 
 
+def test_tuple_can_be_a_single_argument(client: SyncClient) -> None:
+    handles = client.send_many(add_up, [(1, 2), (3, 4)])
+    assert [each.result() for each in handles] == [3, 7]
+
+
 def test_several_arguments_are_tuples(client: SyncClient) -> None:
     handles = client.send_many(repeat, [("a", 2), ("b", 3)])
     assert [each.result() for each in handles] == ["aa", "bbb"]
@@ -118,7 +128,15 @@ def test_several_arguments_are_tuples(client: SyncClient) -> None:
 
 @pytest.mark.parametrize(
     ("target", "inputs"),
-    [(repeat, ["a"]), (measure, "tea"), (measure, {"a": 1}), (BulkFlow("a").run, [1, 2])],
+    [
+        (repeat, ["a"]),
+        (measure, ["a", ("b", 1)]),
+        (occupy, [(1,)]),
+        (remind, [({},)]),
+        (measure, "tea"),
+        (measure, {"a": 1}),
+        (BulkFlow("a").run, [1, 2]),
+    ],
 )
 def test_unsuitable_arguments(client: SyncClient, paths, target: Any, inputs: Any) -> None:
     with pytest.raises(TypeError):
