@@ -45,6 +45,7 @@ from perdure.cli.options import (
 )
 from perdure.cli.output import emit_facts, emit_rows, emit_table, plain, print_error, print_message
 from perdure.cli.streams import read_stream
+from perdure.cli.unstarted_promises import purge_promises
 from perdure.core.durations import format_duration
 from perdure.core.errors import NotFound, NotImplementedHere
 from perdure.core.host_names import normalize_host
@@ -422,9 +423,12 @@ def kill(context: CliContext, yes: bool, **chosen: Unpack[SelectionOptions]) -> 
 def purge(context: CliContext, yes: bool, **chosen: Unpack[SelectionOptions]) -> None:
     """Delete completed invocations, including their results and journals.
 
-    Use this command to delete invocations before their retention period expires.
+    Use this command to delete invocations before their retention period expires. With only
+    --service and --key, it also deletes the promises of a workflow that was never started.
     """
-    _act("purge", "Delete {}?", context, make_selection(**chosen), yes)
+    selection = make_selection(**chosen)
+    purge_promises(context, selection.query, yes)
+    _act("purge", "Delete {}?", context, selection, yes)
 
 
 @invocations.command("purge-journal")

@@ -26,6 +26,9 @@ NAME_BYTES_MAX = 255
 # Maximum size of an object key, workflow id or idempotency key. Percent-encoding can triple the
 # size, and the request's path must still fit within HEADER_LIST_BYTES_MAX.
 KEY_BYTES_MAX = 16 * KIB
+# How long a signal's automatic idempotency key is remembered at least. This matches the default
+# retention of a call's key.
+SIGNAL_AUTOMATIC_KEY_MS = 24 * 3600 * 1000
 # Only a unique key's hash is stored, so this limit merely bounds the cost of hashing.
 UNIQUE_KEY_BYTES_MAX = 1 * MIB
 # Maximum size of a percent-encoded unique key in a header. It leaves space for other headers.

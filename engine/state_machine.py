@@ -56,6 +56,7 @@ from perdure.engine.commands.commands import (
     PlanSchedules,
     Purge,
     PurgeJournal,
+    PurgePromises,
     PutSchedule,
     RaiseApplyVersion,
     ReleaseParked,
@@ -98,7 +99,6 @@ from perdure.engine.invocations.accept import accept_call, apply_slot_decision
 from perdure.engine.invocations.attempts import apply_effects
 from perdure.engine.invocations.coalesced_callers import leave_invocation
 from perdure.engine.invocations.host_queues import build_host_queues
-from perdure.engine.invocations.idempotent_signals import signal_once
 from perdure.engine.invocations.invocation_streams import open_stream
 from perdure.engine.invocations.journal_writer import build_invoked_index
 from perdure.engine.invocations.key_claims import apply_claim
@@ -106,6 +106,7 @@ from perdure.engine.invocations.ownership import withdraw
 from perdure.engine.invocations.records import begin_outcome_index
 from perdure.engine.invocations.repeated_starts import trace_start
 from perdure.engine.invocations.rerun import rerun, restart
+from perdure.engine.invocations.unstarted_promises import purge_promises
 from perdure.engine.invocations.workflow_state import complete_for_operator
 from perdure.engine.pools import shared_pools, step_retries, ticket_renewal
 from perdure.engine.pools.queue import PoolTree
@@ -246,7 +247,7 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
         case ClaimKey():
             return apply_claim(context, command)
         case SignalOnce():
-            signal_once(context, command)
+            return completions.signal_once(context, command)
         case FireTimers():
             completions.fire_timers(context, command.keys)
         case Attach():
@@ -259,6 +260,8 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
             return cancellation.kill(context, command.id)
         case Purge():
             return ending.purge(context, command.id)
+        case PurgePromises():
+            purge_promises(context, command)
         case PurgeJournal():
             return ending.purge_journal(context, command.id)
         case Resume():

@@ -51,14 +51,15 @@ log.addFilter(_escape_record)
 
 
 @cache
-def warn_unsupported(subject: str, options: str) -> None:
+def warn_unsupported(subject: str, options: str, release: str = "0.6.0") -> None:
     """Warns that the server is too old to support ``options``.
 
     ``subject`` names whatever uses the options, such as a handler. Each distinct warning is logged
     only once.
     """
     log.warning(
-        "%s uses %s, which this server ignores. Use perdure 0.6.0 or later on every node",
+        "%s uses %s, which this server ignores. Use perdure %s or later on every node",
         subject,
         options,
+        release,
     )

@@ -137,6 +137,10 @@ CALL_OWNERSHIP = 8
 """A caller's kill or cancellation stops only the invocations that no other caller needs."""
 REBUILT_CALLS = 8
 """A call that is rebuilt after data loss is still part of a cleanup, or still cancelled."""
+SIGNAL_KEY_LIFETIMES = 8
+"""A signal's idempotency key is forgotten if a rerun discards the signal, or if it expires."""
+PURGED_PROMISES = 8
+"""All replicas support ``PurgePromises``."""
 
 
 def version_of_release(release: str) -> int:

@@ -130,6 +130,8 @@ class SignalOnce(msgspec.Struct, frozen=True, array_like=True, tag=67, gc=False)
 
     signal: Signal
     key_digest: bytes
+    # True if a client generated the key, only to retry its request. Ignored before apply version 8.
+    is_automatic: bool = False
 
 
 class Complete(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
@@ -208,6 +210,14 @@ class PurgeJournal(msgspec.Struct, frozen=True, array_like=True, tag=10, gc=Fals
     """Deletes the journal of a completed invocation."""
 
     id: InvocationId
+
+
+class PurgePromises(msgspec.Struct, frozen=True, array_like=True, tag=76, gc=False):
+    """Deletes the promises of a workflow that hasn't been started. Requires apply version 8."""
+
+    # The name under which the workflow's rows are stored, which includes its scope.
+    service: str
+    key: str
 
 
 class PatchState(msgspec.Struct, frozen=True, array_like=True, tag=11, gc=False):
@@ -555,6 +565,7 @@ Command = (
     | Kill
     | Purge
     | PurgeJournal
+    | PurgePromises
     | PatchState
     | TrimOutbox
     | Resume

@@ -4,15 +4,17 @@ from typing import TypeGuard
 
 from perdure.core.ids import InvocationId
 from perdure.engine.apply_context import ApplyContext, timers_of
+from perdure.engine.commands.actions import OperatorResult
 from perdure.engine.commands.apply_version import EARLY_SIGNALS
-from perdure.engine.commands.commands import Attach, AttachWorkflow, Complete, Signal
-from perdure.engine.invocations import awakeables, notifications, rerun_cleanup
+from perdure.engine.commands.commands import Attach, AttachWorkflow, Complete, Signal, SignalOnce
+from perdure.engine.invocations import awakeables, idempotent_signals, notifications, rerun_cleanup
 from perdure.engine.invocations.accept import start_scheduled
 from perdure.engine.invocations.admission import add_attacher, add_early_notification
 from perdure.engine.invocations.callers import encode_completion
 from perdure.engine.invocations.cancellation import cancel, is_cancelling
 from perdure.engine.invocations.coalesced_callers import note_joined
 from perdure.engine.invocations.ending import expire
+from perdure.engine.invocations.invocation_streams import expect_end
 from perdure.engine.invocations.journal_writer import deliver_notification
 from perdure.engine.invocations.key_claims import on_call_timer
 from perdure.engine.invocations.pools import end_retry_delay, wake_rate_limited
@@ -88,6 +90,24 @@ def signal(context: ApplyContext, command: Signal) -> None:
     if row is None or isinstance(row, Completed):
         for rerun in awakeables.reruns_awaiting(context.store, command):
             _receive_signal(context, rerun, context.store.invocations.get(rerun), command)
+
+
+def signal_once(context: ApplyContext, command: SignalOnce) -> OperatorResult:
+    """Delivers a signal at most once per idempotency key.
+
+    Returns ``DONE`` if the invocation has received the signal, either now or earlier.
+    """
+    row = context.store.invocations.get(command.signal.id)
+    if row is None:
+        return OperatorResult.NOT_FOUND
+    if idempotent_signals.is_duplicate(context.store, command):
+        return OperatorResult.DONE
+    if isinstance(row, Completed):
+        return OperatorResult.COMPLETED
+    idempotent_signals.remember_key(context, command)
+    expect_end(context, command.signal.id, row)  # so that the key is deleted with the invocation
+    signal(context, command.signal)
+    return OperatorResult.DONE
 
 
 def _receive_signal(

@@ -19,6 +19,7 @@ from perdure.engine.invocations import (
     awakeables,
     callers,
     children,
+    idempotent_signals,
     invocation_streams,
     key_holders,
     records,
@@ -260,7 +261,7 @@ RESOURCES = (
     Resource(
         name="signals",
         on_continue="Those that the handler hasn't received are among the new run's entries.",
-        on_rerun="Those that arrived before the cut are among the kept entries.",
+        on_rerun=idempotent_signals.forget_discarded,
         on_end="They are entries of the journal.",
         on_purge="They go with the journal.",
     ),

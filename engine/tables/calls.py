@@ -6,9 +6,11 @@
 | | id, ``CALLER``, call ID or input number | ``HandlerCall`` |
 | | id, ``CLEANUP``, u32 number | ``AwaitedCleanup`` of a rerun that hasn't run yet |
 | | id, ``REPEATED``, call ID | ``Mark``: a rerun of this workflow makes the call again |
-| | id, ``SIGNAL``, digest of an idempotency key | ``Mark``: the signal has been delivered |
 | | id, ``STARTER_LEFT`` | ``Mark``: the call that started the invocation has been withdrawn |
 | | id, ``CANCELLED``, caller, its accepted LSN | ``CancelCount`` |
+| | id, ``SIGNAL``, digest of an idempotency key | ``Mark`` or ``SignalReceipt``: it was delivered |
+| | id, ``SIGNAL_QUEUE`` | ``SignalQueue`` of the automatic keys, which expire in order |
+| | id, ``SIGNAL_QUEUE``, position | ``ExpiringKey`` |
 | | ID derived from an idempotency key, ``CLAIM`` | ``KeyClaim``, which has no invocation |
 
 An invocation can have rows here only if its ``has_attachers`` flag is set or it has had several
@@ -27,6 +29,7 @@ CLEANUP = b"w"
 REPEATED = b"r"
 SIGNAL = b"s"
 CANCELLED = b"x"
+SIGNAL_QUEUE = b"t"
 
 
 class CallSummary(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):
@@ -98,4 +101,38 @@ class CancelCount(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False)
     count: int
 
 
-CallRow = CallSummary | HandlerCall | Mark | KeyClaim | CancelCount | AwaitedCleanup
+class SignalReceipt(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):
+    """Links an idempotency key to its signal's journal entry, from apply version 8 onwards.
+
+    The entry is identified by a hash, because its index changes with ``continue_as_new``.
+    """
+
+    fingerprint: bytes
+    lsn: int
+
+
+class SignalQueue(msgspec.Struct, frozen=True, array_like=True, tag=9, gc=False):
+    """The half-open range of positions that hold an invocation's ``ExpiringKey`` rows."""
+
+    head: int
+    tail: int
+
+
+class ExpiringKey(msgspec.Struct, frozen=True, array_like=True, tag=10, gc=False):
+    """A signal's automatic idempotency key, and the time from which it may be forgotten."""
+
+    digest: bytes
+    expires_at_ms: int
+
+
+CallRow = (
+    CallSummary
+    | HandlerCall
+    | Mark
+    | KeyClaim
+    | CancelCount
+    | AwaitedCleanup
+    | SignalReceipt
+    | SignalQueue
+    | ExpiringKey
+)

@@ -1,6 +1,7 @@
-"""Builds the ``Signal`` commands that resolve or reject awakeables for clients."""
+"""Builds the ``Signal`` commands with which clients send signals and complete awakeables."""
 
 from codecs import BOM_UTF8
+from hashlib import sha256
 
 import msgspec
 
@@ -12,6 +13,7 @@ from perdure.engine.tables.invocations import Failure
 from perdure.node.ingress.content_types import is_json
 from perdure.proto import service_pb2 as pb
 
+_KEY_DIGEST_BYTES = 16
 _REJECTED_CODE = 500
 _NO_JSON = (
     "the body is declared as JSON, but isn't valid JSON: {}. Strings must be enclosed in double "
@@ -57,3 +59,8 @@ def make_signal(
         reason = Failure(_REJECTED_CODE, body.decode(errors="replace"))
         message.failure.CopyFrom(encode_failure(reason))
     return Signal(invocation, index, "", message.SerializeToString(), not is_resolve)
+
+
+def signal_key_digest(name: str, idempotency_key: str) -> bytes:
+    """Returns the digest that identifies a signal's duplicates, whether sent singly or in bulk."""
+    return sha256(msgspec.msgpack.encode((name, idempotency_key))).digest()[:_KEY_DIGEST_BYTES]

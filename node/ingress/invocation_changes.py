@@ -1,27 +1,41 @@
 """The ingress routes that cancel an invocation or send it a signal.
 
 POST /perdure/invocations/{id}/cancel
-POST /perdure/invocations/{id}/signals/{name}/resolve|reject
+POST or PUT /perdure/invocations/{id}/signals/{name}/resolve|reject
+
+Both methods honour a signal's idempotency key. Only PUT is rejected wherever the key would be
+ignored, including by older releases, so a client can retry it without knowing the server's version.
 """
 
 from collections.abc import Callable
+from functools import partial
 
 import msgspec
 
-from perdure.core.errors import BadRequest, Conflict, NotFound, PerdureError, RightMissing
+from perdure.core.errors import (
+    BadRequest,
+    Conflict,
+    NotFound,
+    NotImplementedHere,
+    PerdureError,
+    RightMissing,
+)
 from perdure.core.ids import InvocationId, format_invocation_id
-from perdure.engine.commands.actions import Outcome
-from perdure.engine.commands.commands import Cancel, Command, Signal
+from perdure.engine.commands.actions import OperatorResult, Outcome
+from perdure.engine.commands.apply_version import ACCOUNTED_CALLS
+from perdure.engine.commands.commands import Cancel, Command, Signal, SignalOnce
 from perdure.node.access.audit import AuditedRequest
 from perdure.node.access.audit_log import AuditLog
 from perdure.node.access.authenticator import Authenticator, require_any_target
 from perdure.node.access.caller import ANONYMOUS, Caller
 from perdure.node.access.permissions import Permission
-from perdure.node.ingress.awakeables import make_signal, read_value
+from perdure.node.ingress.awakeables import make_signal, read_value, signal_key_digest
 from perdure.node.ingress.pending_requests import Pending, PendingSignal
 from perdure.node.ingress.routes import INVOCATIONS, check_method, decode_segment, parse_id
 from perdure.node.partition.gateway import FoundInvocation, Gateway
+from perdure.proto.automatic_keys import is_automatic
 from perdure.web.exchange import Exchange
+from perdure.web.header_fields import combine
 
 _FORMS = f"{INVOCATIONS}{{id}}/attach|output|status|cancel, or …/signals/{{name}}/resolve|reject"
 Propose = Callable[[Command, InvocationId, Pending, Callable[[Outcome], None]], None]
@@ -31,7 +45,7 @@ class Change(msgspec.Struct, frozen=True):
     """A parsed cancel or signal request, with the permission needed to apply it."""
 
     id: InvocationId
-    command: Cancel | Signal
+    command: Cancel | Signal | SignalOnce
     permission: Permission
 
 
@@ -62,21 +76,33 @@ class InvocationChanges:
         Raises:
             PerdureError: The request is rejected.
         """
-        check_method(exchange.method, "POST")
-        change = parse_change(exchange)
+        path = exchange.target.partition("?")[0].removeprefix(INVOCATIONS).rstrip("/")
+        check_method(exchange.method, *(("POST", "PUT") if "/signals/" in path else ("POST",)))
+        change = parse_change(exchange, path)
         self._check_caller(exchange.caller, change.permission)
+        if isinstance(change.command, SignalOnce):
+            try:
+                self._gateway.check_version(ACCOUNTED_CALLS, "idempotent signals")
+            except NotImplementedHere:
+                if exchange.method == "PUT":
+                    raise
+                change = Change(change.id, change.command.signal, change.permission)
         pending = self._begin(exchange)
 
         def on_found(invocation: FoundInvocation | PerdureError | None) -> None:
             rejection = find_rejection(change, invocation, exchange.caller)
-            if rejection is not None:
+            # A completed invocation may have received this very signal, which its partition knows.
+            may_be_duplicate = isinstance(change.command, SignalOnce)
+            if rejection is not None and not (may_be_duplicate and isinstance(rejection, Conflict)):
                 pending.reject(rejection)
                 return
             if isinstance(change.command, Cancel):
                 self._note_cancel(exchange, change.id)
             # An error that carries the ID means that the outcome is unknown.
             pending.id = change.id
-            self._propose(change.command, change.id, pending, pending.on_applied)
+            self._propose(
+                change.command, change.id, pending, partial(_respond, change, pending, rejection)
+            )
 
         self._gateway.look_up(change.id, on_found)
 
@@ -106,13 +132,12 @@ class InvocationChanges:
             audit.note(audited, 202)
 
 
-def parse_change(exchange: Exchange) -> Change:
-    """Parses a cancel or signal request.
+def parse_change(exchange: Exchange, path: str) -> Change:
+    """Parses a cancel or signal request, whose ``path`` begins with the invocation's ID.
 
     Raises:
         BadRequest: The path is unknown, or the id or value is malformed.
     """
-    path = exchange.target.partition("?")[0].removeprefix(INVOCATIONS).rstrip("/")
     match path.split("/"):
         case [id_text, "cancel"]:
             target = parse_id(id_text)
@@ -123,6 +148,11 @@ def parse_change(exchange: Exchange) -> Change:
                 kind = (exchange.header(b"content-type") or b"").decode("latin-1")
                 body = read_value(body, kind)
             signal = make_signal(target, name, verb == "resolve", body)
+            if key := combine(exchange.headers).get("idempotency-key"):
+                once = SignalOnce(signal, signal_key_digest(name, key), is_automatic(key))
+                return Change(target, once, Permission.COMPLETE)
+            if exchange.method == "PUT":
+                raise BadRequest("sending a signal with PUT requires an idempotency-key header")
             return Change(target, signal, Permission.COMPLETE)
     raise BadRequest(f"bad path: expected {_FORMS}")
 
@@ -137,10 +167,40 @@ def find_rejection(
     """
     if isinstance(invocation, PerdureError):
         return invocation
-    id_text = format_invocation_id(change.id)
     if invocation is not None:
         target = invocation.target
         if caller.may(change.permission, target.service, target.handler, target.key):
-            return Conflict(f"{id_text} has completed") if invocation.result is not None else None
+            return _completed(change) if invocation.result is not None else None
     # Unauthorized callers get the same error, so they can't learn that the invocation exists.
+    return _not_found(change)
+
+
+def _respond(
+    change: Change, pending: PendingSignal, rejection: PerdureError | None, outcome: Outcome
+) -> None:
+    """Responds once a change has been applied.
+
+    ``rejection`` is the result of the earlier lookup. It stands if the leader runs release 0.7.0,
+    which reports no outcome for a signal.
+    """
+    if isinstance(change.command, SignalOnce):
+        if outcome is OperatorResult.DONE:
+            rejection = None
+        elif outcome is OperatorResult.COMPLETED:
+            rejection = _completed(change)
+        elif outcome is OperatorResult.NOT_FOUND:
+            rejection = _not_found(change)
+    if rejection is None:
+        pending.on_applied(outcome)
+    else:
+        pending.id = None
+        pending.reject(rejection)
+
+
+def _completed(change: Change) -> Conflict:
+    return Conflict(f"{format_invocation_id(change.id)} has completed")
+
+
+def _not_found(change: Change) -> NotFound:
+    id_text = format_invocation_id(change.id)
     return NotFound(f"there is no invocation {id_text}, or its result has expired")

@@ -68,6 +68,7 @@ _TRIES = 3
 # The share of the timeout for the first attempt. The retry may reach another node.
 _FIRST_SHARE = 1 / 3
 # Returned by a proxy whose server is down, or by a server that is temporarily unavailable.
+_INCONCLUSIVE = (401, 403, 404, 405, 429, 501)
 _UNAVAILABLE = (502, 503, 504)
 _REFUSED = (401, 403)
 _ERROR_SOURCE = b"x-restate-error-source"  # "invocation" if the handler failed
@@ -271,12 +272,13 @@ class Client:
         Args:
             handler: The handler, such as ``welcome`` or ``Stock("tea").reserve``.
             inputs: The argument for each invocation. If the handler has several required
-                parameters, each input is a tuple of arguments.
+                parameters, each input is a tuple of arguments. Otherwise, tuples aren't unpacked.
 
         Returns:
             A ``Started`` for each input, in the same order.
 
         Raises:
+            TypeError: An input is a tuple that the handler can't receive as a single argument.
             SendsRefused: The server refused some inputs, and accepted the others.
             TerminalError: The handler doesn't exist (``code`` 404).
             AccessRefused: The token is missing or invalid, or lacks the required permission.
@@ -495,12 +497,16 @@ class Client:
         pairs: Headers = [(name.lower().encode(), text.encode()) for name, text in fields.items()]
         pairs.append((b"content-length", str(len(body)).encode()))
         share, has_timed_out = _FIRST_SHARE if may_repeat else 1, False
+        may_have_arrived = False
         for tries in range(1, _TRIES + 1):
             timeout_s = None
             if self._timeout_s is not None and wait_s is not None:
                 upload_s = len(body) / CLIENT_UPLOAD_BYTES_PER_SECOND_MIN
                 timeout_s = self._timeout_s * share + wait_s + upload_s
             response = await self._exchange(method, self._base + path, pairs, body, timeout_s)
+            if may_have_arrived:
+                _check_conclusive(response)
+            may_have_arrived = may_have_arrived or (method == "PUT" and not _is_unused(response))
             if isinstance(response, StreamFailure) and response.kind == "timeout":
                 if has_timed_out or not may_repeat or tries == _TRIES:
                     raise Unreachable(
@@ -755,6 +761,16 @@ def _is_unused(response: WholeResponse | StreamFailure) -> bool:
         return response.kind in ("connect", "refused")
     headers = dict(response.headers)
     return headers.get(_ERROR_SOURCE) == b"ingress" and b"x-restate-id" not in headers
+
+
+def _check_conclusive(response: WholeResponse | StreamFailure) -> None:
+    """Raises ``Unreachable`` if a signal's retry was rejected before its key was checked.
+
+    An earlier attempt may have been delivered, so the caller mustn't conclude that it wasn't.
+    """
+    if isinstance(response, WholeResponse) and response.status in _INCONCLUSIVE:
+        reason = _failure_in(response.status, response.body).message
+        raise Unreachable(f"the request may have arrived, but its retry was rejected: {reason}")
 
 
 def _checked(response: WholeResponse | StreamFailure, payloads: Payloads) -> WholeResponse:

@@ -8,6 +8,7 @@ from urllib.parse import quote
 import msgspec
 
 from perdure.core.limits import STREAM_POLL_MS
+from perdure.sdk.client.signals import send_signal
 from perdure.sdk.errors import Failure, TerminalError
 from perdure.sdk.serialization.codec_interface import BINARY, Codec
 from perdure.sdk.serialization.untyped import encode_untyped
@@ -109,7 +110,9 @@ class Handle(Generic[R]):
 
     async def cancel(self) -> None:
         """Cancels the invocation. Its handler receives ``CancelledError`` and can clean up."""
-        await self._post("cancel", b"", {})
+        path = f"/perdure/invocations/{quote(self.id, safe='')}/cancel"
+        # A second cancellation would interrupt the cleanup after the first.
+        await self._origin[0].fetch("POST", path, b"", {}, may_repeat=False)
 
     async def describe(self) -> "Listed":
         """Fetches the invocation's current status, labels, timestamps and error."""
@@ -178,27 +181,34 @@ class Handle(Generic[R]):
         run.__dict__["origin"] = self._origin
         return run
 
-    async def signal(self, name: str, value: Any = None) -> None:
+    async def signal(
+        self, name: str, value: Any = None, *, idempotency_key: str | None = None
+    ) -> None:
         """Sends a signal, which the handler receives with ``signal(name, kind)``.
 
         Args:
             name: The name of the signal.
             value: The value to deliver. Defaults to None.
+            idempotency_key: The invocation receives a signal with this name and key only once. By
+                default, the client generates a key, which covers only its own retries.
         """
         client, _ = self._origin
         content = client.payloads.encode(encode_untyped(value))
-        await self._post(f"signals/{quote(name, safe='')}/resolve", content, ENCODED)
+        await self._signal(name, "resolve", content, ENCODED, idempotency_key)
 
-    async def reject_signal(self, name: str, message: str) -> None:
+    async def reject_signal(
+        self, name: str, message: str, *, idempotency_key: str | None = None
+    ) -> None:
         """Sends an error in place of a signal. The waiting handler gets a ``TerminalError``.
 
         Args:
             name: The name of the signal.
             message: The message of the error.
+            idempotency_key: The same as for ``signal``.
         """
         client, _ = self._origin
         message = client.payloads.encode_error(TerminalError(message)).message
-        await self._post(f"signals/{quote(name, safe='')}/reject", message.encode(), _TEXT)
+        await self._signal(name, "reject", message.encode(), _TEXT, idempotency_key)
 
     # The names of these methods before 0.7.0.
     restart = rerun
@@ -258,12 +268,13 @@ class Handle(Generic[R]):
     def _path(self) -> str:
         return f"/restate/invocation/{quote(self.id, safe='')}"
 
-    async def _post(self, what: str, body: bytes, headers: Mapping[str, str]) -> None:
+    async def _signal(
+        self, name: str, verb: str, body: bytes, headers: Mapping[str, str], key: str | None
+    ) -> None:
         client, _ = self._origin
-        path = f"/perdure/invocations/{quote(self.id, safe='')}/{what}"
-        # These requests aren't idempotent: a duplicate signal would be delivered twice, and a
-        # second cancellation would interrupt the cleanup after the first.
-        await client.fetch("POST", path, body, headers, may_repeat=False)
+        path = f"/perdure/invocations/{quote(self.id, safe='')}/signals/{quote(name, safe='')}"
+        headers = {**headers, "idempotency-key": key or client._make_key("")}
+        await send_signal(client, f"{path}/{verb}", body, headers)
 
     async def _change(self, what: str) -> bytes:
         client, _ = self._origin

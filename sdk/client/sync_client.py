@@ -96,13 +96,13 @@ class SyncHandle(Generic[R]):
         run = self._do(self._started.rerun(from_step=from_step, interrupt=interrupt))
         return _bind(run, self.__dict__["runner"])
 
-    def signal(self, name: str, value: Any = None) -> None:
+    def signal(self, name: str, value: Any = None, *, idempotency_key: str | None = None) -> None:
         """Sends a signal to the handler. See ``Started.signal``."""
-        self._do(self._started.signal(name, value))
+        self._do(self._started.signal(name, value, idempotency_key=idempotency_key))
 
-    def reject_signal(self, name: str, message: str) -> None:
+    def reject_signal(self, name: str, message: str, *, idempotency_key: str | None = None) -> None:
         """Sends an error in place of a signal. See ``Started.reject_signal``."""
-        self._do(self._started.reject_signal(name, message))
+        self._do(self._started.reject_signal(name, message, idempotency_key=idempotency_key))
 
     # The names of these methods before 0.7.0.
     restart = rerun

@@ -99,7 +99,8 @@ def test_outbox_delivers_messages_in_order():
             raise ValueError
         added = [client.send(Log("outbox").add, number) for number in range(5)]
         collected, cancelled = client.send(collect, 3), client.send(collect, 1)
-        collected.signal("item", 1)
+        for _ in range(2):
+            collected.signal("item", 1, idempotency_key="first")
         collected.reject_signal("item", "secret")
         cancelled.cancel()
         client.send(review.run)

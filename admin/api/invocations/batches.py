@@ -6,7 +6,6 @@ A batch isn't atomic: each invocation succeeds or fails independently.
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from hashlib import sha256
 from itertools import chain
 from typing import Annotated, Any, cast
 
@@ -41,11 +40,10 @@ from perdure.engine.commands.apply_version import ACCOUNTED_CALLS, RUNS
 from perdure.engine.commands.commands import SignalOnce
 from perdure.node.access.caller import Caller
 from perdure.node.access.permissions import Permission
-from perdure.node.ingress.awakeables import make_signal
+from perdure.node.ingress.awakeables import make_signal, signal_key_digest
 
 _PATH = "/internal/invocations_batch_operations"
 _RESUME, _RESTART, _RETRY, _START = "resume", "restart-as-new", "retry", "start"
-_KEY_DIGEST_BYTES = 16
 ROUTES = Routes("invocations")
 
 
@@ -288,7 +286,7 @@ async def send_signal(
     with suppress(NotImplementedHere):
         if key is not None:
             context.gateway.check_version(ACCOUNTED_CALLS, "idempotent signals")
-            digest = sha256(msgspec.msgpack.encode((name, key))).digest()[:_KEY_DIGEST_BYTES]
+            digest = signal_key_digest(name, key)
 
     async def send(target: InvocationId) -> object:
         signal = make_signal(target, name, True, value)

@@ -43,6 +43,7 @@ from perdure.admin.api.invocations.listing import (
     read_by_id,
 )
 from perdure.admin.api.invocations.retry_order import RetryPages, as_invocation, order_retries
+from perdure.admin.api.invocations.unstarted_promises import purge_selected
 from perdure.admin.invocation_status import STATUSES
 from perdure.core.entropy import ulid
 from perdure.core.errors import BadRequest, NotFound
@@ -190,6 +191,8 @@ async def create_job(context: Context, request: Request) -> Response:
     preview = await _preview(context, body, query, viewer)
     if body.dry_run:
         return json_response(200, preview)
+    if body.verb == "purge":
+        await purge_selected(context, request.caller, body.filter)
     now_ms = context.clock.now_ms()
     status = JobStatus(
         id=f"job_{partition}_{ulid(now_ms, context.entropy):x}",

@@ -1,5 +1,8 @@
-"""Endpoints that let an operator resolve or reject a workflow's promise."""
+"""Endpoints that let an operator resolve, reject or purge a workflow's promises."""
 
+import msgspec
+
+from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import by_object
 from perdure.admin.api.http.requests import Request, Response, empty_response
@@ -7,8 +10,9 @@ from perdure.admin.api.objects.location import SCOPE, location_of
 from perdure.core.errors import Conflict, NotFound
 from perdure.core.structured_logging import logger
 from perdure.engine.commands.actions import OperatorResult
-from perdure.engine.commands.apply_version import OPERATORS_COMPLETE_PROMISES
-from perdure.engine.commands.commands import CompletePromise
+from perdure.engine.commands.apply_version import OPERATORS_COMPLETE_PROMISES, PURGED_PROMISES
+from perdure.engine.commands.commands import CompletePromise, PurgePromises
+from perdure.engine.invocations.unstarted_promises import find_purgeable
 from perdure.engine.tables.invocations import Failure, Result
 from perdure.engine.tables.invocations import Success as Value
 from perdure.node.access.permissions import Permission
@@ -20,6 +24,13 @@ _REJECTED = 500
 ROUTES = Routes("invocations")
 _MEANING = "Handlers that are waiting for the promise will resume."
 _ERRORS = (400, 404, 409, 503)
+_DRY_RUN = parameters.flag("dry_run", "List the promises without deleting them.")
+
+
+class PurgedPromises(msgspec.Struct):
+    """The names of the promises that a purge selected."""
+
+    promises: list[str]
 
 
 @ROUTES.add(
@@ -51,6 +62,26 @@ async def reject_promise(context: Context, request: Request) -> Response:
     """Reject a pending promise. The body is the failure message."""
     message = request.body.decode(errors="replace") or "rejected by an operator"
     return await _complete(context, request, Failure(_REJECTED, message))
+
+
+@ROUTES.add(
+    "DELETE",
+    "/perdure/promises/{service}/{key}",
+    permission=Permission.ACT,
+    routing=by_object,
+    query=(SCOPE, _DRY_RUN),
+    errors=(400, 501, 503),
+)
+async def purge_promises(context: Context, request: Request) -> PurgedPromises:
+    """Purge the promises of a workflow that was never started, unless a handler awaits them."""
+    location = location_of(request)
+    command = PurgePromises(location.filed_as, request.parameters["key"])
+    names = find_purgeable(context.gateway.store(location.partition_key), command)
+    if names:
+        context.gateway.check_version(PURGED_PROMISES, "purges of promises")
+        if not request.get(_DRY_RUN):
+            await context.propose(command, location.partition_key)
+    return PurgedPromises(names)
 
 
 async def _complete(context: Context, request: Request, result: Result) -> Response:

@@ -114,7 +114,7 @@ class DjangoClient(Client):
         return a placeholder response.
         """
         backend = self._find_backend()
-        if method == "POST" and (message := parse_change(path, body, headers)):
+        if method in ("POST", "PUT") and (message := parse_change(path, body, headers)):
             arguments = () if is_remote(backend) else self._read_value(message)
             await self._submit(Delivery(backend, message, (arguments, {})))
             return _Accepted

@@ -12,6 +12,7 @@ from perdure.django.json_values import check_size
 from perdure.django.messages import Message, post
 from perdure.django.payloads import find_payloads
 from perdure.django.servers import connect, find_backend
+from perdure.proto.automatic_keys import is_automatic
 from perdure.sdk.api.context import invocation
 from perdure.sdk.api.handlers import Object, handler
 from perdure.sdk.api.steps import step
@@ -38,8 +39,7 @@ class DjangoMessage(Object, elsewhere=True):
         if "x-restate-ingress-path" in invocation().headers:
             raise TerminalError("only the outbox may call this handler", code=403)
         await contact_server(message)
-        # Only sends have an idempotency key. The journal delivers other messages exactly once.
-        if message.kind != "send":
+        if not _needs_ingress(message):  # The journal delivers these exactly once.
             current().journal.add(_to_command(message))
 
     @handler
@@ -52,9 +52,9 @@ HANDLER = f"{DjangoMessage.service_name}/deliver"
 
 @step
 def contact_server(message: Message) -> None:
-    """Delivers a ``send`` message. For other messages, checks that the target can receive them.
+    """Delivers a message through the ingress, or else checks that the target can receive it.
 
-    Signals, awakeable values and cancellations are delivered afterwards by
+    Most signals, awakeable values and cancellations are delivered afterwards by
     ``DjangoMessage.deliver``, as journaled operations. Those don't report rejections, so
     without this check an undeliverable message would be dropped silently.
 
@@ -65,7 +65,7 @@ def contact_server(message: Message) -> None:
     """
     client, run = connect(find_backend(message.backend, may_be_removed=True)), InlineRunner().run
     try:
-        if message.kind == "send":
+        if _needs_ingress(message):
             run(post(message, client))
             return
         status = run(client.request("GET", f"/restate/invocation/{message.id}/status", b"", {}))
@@ -120,6 +120,12 @@ def _exists(database: str, condition: str, value: object) -> bool:
     with connections[database].cursor() as cursor:
         cursor.execute(f"select exists ({statement})", [HANDLER, value])
         return bool(cursor.fetchone()[0])
+
+
+def _needs_ingress(message: Message) -> bool:
+    """Returns whether a message is a send, or has a user's key that a journal can't deliver."""
+    key = message.headers.get("idempotency-key")
+    return message.kind == "send" or (key is not None and not is_automatic(key))
 
 
 def _to_command(message: Message) -> commands.Command:

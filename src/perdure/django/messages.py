@@ -26,6 +26,7 @@ from perdure.sdk.api.calls import target_of
 from perdure.sdk.api.server_options import OPTION_HEADERS
 from perdure.sdk.api.unique import HEADER as UNIQUE_HEADER
 from perdure.sdk.client.async_client import Client
+from perdure.sdk.client.signals import send_signal
 from perdure.sdk.options import Duration, check_delay
 from perdure.sdk.own_log import warn_unsupported
 
@@ -113,7 +114,7 @@ def make_send(
 
 
 def parse_change(path: str, body: bytes, headers: Mapping[str, str]) -> Message | None:
-    """Converts a POST request to a ``Message``, so that it can be deferred until the commit.
+    """Converts a request to a ``Message``, so that it can be deferred until the commit.
 
     This applies to requests that signal or cancel an invocation, or that resolve or reject an
     awakeable. Returns None for any other ``path``.
@@ -134,6 +135,7 @@ def parse_change(path: str, body: bytes, headers: Mapping[str, str]) -> Message 
         id = format_invocation_id(awakeable[0])
     else:
         return None
+    _check_request(target, None, dict(headers), None)
     check_size(body, f"the value for {target}")
     return Message(
         kind=kind,
@@ -172,11 +174,14 @@ def lane_of(invocation_id: str) -> str:
 
 async def post(message: Message, client: Client) -> str | None:
     """Sends a message to the ingress, and returns the ID of its invocation."""
+    if message.name is not None and "idempotency-key" in message.headers:
+        await send_signal(client, message.path, message.body, message.headers)
+        return message.id
     path, is_send = message.path, message.kind == "send"
     if message.due_at is not None:
         delay_s = max(0, (message.due_at - client._now()).total_seconds())
         path += f"?delay={round(delay_s * 1000)}ms"
-    may_repeat = not _CHANGE.fullmatch(path)  # signals and cancellations aren't idempotent
+    may_repeat = not _CHANGE.fullmatch(path)  # cancellations and signals without a key
     reply = await client.fetch("POST", path, message.body, message.headers, may_repeat=may_repeat)
     client._observe(message.target.partition("/")[0], message.headers.get("idempotency-key"), reply)
     options = [name for header, name in OPTION_HEADERS.items() if header in message.headers]

@@ -19,6 +19,8 @@ _PATH = f"/perdure/invocations/{UNKNOWN_ID}"
         ("POST", f"{_PATH}/signals/paid/resolve", 404),
         ("POST", f"{_PATH}/signals/a%2Fb/reject", 404),
         ("GET", f"{_PATH}/cancel", 405),
+        ("PUT", f"{_PATH}/cancel", 405),
+        ("PUT", f"{_PATH}/signals/paid/resolve", 400),
         ("GET", f"{_PATH}/output/?now", 404),
         ("POST", f"{_PATH}/status", 405),
         ("POST", f"{_PATH}/kill", 400),

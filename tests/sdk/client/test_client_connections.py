@@ -115,7 +115,7 @@ def test_timed_out_send_is_retried_on_a_new_connection(server, connect):
 
 
 @pytest.mark.slow
-def test_timed_out_signal_is_not_repeated(server, connect):
+def test_timed_out_signal_is_not_repeated_on_a_server_without_put(server, connect):
     server.delays = [60]
     with connect(1) as client, pytest.raises(Unreachable, match="timeout of 1 s"):
         client.invocation(count, "inv_1").signal("paid")

@@ -1,0 +1,32 @@
+"""The part of ``perdure invocations purge`` that deletes an unstarted workflow's promises."""
+
+from typing import cast
+
+from perdure.cli.admin_client import path_to
+from perdure.cli.errors import AdminApiError
+from perdure.cli.options import CliContext, confirm
+from perdure.cli.output import print_message
+
+_FORBIDDEN = 403
+_UNKNOWN_ROUTE = (404, 405)
+_NOT_UPGRADED = 501
+
+
+def purge_promises(context: CliContext, query: dict[str, str], yes: bool) -> None:
+    """Asks for confirmation and deletes the promises, if ``query`` selects a whole key."""
+    if query.keys() != {"service", "key"}:
+        return
+    path = path_to("/perdure/promises", query["service"], query["key"])
+    try:
+        preview = context.client.request("DELETE", path, query={"dry_run": "true"}).document
+    except AdminApiError as error:  # The key's invocations can still be purged.
+        if error.status in (_FORBIDDEN, _NOT_UPGRADED):
+            print_message(f"Promises were not purged: {error.message}")
+        elif error.status not in _UNKNOWN_ROUTE:
+            raise
+        return
+    if names := ", ".join(cast(list[str], preview["promises"])):
+        what = f"the promises of the unstarted workflow {query['service']}/{query['key']} ({names})"
+        confirm(f"Delete {what}?", yes)
+        context.client.request("DELETE", path)
+        print_message(f"Deleted {what}.")

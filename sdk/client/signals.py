@@ -1,0 +1,30 @@
+"""Sends a signal, retrying it only if the server recognizes duplicates.
+
+Servers before 0.8.0 ignore a signal's idempotency key, but they also reject the method PUT. A PUT
+is therefore always safe to retry, even if each attempt reaches a different release.
+"""
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
+
+from perdure.proto.automatic_keys import is_automatic
+from perdure.sdk.errors import TerminalError
+from perdure.sdk.own_log import warn_unsupported
+
+if TYPE_CHECKING:
+    from perdure.sdk.client.async_client import Client
+
+_PUT_UNSUPPORTED = (405, 501)
+
+
+async def send_signal(client: "Client", path: str, body: bytes, headers: Mapping[str, str]) -> None:
+    """Sends a signal whose ``headers`` include an idempotency key."""
+    try:
+        await client.fetch("PUT", path, body, headers)
+        return
+    except TerminalError as error:
+        if error.code not in _PUT_UNSUPPORTED:
+            raise
+    if not is_automatic(headers["idempotency-key"]):
+        warn_unsupported("a signal", "idempotency_key", "0.8.0")
+    await client.fetch("POST", path, body, headers, may_repeat=False)

@@ -1,0 +1,79 @@
+"""A client's signal is delivered once, whatever happens to the request and its response."""
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from perdure import Client, Embedded, Service, SyncClient, TerminalError, Unreachable, signal
+from perdure.core.errors import NotImplementedHere
+from perdure.node.partition.gateway import LocalGateway
+from perdure.web.request_stream import StreamFailure
+
+till = Service("Till", elsewhere=True)
+
+
+@till.handler
+async def collect() -> list[int]:
+    return [await signal("paid", int), await signal("paid", int)]
+
+
+@pytest.fixture(scope="module")
+def client() -> Iterator[SyncClient]:
+    with Embedded(None, till) as client:
+        yield client
+
+
+@pytest.fixture
+def faults(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """What each of the next requests meets: a ``lost`` response, an ``old`` cluster, or both."""
+    planned, exchange = list[str](), Client._exchange
+
+    def reject(*_: object) -> None:
+        raise NotImplementedHere("a node runs an older release")
+
+    async def disturb(*arguments: Any) -> Any:
+        fault = planned.pop(0) if planned else ""
+        with monkeypatch.context() as patches:
+            if "old" in fault:
+                patches.setattr(LocalGateway, "check_version", reject)
+            response = await exchange(*arguments)
+        return StreamFailure("timeout", "no response") if "lost" in fault else response
+
+    monkeypatch.setattr(Client, "_exchange", disturb)
+    return planned
+
+
+def test_key_is_recognized_even_after_completion(client: SyncClient) -> None:
+    run = client.send(collect)
+    run.signal("other", 1, idempotency_key="first")
+    run.signal("paid", 5, idempotency_key="first")
+    run.reject_signal("paid", "declined", idempotency_key="first")
+    assert client.list(handler=collect).signal("paid", 6, idempotency_key="first").done == 1
+    run.signal("paid", 7, idempotency_key="second")
+    assert run.result() == [5, 7]
+    run.signal("paid", 7, idempotency_key="second")
+    with pytest.raises(TerminalError, match="has completed"):
+        run.signal("paid", 9, idempotency_key="third")
+
+
+@pytest.mark.parametrize("plan", [["lost"], ["old", "old"]])
+def test_signal_succeeds_once(client: SyncClient, faults: list[str], plan: list[str]) -> None:
+    run = client.send(collect)
+    for cents in (5, 7):
+        faults += plan
+        run.signal("paid", cents)
+        assert not faults
+    assert run.result() == [5, 7]
+
+
+@pytest.mark.parametrize("plan", [["lost", "old"], ["old", "old and lost"]])
+def test_signal_is_not_repeated_where_its_key_is_ignored(
+    client: SyncClient, faults: list[str], plan: list[str]
+) -> None:
+    run = client.send(collect)
+    faults += plan
+    with pytest.raises(Unreachable):
+        run.signal("paid", 5)
+    run.signal("paid", 7)
+    assert run.result() == [5, 7]
