@@ -38,7 +38,10 @@ FEATURES = {
         "adding partitions in place",
         "compressed tables",
     ),
-    8: ("protection of shared calls from one caller's cancellation",),
+    8: (
+        "purging the promises of unstarted workflows",
+        "protection of shared calls from one caller's cancellation",
+    ),
 }
 """The user-facing names of the features that each apply version introduced."""
 

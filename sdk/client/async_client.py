@@ -491,11 +491,7 @@ class Client:
             from perdure.sdk.steps.django_tests import check_server
 
             check_server(f"{self._origin.scheme}://{self._origin.authority.decode()}")
-        fields = {**self._headers, **headers}
-        if tracing.API in sys.modules:
-            fields = tracing.add_current(fields)
-        pairs: Headers = [(name.lower().encode(), text.encode()) for name, text in fields.items()]
-        pairs.append((b"content-length", str(len(body)).encode()))
+        pairs = self._encode_headers(headers, body)
         share, has_timed_out = _FIRST_SHARE if may_repeat else 1, False
         may_have_arrived = False
         for tries in range(1, _TRIES + 1):
@@ -526,6 +522,14 @@ class Client:
                     raise
                 await self._pause(0.2 * tries)
         raise AssertionError("the last try returns or raises")
+
+    def _encode_headers(self, headers: Mapping[str, str], body: bytes) -> Headers:
+        fields = {**self._headers, **headers}
+        if tracing.API in sys.modules:
+            fields = tracing.add_current(fields)
+        pairs: Headers = [(name.lower().encode(), text.encode()) for name, text in fields.items()]
+        pairs.append((b"content-length", str(len(body)).encode()))
+        return pairs
 
     async def _lookup_unique(
         self,
