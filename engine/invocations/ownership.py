@@ -29,6 +29,8 @@ from perdure.engine.tables.invocations import (
     HandlerKind,
     Invocation,
     SinkType,
+    Source,
+    SourceKind,
     Spec,
 )
 from perdure.engine.tables.partition_store import PartitionStore
@@ -49,12 +51,21 @@ _FIRST_PAGE_ROWS = 4  # Few handlers call the same invocation more than once.
 def withdraw(context: ApplyContext, command: Withdraw) -> None:
     """Withdraws a handler's calls from an invocation, and stops it if nobody else needs it."""
     store, row = context.store, context.store.invocations.get(command.id)
-    if row is None or isinstance(row, Completed):
+    if row is None:
         return
-    if row.spec.idempotency_key is not None:
+    is_shareable = row.spec.idempotency_key is not None or _is_separate_rerun(row.spec)
+    if isinstance(row, Completed):
+        if is_shareable and row.rerun_as is not None:  # The call may have attached to the rerun.
+            context.send(row.rerun_as, replace(command, id=row.rerun_as))
+    elif is_shareable:
         _leave(context, command, row)
     elif row.spec.target.kind != HandlerKind.WORKFLOW_RUN or _own_calls(store, command, row.spec):
         _stop(context, command)
+
+
+def _is_separate_rerun(spec: Spec) -> bool:
+    """Returns whether this is a rerun under a new id, which belongs to whoever requested it."""
+    return spec.source.kind == SourceKind.RESTART and spec.target.kind != HandlerKind.WORKFLOW_RUN
 
 
 def _leave(context: ApplyContext, command: Withdraw, row: Invocation) -> None:
@@ -135,7 +146,8 @@ def _starter(store: PartitionStore, callee: InvocationId, spec: Spec) -> dict[by
     """Returns the call that started an invocation, unless it has been withdrawn."""
     if store.calls.get(callee, STARTER_LEFT) is not None:
         return {}
-    return {_STARTER: spec.sink or one_way_sink(callee, spec.source)}
+    source = Source(SourceKind.RESTART) if _is_separate_rerun(spec) else spec.source
+    return {_STARTER: spec.sink or one_way_sink(callee, source)}
 
 
 def _later_calls(

@@ -184,6 +184,17 @@ def test_rerun_owns_what_the_original_owned(way, target, cut, interrupts, is_own
     assert callee.is_stopped == is_owner
 
 
+def test_caller_leaves_an_operators_rerun_of_its_callee():
+    callee = Callee(partition=0)
+    harness, caller = callee.harness, callee.call()
+    retried = callee.rerun(callee.id, 1, False)
+    caller = callee.call(callee.rerun(caller, 1, False))
+    assert "CallCompletion(2)" not in harness.journal(caller)
+    callee.leave(caller)
+    assert harness.last(caller).startswith("failure 409")
+    assert not is_cancelling(callee.store, retried)
+
+
 def test_replacement_waits_for_the_cleanup_of_a_keyed_call():
     callee = Callee()
     harness, caller = callee.harness, callee.call()
