@@ -12,6 +12,12 @@ import msgspec
 ENDING_TAG = b"\xc2\x3e"
 """The protobuf tag for field 1000, which comes first in an Output that has an ``Ending``."""
 
+SAGA_SCOPE = "saga scope"
+"""The name of the journal entry from which sagas stop their work and outlast their handler."""
+
+SAGA_INCOMPLETE = "saga incomplete"
+"""The name of a journal entry that describes a saga's failed and skipped compensations."""
+
 _Number = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
 
 
@@ -80,6 +86,10 @@ class Ending(msgspec.Struct, frozen=True, array_like=True, gc=False):
     # For each saga that ran compensations, the command numbers of the start of its block and of its
     # first compensation.
     undone: tuple[tuple[_Number, _Number], ...] = ()
+    # The number of the first command of each compensation that failed or was interrupted.
+    failed_compensations: tuple[_Number, ...] = ()
+    # How many compensations never started as a result.
+    skipped_compensations: _Number = 0
 
 
 encode = msgspec.msgpack.encode

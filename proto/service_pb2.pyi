@@ -367,7 +367,7 @@ class SleepCommandMessage(_message.Message):
     def __init__(self, wake_up_time: _Optional[int] = ..., result_completion_id: _Optional[int] = ..., name: _Optional[str] = ...) -> None: ...
 
 class CallCommandMessage(_message.Message):
-    __slots__ = ("service_name", "handler_name", "parameter", "headers", "key", "idempotency_key", "scope", "limit_key", "invocation_id_notification_idx", "result_completion_id", "name", "is_compensation")
+    __slots__ = ("service_name", "handler_name", "parameter", "headers", "key", "idempotency_key", "scope", "limit_key", "invocation_id_notification_idx", "result_completion_id", "name", "is_compensation", "undoes_from")
     SERVICE_NAME_FIELD_NUMBER: _ClassVar[int]
     HANDLER_NAME_FIELD_NUMBER: _ClassVar[int]
     PARAMETER_FIELD_NUMBER: _ClassVar[int]
@@ -380,6 +380,7 @@ class CallCommandMessage(_message.Message):
     RESULT_COMPLETION_ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     IS_COMPENSATION_FIELD_NUMBER: _ClassVar[int]
+    UNDOES_FROM_FIELD_NUMBER: _ClassVar[int]
     service_name: str
     handler_name: str
     parameter: bytes
@@ -392,10 +393,11 @@ class CallCommandMessage(_message.Message):
     result_completion_id: int
     name: str
     is_compensation: bool
-    def __init__(self, service_name: _Optional[str] = ..., handler_name: _Optional[str] = ..., parameter: _Optional[bytes] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., key: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., scope: _Optional[str] = ..., limit_key: _Optional[str] = ..., invocation_id_notification_idx: _Optional[int] = ..., result_completion_id: _Optional[int] = ..., name: _Optional[str] = ..., is_compensation: _Optional[bool] = ...) -> None: ...
+    undoes_from: int
+    def __init__(self, service_name: _Optional[str] = ..., handler_name: _Optional[str] = ..., parameter: _Optional[bytes] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., key: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., scope: _Optional[str] = ..., limit_key: _Optional[str] = ..., invocation_id_notification_idx: _Optional[int] = ..., result_completion_id: _Optional[int] = ..., name: _Optional[str] = ..., is_compensation: _Optional[bool] = ..., undoes_from: _Optional[int] = ...) -> None: ...
 
 class OneWayCallCommandMessage(_message.Message):
-    __slots__ = ("service_name", "handler_name", "parameter", "invoke_time", "headers", "key", "idempotency_key", "scope", "limit_key", "invocation_id_notification_idx", "name", "is_compensation")
+    __slots__ = ("service_name", "handler_name", "parameter", "invoke_time", "headers", "key", "idempotency_key", "scope", "limit_key", "invocation_id_notification_idx", "name", "is_compensation", "undoes_from")
     SERVICE_NAME_FIELD_NUMBER: _ClassVar[int]
     HANDLER_NAME_FIELD_NUMBER: _ClassVar[int]
     PARAMETER_FIELD_NUMBER: _ClassVar[int]
@@ -408,6 +410,7 @@ class OneWayCallCommandMessage(_message.Message):
     INVOCATION_ID_NOTIFICATION_IDX_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     IS_COMPENSATION_FIELD_NUMBER: _ClassVar[int]
+    UNDOES_FROM_FIELD_NUMBER: _ClassVar[int]
     service_name: str
     handler_name: str
     parameter: bytes
@@ -420,7 +423,8 @@ class OneWayCallCommandMessage(_message.Message):
     invocation_id_notification_idx: int
     name: str
     is_compensation: bool
-    def __init__(self, service_name: _Optional[str] = ..., handler_name: _Optional[str] = ..., parameter: _Optional[bytes] = ..., invoke_time: _Optional[int] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., key: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., scope: _Optional[str] = ..., limit_key: _Optional[str] = ..., invocation_id_notification_idx: _Optional[int] = ..., name: _Optional[str] = ..., is_compensation: _Optional[bool] = ...) -> None: ...
+    undoes_from: int
+    def __init__(self, service_name: _Optional[str] = ..., handler_name: _Optional[str] = ..., parameter: _Optional[bytes] = ..., invoke_time: _Optional[int] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., key: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., scope: _Optional[str] = ..., limit_key: _Optional[str] = ..., invocation_id_notification_idx: _Optional[int] = ..., name: _Optional[str] = ..., is_compensation: _Optional[bool] = ..., undoes_from: _Optional[int] = ...) -> None: ...
 
 class SendSignalCommandMessage(_message.Message):
     __slots__ = ("target_invocation_id", "idx", "name", "void", "value", "failure", "entry_name", "is_propagated")
@@ -443,14 +447,16 @@ class SendSignalCommandMessage(_message.Message):
     def __init__(self, target_invocation_id: _Optional[str] = ..., idx: _Optional[int] = ..., name: _Optional[str] = ..., void: _Optional[_Union[Void, _Mapping]] = ..., value: _Optional[_Union[Value, _Mapping]] = ..., failure: _Optional[_Union[Failure, _Mapping]] = ..., entry_name: _Optional[str] = ..., is_propagated: _Optional[bool] = ...) -> None: ...
 
 class RunCommandMessage(_message.Message):
-    __slots__ = ("result_completion_id", "name", "called_at")
+    __slots__ = ("result_completion_id", "name", "called_at", "undoes_from")
     RESULT_COMPLETION_ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     CALLED_AT_FIELD_NUMBER: _ClassVar[int]
+    UNDOES_FROM_FIELD_NUMBER: _ClassVar[int]
     result_completion_id: int
     name: str
     called_at: int
-    def __init__(self, result_completion_id: _Optional[int] = ..., name: _Optional[str] = ..., called_at: _Optional[int] = ...) -> None: ...
+    undoes_from: int
+    def __init__(self, result_completion_id: _Optional[int] = ..., name: _Optional[str] = ..., called_at: _Optional[int] = ..., undoes_from: _Optional[int] = ...) -> None: ...
 
 class AttachInvocationCommandMessage(_message.Message):
     __slots__ = ("invocation_id", "idempotent_request_target", "workflow_target", "result_completion_id", "name")

@@ -5,6 +5,8 @@ from collections.abc import Callable
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
+from perdure.proto.runs import SAGA_SCOPE
+
 if TYPE_CHECKING:
     from perdure.embed.testing.durable import Durable
 
@@ -94,7 +96,8 @@ class Run(Generic[R]):
     @property
     def journal(self) -> list[str]:
         """A summary of the journal so far, such as ``["step charge", "sleep 7d"]``."""
-        return [describe_entry(entry) for entry in self._durable.read_journal(self.id)]
+        entries = self._durable.read_journal(self.id)
+        return [describe_entry(entry) for entry in entries if entry.get("name") != SAGA_SCOPE]
 
     @property
     def published(self) -> list[Any]:

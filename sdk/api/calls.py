@@ -58,10 +58,11 @@ class Call(_Awaited[R]):
     ``asyncio.gather``. If the called handler fails, awaiting the call raises its ``TerminalError``.
     """
 
+    is_call = True
+
     def __init__(self, invocation: HandlerAttempt, id_completion: int, completion: int) -> None:
         super().__init__(invocation.loop, completion)
         self._invocation = invocation
-        self._callee: str | None = None
         self._is_cancelled = False
         invocation.listen(id_completion, self._learn_id)
 
@@ -79,18 +80,20 @@ class Call(_Awaited[R]):
         if self._invocation.is_over:
             return super().cancel(msg)
         self._is_cancelled = True
-        if self._callee is not None:
-            _record(self._invocation, commands.cancel(self._callee, is_propagated=True))
+        if self.callee is not None:
+            _record(self._invocation, commands.cancel(self.callee, is_propagated=True))
         else:
             # The callee's ID hasn't arrived yet, so ``_learn_id`` will send the cancellation.
             self._invocation.unsent_cancels += 1
         return super().cancel(msg)
 
     def _learn_id(self, notification: Notification) -> None:
-        self._callee = notification.content.decode()
+        self.callee = notification.content.decode()
+        if (sagas := self.durable_loop.sagas) is not None:
+            sagas.tree.add_callee(self)
         if self._is_cancelled:
             self._invocation.unsent_cancels -= 1
-            _record(self._invocation, commands.cancel(self._callee, is_propagated=True))
+            _record(self._invocation, commands.cancel(self.callee, is_propagated=True))
 
 
 class Sent(Generic[R]):
@@ -234,9 +237,11 @@ class CallOptions(Generic[P, R]):
             read = partial(read, payloads=payloads_of(self._handler, invocation.payloads))
         invocation.expect_into(made, read)
         command = commands.call(request, id_completion=id_completion, completion=completion)
-        journal.add(
-            commands.as_compensation(command) if invocation.cancellation.shields else command
-        )
+        if (sagas := invocation.loop.sagas) is not None:
+            command = sagas.mark(command)
+        journal.add(command)
+        if sagas is not None:
+            sagas.tree.add_command(made)
         made.place = journal.last_place
         if strict_mode.is_enabled or invocation.loop.is_paused:
             watch_future(made, self._handler.name, can_be_sent=True)
@@ -257,9 +262,9 @@ class CallOptions(Generic[P, R]):
         payloads = payloads_of(self._handler, invocation.payloads)
         sent: Sent[R] = Sent(invocation, identity, self._handler.signature.result, payloads)
         command = commands.send(request, id_completion=completion, due_ms=due_ms)
-        invocation.journal.add(
-            commands.as_compensation(command) if invocation.cancellation.shields else command
-        )
+        if (sagas := invocation.loop.sagas) is not None:
+            command = sagas.mark(command)
+        invocation.journal.add(command)
         return sent
 
     def _request(

@@ -2,16 +2,19 @@
 
 import asyncio
 import inspect
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, nullcontext
 from functools import partial
 from types import TracebackType
-from typing import Any, ParamSpec, Self
+from typing import Any, NamedTuple, ParamSpec, Self, TypeGuard
 
-from perdure.sdk.errors import TerminalError
+from perdure.sdk.errors import AttemptOver, TerminalError
 from perdure.sdk.runtime.causes import find_result
 from perdure.sdk.runtime.handler_attempt import current, is_in_handler, running_invocation
 from perdure.sdk.runtime.runs import find_continuation
+from perdure.sdk.runtime.saga_reports import FailedCompensation
+from perdure.sdk.runtime.saga_scopes import SagaScopes
+from perdure.sdk.runtime.scopes import Scope
 from perdure.sdk.runtime.threads import HandlerThread
 
 P = ParamSpec("P")
@@ -31,15 +34,23 @@ class Saga:
     trigger them, because the handler will resume where it left off. They do run if the handler is
     cancelled while waiting for that retry.
 
-    A cancellation that arrives during the compensations is delivered after them. Only a second
-    explicit cancellation, a kill or an ``asyncio.timeout`` around the block interrupts them.
+    Before it compensates, the saga cancels the steps, calls and tasks that its block has started,
+    and waits for them to end. A cancellation that arrives from then on is delivered after the
+    compensations. Only a second explicit cancellation, a kill or an ``asyncio.timeout`` around the
+    block interrupts them.
+
+    If a compensation fails with a terminal error, that error is raised instead of the block's.
+
+    Args:
+        continue_on_error: If True, the remaining compensations still run after one has failed with
+            a terminal error. By default, they are skipped.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, continue_on_error: bool = False) -> None:
+        self._continue_on_error = continue_on_error
         self._undo: list[partial[Any]] = []
-        self._first_command = (
-            running_invocation().journal.last_command + 1 if is_in_handler() else 0
-        )
+        self._blocks: list[_Block] = []
+        self._first_command = _next_command()
 
     def undo(self, function: Callable[P, Any], *args: P.args, **kwargs: P.kwargs) -> None:
         """Registers a compensation for the action that follows.
@@ -55,6 +66,7 @@ class Saga:
         self._undo.append(partial(function, *args, **kwargs))
 
     async def __aenter__(self) -> Self:
+        self._enter()
         return self
 
     async def __aexit__(
@@ -63,59 +75,166 @@ class Saga:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        with self._compensating(error) as compensations:
-            for undo in compensations:
-                if is_in_handler() and _is_blocking(undo.func):
-                    result = await HandlerThread(current(), undo).run()
-                else:
-                    result = undo()
-                if inspect.isawaitable(result):
-                    await result
+        with self._exiting(error) as rollback:
+            if rollback is None:
+                return
+            if (stopping := rollback.stop_work()) is not None:
+                await stopping
+            for undo in rollback:
+                with rollback.running(undo):
+                    if is_in_handler() and _is_blocking(undo.func):
+                        result = await HandlerThread(current(), undo).run()
+                    else:
+                        result = undo()
+                    if inspect.isawaitable(result):
+                        await result
+
+    def _enter(self) -> None:
+        if (block := _open_block()) is not None:
+            self._blocks.append(block)
+
+    def _take_block(self) -> "_Block | None":
+        """Returns the block that the running task is leaving, or None outside a handler."""
+        task = running_invocation().loop.running_task if is_in_handler() else None
+        for block in reversed(self._blocks):
+            if block.scope.task is task:
+                self._blocks.remove(block)
+                return block
+        self._drop_block()  # a generator or an exit stack has moved the saga to another task
+        return _open_block()
+
+    def _drop_block(self) -> None:
+        if self._blocks:
+            sagas, scope = self._blocks.pop()
+            sagas.leave(scope)
 
     @contextmanager
-    def _compensating(self, error: BaseException | None) -> Iterator[Iterator[partial[Any]]]:
-        """Provides the compensations to run, most recently registered first.
-
-        The iterator is empty unless the saga has failed permanently or been cancelled. While the
-        caller runs the compensations, the invocation is shielded from cancellation.
+    def _exiting(self, error: BaseException | None) -> Iterator["_Rollback | None"]:
+        """Ends the block, and provides a rollback if it has failed permanently or been cancelled.
 
         If ``error`` is retryable but a cancellation was pending, this raises ``CancelledError``
-        after the compensations.
+        after the rollback.
         """
         # The garbage collector may close an abandoned handler while another invocation is running.
-        is_closed = isinstance(error, GeneratorExit)
-        if error is None or is_closed or not self._undo or find_continuation(error):
-            yield iter(())
+        if isinstance(error, GeneratorExit | AttemptOver):
+            self._drop_block()
+            yield None
             return
-        is_final = _is_final(error)
-        if not is_final and not _is_cancelled():
-            yield iter(())
+        block = self._take_block()
+        try:
+            if error is None or find_continuation(error):
+                yield None
+            elif self._has_failed(error, block):
+                yield from _Rollback(self, block, error).provide()
+            elif self._undo and _is_cancelled():
+                yield from _Rollback(self, block, error).provide()
+                current().cancel()
+                raise asyncio.CancelledError from error
+            else:
+                if block is not None and self._undo and _is_retryable(error):
+                    block.sagas.on_fault(block.scope, error, is_compensating=False)
+                yield None
+        finally:
+            if block is not None:
+                block.sagas.leave(block.scope)
+
+    def _has_failed(self, error: BaseException, block: "_Block | None") -> bool:
+        if self._undo:
+            return _is_final(error)
+        # The block's tasks may be about to register compensations, so they have to stop too.
+        return block is not None and bool(block.scope.work) and _is_permanent(error)
+
+
+class _Block(NamedTuple):
+    """A saga's block in a handler."""
+
+    sagas: SagaScopes
+    scope: Scope
+
+
+class _Rollback:
+    """The compensations of a failed saga. Iterating yields the most recently registered first.
+
+    The caller does the waiting, so that async and synchronous sagas can share this class.
+    """
+
+    def __init__(self, saga: Saga, block: _Block | None, cause: BaseException) -> None:
+        self._saga = saga
+        self._block = block
+        self._cause = cause
+        self._attempt = running_invocation() if block is not None else None
+        self._failures: list[FailedCompensation] = []
+
+    def provide(self) -> Iterator[Self]:
+        """Yields once, protected from cancellation. Then raises the first failure, if any."""
+        block, first = self._block, self._saga._first_command
+        try:
+            with block.sagas.protect(block.scope, first, self._cause) if block else nullcontext():
+                yield self
+            if self._failures:
+                raise self._failures[0].error
+        except (Exception, asyncio.CancelledError) as error:  # bulkhead: reported and re-raised
+            self._report(error)
+            raise
+        finally:
+            self._failures.clear()  # their tracebacks refer to this object
+
+    def stop_work(self) -> Awaitable[None] | None:
+        """Returns an awaitable that stops the block's unfinished work, or None if there is none."""
+        if (block := self._block) is not None and block.scope.work and block.sagas.applies():
+            return block.sagas.stop(block.scope)
+        return None
+
+    def __iter__(self) -> Iterator[partial[Any]]:
+        saga = self._saga
+        if self._attempt is not None and saga._undo:
+            # A rerun must not retain the commands that are about to be compensated.
+            self._attempt.run.undone.append((saga._first_command, _next_command()))
+        while saga._undo:
+            yield saga._undo.pop()
+
+    @contextmanager
+    def running(self, undo: partial[Any]) -> Iterator[None]:
+        """Notes a compensation's failure, and suppresses it if the remaining ones should run."""
+        first_command = _next_command()
+        try:
+            yield
+        except (Exception, asyncio.CancelledError) as error:  # bulkhead: ``provide`` raises it
+            self._failures.append(FailedCompensation(_name_of(undo), first_command, error))
+            is_terminal = isinstance(error, Exception) and _is_permanent(error)
+            if not (is_terminal and self._saga._continue_on_error):
+                raise
+
+    def _report(self, error: BaseException) -> None:
+        if self._block is None or self._attempt is None or self._attempt.is_over:
             return
-        with _shielded(self._first_command):
-            yield self._pop_compensations()
-        if not is_final:
-            current().cancel()
-            raise asyncio.CancelledError from error
-
-    def _pop_compensations(self) -> Iterator[partial[Any]]:
-        while self._undo:
-            yield self._undo.pop()
+        sagas, scope = self._block
+        skipped = [_name_of(undo) for undo in reversed(self._saga._undo)]
+        if _is_retryable(error):
+            sagas.on_fault(scope, error, is_compensating=True)
+        elif self._failures or skipped:
+            sagas.reports.add(self._cause, self._failures, skipped)
 
 
-@contextmanager
-def _shielded(first_command: int) -> Iterator[None]:
+def _open_block() -> _Block | None:
     if not is_in_handler():
-        yield
-        return
-    invocation = running_invocation()
-    # A rerun must not retain the commands that are about to be compensated.
-    invocation.run.undone += ((first_command, invocation.journal.last_command + 1),)
-    invocation.cancellation.raise_shield()
-    try:
-        yield
-    finally:
-        if invocation.cancellation.lower_shield():
-            invocation.journal.put_back_cancel()
+        return None
+    attempt = running_invocation()
+    if attempt.is_over or (task := attempt.loop.running_task) is None:
+        return None
+    sagas = attempt.loop.sagas = attempt.loop.sagas or SagaScopes(attempt)
+    return _Block(sagas, sagas.enter(task))
+
+
+def _next_command() -> int:
+    return running_invocation().journal.last_command + 1 if is_in_handler() else 0
+
+
+def _name_of(undo: partial[Any]) -> str:
+    """Returns the name of a step, handler or function, without its possibly sensitive arguments."""
+    function = getattr(undo.func, "_options", undo.func)  # a synchronous handler with options
+    function = getattr(function, "_handler", function)
+    return str(getattr(function, "name", "") or getattr(function, "__name__", "a function"))
 
 
 def _is_blocking(function: Callable[..., Any]) -> bool:
@@ -124,14 +243,23 @@ def _is_blocking(function: Callable[..., Any]) -> bool:
     return hasattr(type(inner), "_is_blocking")
 
 
+def _is_permanent(error: BaseException) -> bool:
+    """Returns whether an error is a cancellation or is terminal."""
+    handler = running_invocation().handler if is_in_handler() else None
+    result = find_result(error, handler.final if handler else (), is_replayed=is_in_handler())
+    return result is not None or isinstance(error, asyncio.CancelledError)
+
+
+def _is_retryable(error: BaseException) -> TypeGuard[Exception]:
+    return isinstance(error, Exception) and not _is_permanent(error)
+
+
 def _is_final(error: BaseException) -> bool:
-    if isinstance(error, TerminalError | asyncio.CancelledError):
-        return True
-    if not is_in_handler():
-        return find_result(error, (), is_replayed=False) is not None
-    handler = running_invocation().handler
-    if handler is None or find_result(error, handler.final, is_replayed=True) is None:
+    """Returns whether an error triggers the compensations."""
+    if not _is_permanent(error):
         return False
+    if isinstance(error, TerminalError | asyncio.CancelledError) or not is_in_handler():
+        return True
     # Earlier releases didn't compensate here. The journal shows whether the handler has already
     # continued past this point.
     return current().record_if_new("saga", lambda: b"true") is not None

@@ -226,6 +226,8 @@ class Step(Generic[P, R]):
             command = commands.timed_run(completion, self.name, invocation.clock.now_ms())
         if self.options.at_most_once:
             command = commands.at_most_once(command)
+        if (sagas := invocation.loop.sagas) is not None:
+            command = sagas.mark(command)
         recorded = journal.add(command, "", fingerprint, self._origin)
         if total is not None:
             # Count from the recorded call time, so that a replay doesn't restart the time limit.
@@ -237,6 +239,8 @@ class Step(Generic[P, R]):
         if strict_mode.is_enabled or invocation.loop.is_paused:
             watch_future(result, self.name)
         invocation.listen(completion, result.receive)
+        if sagas is not None:
+            sagas.tree.add_command(result)
         bound = partial(self._function, *args, **kwargs)
         call = StepCall(self, bound, self._codec, has_copies, wrap_step if around_steps else None)
         guard = None

@@ -653,6 +653,7 @@ class Saga(sagas.Saga):
                 RuntimeWarning,
                 stacklevel=2,
             )
+        self._enter()
         return self
 
     def __exit__(
@@ -661,8 +662,13 @@ class Saga(sagas.Saga):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        with self._compensating(error) as compensations:
-            for undo in compensations:
-                result = undo()
-                if inspect.isawaitable(result):
-                    wait(result)
+        with self._exiting(error) as rollback:
+            if rollback is None:
+                return
+            if is_in_sync_handler() and (stopping := rollback.stop_work()) is not None:
+                wait(stopping)
+            for undo in rollback:
+                with rollback.running(undo):
+                    result = undo()
+                    if inspect.isawaitable(result):
+                        wait(result)

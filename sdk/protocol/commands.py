@@ -25,6 +25,7 @@ _VOID, _VALUE, _FAILURE = 13, 14, 15  # the result in an output, or in an eager 
 # These belong to particular commands:
 _STATE_VALUE = 3
 _ENDING = _IS_COMPENSATION = 1000
+_UNDOES_FROM = 1003
 _WAKE_UP_TIME = 1
 _CALLED_AT = 1000  # an SDK extension, which works because servers replay commands verbatim
 # SDK extensions of the run command. A field number below 16 saves a byte in every step.
@@ -443,12 +444,14 @@ def output(result: bytes | Failure) -> Command:
     return Command(MessageType.OUTPUT_COMMAND, _encode_result(result, _VALUE, _FAILURE))
 
 
-def as_compensation(call: Command) -> Command:
-    """Returns a copy of a call or send, marked as a compensation.
+def as_compensation(command: Command, undoes_from: int) -> Command:
+    """Marks a step, call or send as a compensation. Replays ignore the mark.
 
-    Bulk cancellations skip compensations.
+    ``undoes_from`` is the number of the first command in the saga's block. Bulk cancellations skip
+    compensations, and reruns don't retain what they have undone.
     """
-    return Command(call.kind, call.payload + wire.number(_IS_COMPENSATION, 1))
+    flag = b"" if is_run(command) else wire.number(_IS_COMPENSATION, 1)
+    return Command(command.kind, command.payload + flag + wire.number(_UNDOES_FROM, undoes_from))
 
 
 def with_ending(output: Command, ending: bytes) -> Command:

@@ -55,7 +55,13 @@ from perdure.sdk.runtime.stdlib_patches import install_patches
 from perdure.sdk.runtime.step_reporter import StepReporter, inherit_steps, queue_attempt_history
 from perdure.sdk.runtime.step_table import StepTable
 from perdure.sdk.runtime.timers import Timers
-from perdure.sdk.runtime.waiting import Condition, encode_suspension, find_condition, mark_needed
+from perdure.sdk.runtime.waiting import (
+    Condition,
+    encode_suspension,
+    find_condition,
+    future_of,
+    mark_needed,
+)
 
 if TYPE_CHECKING:
     from perdure.sdk.runtime.log_tail import LogTail
@@ -100,6 +106,7 @@ class HandlerAttempt:
     logs: "LogTail | None" = None  # created by the first log record, if log capture is enabled
     is_draining = False  # the process is shutting down, so failed steps aren't retried here
     _reporter: StepReporter | None = None
+    _awaits_sagas = False  # the handler has ended, but its sagas have yet to compensate
 
     def __init__(
         self,
@@ -452,6 +459,10 @@ class HandlerAttempt:
         """Registers ``receive`` to be called when a command's result arrives."""
         self._results[completion] = receive
 
+    def find_futures(self) -> list[object]:
+        """Returns the futures that are waiting for the results of commands."""
+        return [future_of(completion, receive) for completion, receive in self._results.items()]
+
     def forget_result(self, completion: int) -> None:
         """Stops waiting for the result of a command."""
         self._results.pop(completion, None)
@@ -586,7 +597,7 @@ class HandlerAttempt:
         """Starts pending steps, and returns True if there were any. Quick steps finish inline."""
         if not self.runs_steps or self._is_writing_paused or self.steps.are_stopping:
             return False
-        if self.run.next_declaration is not None:
+        if self.run.next_declaration is not None and not self._awaits_sagas:
             return False  # the run is ending
         self._is_driving = True  # so that a step that finishes inline doesn't re-enter this method
         try:
@@ -620,7 +631,12 @@ class HandlerAttempt:
                 raise self.journal.mismatch
             for check in self.on_idle:
                 check()
-            if self._task.done() and not self.unsent_cancels:
+            if loop.sagas is not None:
+                loop.sagas.on_idle(self._task)
+                if not loop.is_idle:
+                    continue
+                self._awaits_sagas = loop.sagas.is_delaying_end
+            if self._task.done() and not (self.unsent_cancels or self._awaits_sagas):
                 if self.runs_steps and self.run.find_blocking_appends(self.journal):
                     # Deliver nothing while waiting, so that signals are left for the next run.
                     self.steps.stop_all()
@@ -649,6 +665,8 @@ class HandlerAttempt:
             if receive is not None:
                 self.add_to_history(completion, found.content)
                 receive(found)
+            if self.loop.sagas is not None:
+                self.loop.sagas.tree.end_command(completion)
         elif signal == CANCEL_SIGNAL:
             self._on_cancel_signal()
         elif signal is not None:
@@ -663,6 +681,8 @@ class HandlerAttempt:
         if cancellation.can_defer and self.record_if_new("defer cancellation", lambda: b"true"):
             cancellation.defer()
         else:
+            if cancellation.is_requested and self.loop.sagas is not None:
+                self.loop.sagas.interrupt()
             cancellation.merge_deferred()
             self.cancel()
 
@@ -702,12 +722,12 @@ class HandlerAttempt:
     def _find_condition(self) -> Condition:
         assert self._task is not None
         appends = self.run.find_blocking_appends(self.journal)
-        if appends and self.runs_steps and not self.unsent_cancels:
+        if appends and self.runs_steps and not (self.unsent_cancels or self._awaits_sagas):
             return find_condition((), appends, (), ())
         tasks, timers = self.loop.tasks.values(), self.timers.completions
         wakers = {*timers.values(), *self.steps.announcements}
         condition = find_condition(tasks, wakers, self._results, self.signals.awaited)
-        if self._task.done():  # only the cancellations of its calls are outstanding
+        if self._task.done():  # only sagas and the cancellations of calls are outstanding
             condition.completions.update(self._results)
         elif condition.count_operands() > 2:  # one is the cancel signal
             mark_needed(condition, self._task, self._results, timers, self.signals.waiting)

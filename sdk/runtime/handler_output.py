@@ -43,6 +43,10 @@ def make_output(
         raise error
     else:
         return error
+    if (sagas := attempt.loop.sagas) is not None:
+        sagas.warn_of_open_sagas()
+        if isinstance(result, Failure):
+            result = sagas.reports.annotate(result)
     output = commands.output(result)
     ending = attempt.run.encode_ending(
         attempt.journal.last_signal, attempt.signals.consumed, attempt.cancellation.consumed

@@ -23,10 +23,11 @@ from contextvars import Context, copy_context
 from functools import partial
 from itertools import count
 from math import inf
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, cast
 
 from perdure.sdk.errors import AttemptOver, OutsideStep, TerminalError
 from perdure.sdk.own_log import log as _log
+from perdure.sdk.runtime.cancel_origins import CancelOrigin, find_origin
 from perdure.sdk.runtime.causes import drop_failure, drop_tracebacks
 from perdure.sdk.runtime.pending import guard_gather
 from perdure.sdk.runtime.profile_function import set_profile
@@ -40,6 +41,7 @@ from perdure.sdk.source_location import (
 
 if TYPE_CHECKING:
     from perdure.sdk.runtime.handler_attempt import HandlerAttempt
+    from perdure.sdk.runtime.saga_scopes import SagaScopes
 
 # The maximum number of callbacks between two waits, which blocks the process for about ten seconds.
 # A handler that reaches it is busy-waiting for a result that can only be delivered once all of its
@@ -52,12 +54,17 @@ _UNWIND_TURNS_MAX = 100
 # Earlier versions track the current task per loop.
 _IS_TASK_PER_THREAD = sys.version_info >= (3, 14)
 _GROUP_EXITS = ("__aexit__", "_aexit")  # the exit methods of asyncio and anyio task groups
+_SHIELD = asyncio.shield.__code__
 _process_numbers = count()
 
 
 class DurableTask(asyncio.Task[T]):
     """A task with a deterministic hash: its sequence number within the invocation."""
 
+    creator = 0  # the number of the task that created it
+    cancellations = 0  # excludes those from its own timeouts and task groups
+    is_timed_out = False  # it is unwinding because of a timeout
+    is_shielded = False
     _has_lost_race = False  # ``asyncio.wait`` or ``shield`` has stopped waiting for it
 
     def __init__(
@@ -81,6 +88,27 @@ class DurableTask(asyncio.Task[T]):
     def remove_done_callback(self, fn: Callable[..., object], /) -> int:
         self._has_lost_race = not self.done()
         return super().remove_done_callback(fn)
+
+    def cancel(self, msg: Any = None) -> bool:
+        """Cancels the task, or defers that while a saga in the task is compensating.
+
+        A deferred cancellation returns False. A task that is awaiting this one then raises its own
+        ``CancelledError`` when it resumes, instead of relying on this task to do so.
+        """
+        origin, sagas = find_origin(self, sys._getframe(1)), cast("DurableLoop", self._loop).sagas
+        if sagas is not None and sagas.defer_cancel(self, origin):
+            return False
+        return self.cancel_now(origin, msg)
+
+    def cancel_now(self, origin: CancelOrigin, msg: Any = None) -> bool:
+        self.cancellations += not origin.is_local
+        self.is_timed_out |= origin.is_timeout
+        return super().cancel(msg)
+
+    def uncancel(self) -> int:
+        if sys._getframe(1).f_globals.get("__name__") != "asyncio.taskgroups":
+            self.is_timed_out = False
+        return super().uncancel()
 
 
 class NumberedFuture(asyncio.Future[T]):
@@ -106,6 +134,9 @@ class DurableFuture(NumberedFuture[T]):
     """A future that is resolved by a journal entry: either a command's result or a signal."""
 
     has_handle = False  # the handler has received it as a ``sync.Pending``
+    is_call = False
+    callee: str | None = None  # a call's invocation ID, once it is known
+    is_shielded = False
 
     def __init__(
         self, loop: "DurableLoop", completion: int | None, signal: int | str | None = None
@@ -198,6 +229,8 @@ class DurableLoop(asyncio.AbstractEventLoop):
     watch: Any = None  # the profile function that ``guard`` installs for handler code
     task_kind: type[DurableTask[Any]] = DurableTask  # ``guard`` replaces this too
     is_guarded = False  # side effects are rejected on this loop, even outside strict mode
+    sagas: "SagaScopes | None" = None  # created by the first saga
+    thread_task: DurableTask[Any] | None = None  # the task whose thread has paused the loop
 
     def __init__(self, invocation: "HandlerAttempt") -> None:
         self.invocation: HandlerAttempt | None = invocation  # None after ``release``
@@ -215,6 +248,17 @@ class DurableLoop(asyncio.AbstractEventLoop):
         self.refusal: OutsideStep | None = None
         self._interrupted: list[DurableTask[Any]] = []
         self._replaced: list[tuple[Any, Any, Any, bool]] = []  # what ``with`` restores
+
+    @property
+    def running_task(self) -> DurableTask[Any] | None:
+        """The current task, even if its code is running in a synchronous handler's thread."""
+        if self.is_paused:
+            return self.thread_task
+        return cast("DurableTask[Any] | None", asyncio.current_task(self))
+
+    @property
+    def is_idle(self) -> bool:
+        return not self._ready
 
     # --- Driving ----------------------------------------------------------------------------------
 
@@ -342,7 +386,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
             future.exception()
         self.unseen_failures.clear()
         self.unawaited.clear()
-        self.invocation = None
+        self.invocation = self.sagas = self.thread_task = None
 
     def fire(self, timer: asyncio.TimerHandle) -> None:
         """Schedules a timer's callback, and advances the loop's clock to the timer's due time."""
@@ -414,8 +458,11 @@ class DurableLoop(asyncio.AbstractEventLoop):
 
     def create_future(self) -> "asyncio.Future[Any]":
         future: NumberedFuture[Any] = NumberedFuture(self)
-        if sys._getframe(1).f_code.co_name in _GROUP_EXITS:
+        caller = sys._getframe(1)
+        if caller.f_code.co_name in _GROUP_EXITS:
             future.is_for_children = True
+        elif caller.f_code is _SHIELD:
+            mark_shielded(caller.f_locals["inner"])
         return future
 
     def create_task(  # type: ignore[override]
@@ -429,6 +476,11 @@ class DurableLoop(asyncio.AbstractEventLoop):
         if isinstance(coro, asyncio.Future):  # steps and calls are typed as coroutines
             coro = _wait_for(coro)
         task = self.task_kind(coro, loop=self, name=name, context=context)
+        creator = self.running_task if self.tasks else None
+        if creator is not None:
+            task.creator = creator._number
+        if self.sagas is not None:
+            self.sagas.tree.add_task(task, creator)
         self.tasks[task._number] = task
         # Bypass ``WatchedTask.add_done_callback``, which would count as awaiting the task.
         asyncio.Task.add_done_callback(task, self._forget_task)
@@ -436,6 +488,8 @@ class DurableLoop(asyncio.AbstractEventLoop):
 
     def _forget_task(self, task: Any) -> None:
         self.tasks.pop(task._number, None)
+        if self.sagas is not None:
+            self.sagas.end_task(task)
 
     def get_task_factory(self) -> None:
         return None
@@ -547,6 +601,17 @@ def interrupt(waiter: Any) -> None:
         return
     waiter.set_exception(AttemptOver())
     waiter.exception()  # marks the exception as retrieved, so that asyncio doesn't log it
+
+
+def mark_shielded(future: object) -> None:
+    """Exempts a future, and whatever it is waiting for, from being cancelled by a saga."""
+    pending, seen = [future], set[int]()
+    for each in pending:
+        if each is not None and id(each) not in seen:
+            seen.add(id(each))
+            if isinstance(each, DurableFuture | DurableTask):
+                each.is_shielded = True
+            pending += [getattr(each, "_fut_waiter", None), *getattr(each, "_children", ())]
 
 
 async def _wait_for(future: "asyncio.Future[T]") -> T:

@@ -22,7 +22,10 @@ class RunState(msgspec.Struct):
     # The input declaration for the next run. It is set only if the handler continues as new.
     next_declaration: str | None = None
     appends: set[int] = set()  # the completion IDs of unfinished `stream` calls
-    undone: tuple[tuple[int, int], ...] = ()  # the ranges that sagas compensated; see ``Ending``
+    # What sagas have and haven't compensated; see ``Ending``.
+    undone: list[tuple[int, int]] = []
+    failed_compensations: list[int] = []
+    skipped_compensations: int = 0
 
     def enter_part(self, journal: Journal, run: runs.Run) -> None:
         """Sets the random seed and awakeable IDs for the next part of the journal.
@@ -58,12 +61,15 @@ class RunState(msgspec.Struct):
         The message tells the server whether the handler called ``continue_as_new``, and which
         commands a saga has compensated. ``signals`` and ``cancels`` count what this run consumed.
         """
+        continuation = None
         if self.next_declaration is not None:
             continuation = runs.Continuation(
                 self.next_declaration, last_awakeable, signals, cancels
             )
-            return runs.encode(runs.Ending(continuation, self.undone))
-        return runs.encode(runs.Ending(None, self.undone)) if self.undone else b""
+        elif not (self.undone or self.skipped_compensations):
+            return b""
+        undone, failed = tuple(self.undone), tuple(self.failed_compensations)
+        return runs.encode(runs.Ending(continuation, undone, failed, self.skipped_compensations))
 
 
 class ContinueAsNew(BaseException):

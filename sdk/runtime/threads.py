@@ -76,8 +76,10 @@ class HandlerThread:
         ``wake(argument)`` is called soon after this method returns, and must start or resume the
         thread.
         """
-        self._turn = self._invocation.loop.create_future()
-        self._invocation.loop.is_paused = True
+        loop = self._invocation.loop
+        self._turn = loop.create_future()
+        loop.thread_task = loop.running_task
+        loop.is_paused = True
         _computing.add(self)
         # Whatever is driving the loop still uses the journal, so it has to return first.
         self.outer.call_soon(wake, argument)

@@ -127,7 +127,7 @@ def mark_needed(
         signals: The futures of each awaited signal.
     """
     futures = {
-        completion: _future_of(completion, receiver) for completion, receiver in results.items()
+        completion: future_of(completion, receiver) for completion, receiver in results.items()
     }
     futures |= {completion: _sleeper_of(timer) for timer, completion in timers.items()}
     leaves = [each for each in futures.values() if isinstance(each, asyncio.Future)]
@@ -217,6 +217,16 @@ def _is_idle_iterator(callback: Any) -> bool:
     else:
         return False
     return not queue._getters
+
+
+def future_of(completion: int, receiver: Any) -> object:
+    """Returns the future that is waiting for a completion.
+
+    ``receiver`` is the completion's callback. Returns None unless the callback is a bound method of
+    that future, possibly wrapped in a ``partial``.
+    """
+    future = getattr(getattr(receiver, "func", receiver), "__self__", None)
+    return future if getattr(future, "completion", None) == completion else None
 
 
 def _waiters(future: "asyncio.Future[Any]") -> list[Any]:
@@ -330,16 +340,6 @@ def _dependent_of(callback: Any) -> object:
         is_race = cells["return_when"].cell_contents == asyncio.FIRST_COMPLETED
         return None if is_race else cells["waiter"].cell_contents
     return cells["outer"].cell_contents if "outer" in cells else None  # ``gather`` and ``shield``
-
-
-def _future_of(completion: int, receiver: Any) -> object:
-    """Returns the future that is waiting for a completion.
-
-    ``receiver`` is the completion's callback. Returns None unless the callback is a bound method of
-    that future, possibly wrapped in a ``partial``.
-    """
-    future = getattr(getattr(receiver, "func", receiver), "__self__", None)
-    return future if getattr(future, "completion", None) == completion else None
 
 
 def _sleeper_of(timer: Any) -> object:

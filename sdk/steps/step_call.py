@@ -126,4 +126,6 @@ class StepResult(DurableFuture[R]):
         if invocation is not None:  # otherwise the attempt is over, and the step keeps running
             assert self.completion is not None
             invocation.steps.drop(self.completion)
+            if invocation.loop.sagas is not None:
+                invocation.loop.sagas.tree.end_command(self.completion)
         return True

@@ -17,6 +17,7 @@ from perdure import (
     sync,
 )
 from perdure.sdk.runtime.cancellation import Cancellation
+from perdure.sdk.runtime.saga_scopes import SagaScopes
 
 trips = Service("CleanupTrips", elsewhere=True)
 blocking = sync.Service("CleanupBlocking", elsewhere=True)
@@ -100,6 +101,7 @@ def test_journal_without_a_shield_replays_as_it_was_recorded(durable, monkeypatc
     with monkeypatch.context() as earlier_release:
         earlier_release.setattr(Cancellation, "raise_shield", lambda _: None)
         earlier_release.setattr(Cancellation, "lower_shield", lambda _: None)
+        earlier_release.setattr(SagaScopes, "applies", lambda _: False)
         run = durable.start(book, True)
         run.cancel()
     with pytest.raises(TerminalError, match="cancelled"):

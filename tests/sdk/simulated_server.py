@@ -108,6 +108,19 @@ class SimulatedServer:
         """True if the handler has ended its attempt until something arrives."""
         return self._awaited is not None
 
+    def restore(self, journal: list[tuple[int, bytes]]) -> None:
+        """Continues from a recorded journal, whose timers and calls may be unfinished."""
+        self.journal = [*journal]
+        for kind, payload in journal:
+            fields = dict(wire.fields(payload))
+            if kind == MessageType.CALL_COMMAND:
+                self.due.append((_CALL_ID, _report_id(fields)))
+            self._answer(kind, fields)
+        results = self._results()
+        due = [each for each in self.due if (1, wire.fields(each[1])[0][1]) not in results]
+        self.journal += [each for each in due if each[0] == _CALL_ID]
+        self.due = [each for each in due if each[0] != _CALL_ID]
+
     def cancel(self) -> None:
         self.due.append((_SIGNAL, wire.number(2, 1) + wire.data(4, b"")))
 
@@ -225,7 +238,11 @@ class SimulatedServer:
                 self._record_step(dict(wire.fields(payload)), frame.flags)
             case _:
                 self.journal.append((kind, payload))
-                self._answer(kind, dict(wire.fields(payload)))
+                fields = dict(wire.fields(payload))
+                if kind == MessageType.CALL_COMMAND:
+                    self.journal.append((_CALL_ID, _report_id(fields)))
+                    self._later(encode_frame(*self.journal[-1]))
+                self._answer(kind, fields)
 
     def _record_step(self, fields: dict[int, Any], flags: int) -> None:
         completion = wire.number(1, fields[1])
@@ -241,9 +258,6 @@ class SimulatedServer:
             case MessageType.SLEEP_COMMAND:
                 self.due.append((_SLEEP, wire.number(1, fields[11]) + wire.data(4, b"")))
             case MessageType.CALL_COMMAND:
-                child = wire.number(1, fields[10]) + wire.text(16, f"inv_{fields[11]}")
-                self.journal.append((_CALL_ID, child))
-                self._later(encode_frame(_CALL_ID, child))
                 result = wire.value(5, fields.get(3, b""))
                 self.due.append((_CALL, wire.number(1, fields[11]) + result))
             case MessageType.SEND_SIGNAL_COMMAND:
@@ -262,6 +276,10 @@ class SimulatedServer:
         invocation = self.invocation
         assert invocation is not None
         self._in_order.append(lambda: invocation.feed(answer))
+
+
+def _report_id(call: dict[int, Any]) -> bytes:
+    return wire.number(1, call[10]) + wire.text(16, f"inv_{call[11]}")
 
 
 def _evaluate(condition: bytes, results: dict[Any, bool]) -> bool | None:

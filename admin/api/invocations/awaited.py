@@ -196,6 +196,20 @@ def has_output(journal: Journal, entries_max: int) -> bool:
     return False
 
 
+def awaits_cancelled_call(journal: Journal, waiting: Waiting, entries_max: int) -> bool:
+    """Returns whether the handler is waiting for a call that it has cancelled, as only a saga does.
+
+    Only the last ``entries_max`` journal entries are examined.
+    """
+    callees = {each.invocation for each in waiting.awaited if each.kind == "call" and each.target}
+    return bool(callees) and any(
+        isinstance(message, pb.SendSignalCommandMessage)
+        and message.is_propagated
+        and message.target_invocation_id in callees
+        for _, _, message in journal.commands_back(entries_max)
+    )
+
+
 def last_steps(journal: Journal, entries_max: int) -> Waiting:
     """Guesses what an invocation is waiting for, when its SDK hasn't reported that.
 

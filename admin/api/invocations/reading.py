@@ -16,6 +16,7 @@ from perdure.admin.api.invocations.awaited import (
     AwaitedStep,
     Journal,
     Waiting,
+    awaits_cancelled_call,
     has_output,
     last_steps,
     waiting_for,
@@ -209,6 +210,7 @@ class InvocationReader:
             invocation.is_cancelling = is_cancelling(store, id) or UNSET
         now_ms = self._context.clock.now_ms()
         predecessor = _predecessor_of(store, id, row) if isinstance(row, Scheduled) else None
+        waiting = _waiting_of(store, id, row, session, self._entries_max)
         invocation.reason = reason_of(
             ReasonInputs(
                 row=row,
@@ -226,7 +228,13 @@ class InvocationReader:
                 )
                 if isinstance(row, Inboxed | Queued)
                 else None,
-                waiting=_waiting_of(store, id, row, session, self._entries_max),
+                waiting=waiting,
+                awaits_cancelled_call=isinstance(row, Suspended | Invoked)
+                and awaits_cancelled_call(
+                    _journal_of(store, id, row, row.progress.journal_length),
+                    waiting,
+                    self._entries_max,
+                ),
                 shows_progress=self.shows_progress(row),
                 is_read_only=self._context.runtime.is_read_only,
                 lacks_worker=isinstance(row, Invoked)

@@ -50,6 +50,8 @@ def visible_reason(reason: Reason, viewer: Caller) -> Reason:
         waiting = msgspec.structs.replace(reason.to_waiting(), awaited=tuple(awaited))
         shown = waits(waiting, reason.since)
         shown.error = reason.error
+        if reason.waits_to_compensate:
+            shown.name_saga()
         if reason.cancel_reason is not UNSET:
             shown.name_cancellation(reason.cancel_reason, bool(reason.waits_for_cleanup))
     if reason.deadlock is not UNSET:

@@ -127,6 +127,7 @@ class Reason(msgspec.Struct, kw_only=True):
     - `cancel_reason` is set while the invocation is being cancelled.
     - `waits_for_cleanup` is true if the handler has finished, but calls that it cancelled are still
       running.
+    - `waits_to_compensate` is true if a saga is waiting for the calls that it has cancelled.
     - `error` is the start of the error message, if the invocation is failing, has failed, or was
       paused by an error.
     """
@@ -146,6 +147,13 @@ class Reason(msgspec.Struct, kw_only=True):
     waits_for_cleanup: Given[bool] = UNSET
     waits_for_more: Given[bool] = UNSET
     error: Given[str] = UNSET
+    waits_to_compensate: Given[bool] = UNSET
+
+    def name_saga(self) -> None:
+        """Records that a saga is waiting for its cancelled calls, and updates the wording."""
+        self.waits_to_compensate = True
+        self.short = f"about to compensate: {self.short}"
+        self.sentence = self.introduce(self.sentence)
 
     def name_cancellation(self, cancel_reason: CancelReasonName, waits_for_cleanup: bool) -> None:
         """Records that the invocation is being cancelled, and updates the wording to say why."""
@@ -153,10 +161,15 @@ class Reason(msgspec.Struct, kw_only=True):
         if waits_for_cleanup:
             self.short = "waiting for its calls to clean up"
         self.short = f"cancelling ({cancel_reason}): {self.short}"
-        self.sentence = self.introduce(self.sentence)
+        self.sentence = self._introduce_cancellation(self.sentence)
 
     def introduce(self, text: str) -> str:
-        """Prefixes ``text`` with the cancellation reason, if any."""
+        """Prefixes ``text`` with the cancellation reason and the saga's wait, if any."""
+        if self.waits_to_compensate:
+            text = f"a saga will compensate once the calls that it cancelled have ended; {text}"
+        return self._introduce_cancellation(text)
+
+    def _introduce_cancellation(self, text: str) -> str:
         if self.cancel_reason is UNSET:
             return text
         if self.waits_for_cleanup:
@@ -203,6 +216,7 @@ class ReasonInputs(msgspec.Struct, frozen=True, kw_only=True):
     waiting: Waiting = Waiting()
     # True if the handler has finished, but calls that it cancelled haven't.
     waits_for_cleanup: bool = False
+    awaits_cancelled_call: bool = False
     pool_wait: PoolWait | None = None
     # True if the caller may read the progress values that steps report.
     shows_progress: bool = False
@@ -224,6 +238,8 @@ def reason_of(facts: ReasonInputs) -> Reason:
         isinstance(facts.row, Queued) and facts.row.retry_at_ms
     ):
         _note_overdue(reason, facts)
+    if facts.awaits_cancelled_call and not facts.waits_for_cleanup:
+        reason.name_saga()
     if not isinstance(facts.row, Completed) and (cancel_reason := cancel_reason_of(facts.row)):
         reason.name_cancellation(cancel_reason, facts.waits_for_cleanup)
     return reason

@@ -4,7 +4,7 @@ Each comes with its own small scenario, because any change to the generator chan
 """
 
 from collections.abc import Callable
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from itertools import count
 from operator import attrgetter
 from typing import Any, NamedTuple
@@ -41,9 +41,9 @@ from perdure.node.workers import registration
 from perdure.sdk.protocol.arguments import ArgumentComparison
 from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.runtime import handler_attempt
-from perdure.sdk.runtime.cancellation import Cancellation
 from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.runtime.retry_delays import RetryDelays, WaitingStep
+from perdure.sdk.runtime.saga_scopes import SagaScopes
 from perdure.sdk.runtime.step_reporter import StepReporter
 from perdure.sdk.runtime.step_table import StepTable
 from perdure.sdk.serialization.error_codec import to_failure
@@ -368,7 +368,7 @@ _CANCELLATION = [
     Mutation(
         "compensations-finish",
         "a saga that compensates for a failure holds back a cancellation",
-        patch.multiple(Cancellation, raise_shield=_nothing, lower_shield=_nothing),
+        patch.object(SagaScopes, "protect", lambda *_: nullcontext()),
         _scenario(_handler(s.Compensated(2, (s.Gate(3),))), s.Manage("cancel", 1, after=1)),
     ),
     Mutation(

@@ -1,0 +1,221 @@
+"""Makes each saga a scope, whose compensations follow its work and precede the handler's end.
+
+- A saga stops the work of its block before it compensates.
+- From then on, only a timeout or a second cancel signal can cancel its task.
+- A handler that fails or is cancelled ends only once its sagas have compensated.
+
+Releases before 0.8.0 did none of this, so every departure from their behaviour checks ``applies``.
+"""
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import msgspec
+
+from perdure.proto.runs import SAGA_SCOPE
+from perdure.sdk.errors import TerminalError
+from perdure.sdk.own_log import log as _log
+from perdure.sdk.protocol.commands import Command, as_compensation
+from perdure.sdk.runtime.cancel_origins import CancelOrigin
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
+from perdure.sdk.runtime.saga_reports import SagaReports
+from perdure.sdk.runtime.scopes import Scope, ScopeTree, Task
+
+
+class _Cleanup(msgspec.Struct, eq=False):
+    """A saga that is stopping its work or compensating."""
+
+    block: Scope
+    first_command: int  # of the block
+    scope: Scope  # owns the work of the compensations
+    is_task_ending: bool  # the saga is reacting to its task's cancellation
+    children: set[int] = set()  # the numbers of the compensations' tasks that have ended
+
+
+class SagaScopes:
+    """The sagas of one attempt. It is created when the handler enters its first saga."""
+
+    def __init__(self, attempt: HandlerAttempt) -> None:
+        self.tree = ScopeTree(attempt)
+        self.reports = SagaReports(attempt)
+        self.is_delaying_end = False
+        self._attempt = attempt
+        self._is_recorded = False
+        self._blocks: dict[Scope, int] = {}  # with their tasks' cancellation counts on entry
+        self._cleanups: dict[Scope, _Cleanup] = {}  # by the scope of the compensations
+        self._deferred: dict[Task, list[CancelOrigin]] = {}
+        self._released: list[Task] = []  # their deferred cancellations may be due
+        self._interrupted: dict[Scope, None] = {}  # a second signal has yet to reach them
+        self._faults: list[tuple[Task, Exception]] = []
+        self._has_failed: bool | None = None  # None until the handler has ended
+        self._awaited: list[Scope] = []  # the blocks that delay the handler's end
+
+    def applies(self) -> bool:
+        """Returns False if an earlier release has recorded what happens next.
+
+        Otherwise, this records in the journal that the rules apply from here on.
+        """
+        if self._attempt.is_over:
+            return False
+        if not self._is_recorded:
+            self._is_recorded = bool(self._attempt.record_if_new(SAGA_SCOPE, lambda: b"true"))
+        return self._is_recorded
+
+    # --- A saga's block ---------------------------------------------------------------------------
+
+    def enter(self, task: Task) -> Scope:
+        block = self.tree.open(task)
+        self._blocks[block] = task.cancellations
+        return block
+
+    def leave(self, block: Scope) -> None:
+        self._blocks.pop(block, None)
+        self.tree.close(block)
+
+    async def stop(self, block: Scope) -> None:
+        """Cancels the work of a block, and waits for it to end."""
+        self.tree.stop(block)
+        if block.work:
+            block.emptied = self._attempt.loop.create_future()
+            await block.emptied
+        self._raise_lost_fault()
+
+    def on_fault(self, block: Scope, error: Exception, *, is_compensating: bool) -> None:
+        """Notes a retryable error that has kept a failed or cancelled saga from compensating."""
+        if block.task is not None and (is_compensating or self._is_cancelled(block)):
+            self._faults.append((block.task, error))
+
+    def _is_cancelled(self, block: Scope) -> bool:
+        return block.task is not None and block.task.cancellations > self._blocks[block]
+
+    def _raise_lost_fault(self) -> None:
+        """Fails the attempt if such an error has ended a task, which nothing may be awaiting."""
+        for task, error in self._faults:
+            if task.done() and task._exception is error and self.applies():
+                task.exception()  # so that asyncio doesn't log it too
+                self._attempt.abort(error)
+
+    # --- Protecting compensations -----------------------------------------------------------------
+
+    def mark(self, command: Command) -> Command:
+        """Marks a step, call or send if the running code is part of a compensation."""
+        if self._cleanups:
+            for scope in self.tree.innermost(self._attempt.loop.running_task).lineage():
+                if scope in self._cleanups:
+                    return as_compensation(command, self._cleanups[scope].first_command)
+        return command
+
+    @contextmanager
+    def protect(self, block: Scope, first_command: int, error: BaseException) -> Iterator[None]:
+        """Defers the cancellation of the invocation, and of the task that runs ``block``."""
+        attempt, task = self._attempt, block.task
+        assert task is not None, "the block is open"
+        is_task_ending = isinstance(error, asyncio.CancelledError) and self._is_cancelled(block)
+        scope = self.tree.open(task)
+        self._cleanups[scope] = _Cleanup(block, first_command, scope, is_task_ending)
+        attempt.cancellation.raise_shield()
+        try:
+            yield
+        finally:
+            del self._cleanups[scope]
+            self.tree.close(scope, is_detached=True)
+            self._released.append(task)
+            if attempt.cancellation.lower_shield():
+                attempt.journal.put_back_cancel()
+
+    def defer_cancel(self, task: Task, origin: CancelOrigin) -> bool:
+        """Holds back a task's cancellation if it is compensating, and returns whether it did."""
+        if (cleanup := self._find_cleanup(task)) is None:
+            if not origin.is_local:
+                self._deferred.pop(task, None)  # this cancellation takes their place
+            return False
+        if cleanup.scope in self._interrupted:
+            del self._interrupted[cleanup.scope]
+            return False
+        # A compensation may use a task group of its own, which has to work as usual.
+        is_internal = origin.group is not None and hash(origin.failed_child) in cleanup.children
+        if origin.is_timeout or is_internal or not self.applies():
+            return False
+        if not cleanup.is_task_ending:
+            self._deferred.setdefault(task, []).append(origin)
+        return True
+
+    def interrupt(self) -> None:
+        """Lifts the protection of the running compensations, because of a second cancel signal."""
+        self._interrupted = dict.fromkeys(self._cleanups)
+        if self.is_delaying_end:  # a block may have ignored its cancellation
+            for task in dict.fromkeys(block.task for block in self._awaited):
+                if task is not None and self._find_cleanup(task) is None:
+                    task.cancel()
+
+    def end_task(self, task: Task) -> None:
+        for scope in self.tree.owner_of(task).lineage():
+            if scope in self._cleanups:
+                self._cleanups[scope].children.add(hash(task))
+        for scope in self.tree.end_task(task):
+            self._blocks.pop(scope, None)  # a generator may have left it open
+        self._deferred.pop(task, None)
+
+    def _find_cleanup(self, task: Task) -> _Cleanup | None:
+        scopes = (each for each in self.tree.innermost(task).lineage() if each.task is task)
+        return next((self._cleanups[each] for each in scopes if each in self._cleanups), None)
+
+    # --- When all tasks are waiting ---------------------------------------------------------------
+
+    def on_idle(self, main: asyncio.Task[bytes]) -> None:
+        """Delivers the cancellations that are due, and updates ``is_delaying_end``."""
+        self.tree.release_shared_calls()
+        for scope in [*self._interrupted]:
+            if scope in self._interrupted and scope.task is not None and self.applies():
+                scope.task.cancel()
+        self._interrupted.clear()
+        released, self._released = self._released, []
+        for task in released:
+            if self._find_cleanup(task) is None:
+                self._deliver_deferred(task)
+        if main.done() and self._attempt.loop.is_idle:
+            self.is_delaying_end = self._wind_down(main)
+
+    def _deliver_deferred(self, task: Task) -> None:
+        origins = self._deferred.pop(task, ())
+        # A task group cancels its own task only to get it out of the group's block.
+        if any(each.group is None or not each.group._exiting for each in origins):
+            task.cancel_now(CancelOrigin(is_local=all(each.is_local for each in origins)))
+
+    def _wind_down(self, main: asyncio.Task[bytes]) -> bool:
+        """Cancels the tasks of a handler that has failed. Returns whether to wait for any saga."""
+        if not isinstance(main._exception, TerminalError | None):
+            return False  # the next attempt continues the sagas
+        if self._has_failed is None:
+            is_cancelled = self._attempt.cancellation.is_delivered
+            is_cancelled &= self._attempt.run.next_declaration is None
+            self._has_failed = is_cancelled or main.cancelled() or main._exception is not None
+        self._raise_lost_fault()
+        while self._awaited and not self._awaited[-1].is_open:
+            self._awaited.pop()
+        if self._awaited:
+            return True
+        compensating = {cleanup.block for cleanup in self._cleanups.values()}
+        blocks = [
+            block
+            for block in self._blocks
+            if self._has_failed or block in compensating or self._is_cancelled(block)
+        ]
+        if not blocks or not self.applies():
+            return False
+        self._awaited = blocks
+        if self._has_failed:
+            # If only the sagas were cancelled, a task group around one would seem to succeed.
+            self.tree.stop(self.tree.root)
+            for block in blocks:
+                self.tree.unshield(block)
+        return True
+
+    def warn_of_open_sagas(self) -> None:
+        if self._blocks and self._attempt.runs_steps:
+            _log.warning(
+                "%s has ended while one of its tasks was in a saga, which will neither finish nor "
+                "compensate. Await the task, or cancel it",
+                self._attempt.description,
+            )
