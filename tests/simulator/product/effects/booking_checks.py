@@ -64,6 +64,10 @@ def newest_write_wins(history: History) -> Verdicts:
     """A bulk retry doesn't let a debounced or replaced call overwrite a newer call's value."""
     writes = [each for each in history.world.effects.values() if each.work.action == "write"]
     written = {history.sites[each.work.place].handler: each.at for each in writes}
+    for key in {call.key for call in history.calls.values() if call.target == "debounced"}:
+        sends = [each for each in history.requests("send") if history.calls[each.place].key == key]
+        if all(each.answered < sends[-1].sent for each in sends[:-1]) and sends[-1].status == 200:
+            yield bool(history.runs_at(sends[-1].place)), (sends[-1], "never ran")
     retried_at = min((each.sent for each in history.requests("retry")), default=inf)
     for older, newer in combinations(history.requests("send"), 2):
         call, rival = history.calls[older.place], history.calls[newer.place]

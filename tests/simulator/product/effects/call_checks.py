@@ -94,6 +94,10 @@ def objects_keep_the_order(history: History) -> Verdicts:
         if first.invocation == second.invocation:
             continue
         yield history.record(first).completed <= second.began + 0.01, (first, second, "overlap")
+        if history.is_original(second) and not any(each.delay for each in calls):
+            for caller, _ in _find_callers(history, first.place):
+                is_in_order = caller.when("began", first.place) < caller.when("began", second.place)
+                yield is_in_order, (first, second, "order of a handler's calls")
         sends = [history.requests("send", at=[each.place]) for each in (first, second)]
         rounds = {sum(at < each.began for at in retries) for each in (first, second)}
         is_moved = any(each.delay for each in calls) or history.requests(

@@ -25,6 +25,8 @@ FEATURES = {
     "detached": 0.4,
     "continue": 0.3,
     "signal": 0.3,
+    "awakeable": 0.2,
+    "cleanup": 0.2,
     "draw": 0.15,
     "stumble": 0.15,
     # Steps
@@ -210,8 +212,9 @@ class _Generator:
             (0.8, self._failure),
             (1.2, lambda: t.Sleep(token(), self._dice.choice(_SECONDS))),
             (3 * has("signal"), lambda: t.Receive(token())),
+            (2 * has("awakeable"), self._ask),
             (has("draw"), lambda: t.Draw(token())),
-            (has("stumble") and not position.is_concurrent, lambda: t.Stumble(token())),
+            (has("stumble"), lambda: t.Stumble(token())),
             (3 * (position.target != "service"), self._change),
             (2 * (position.target == "workflow"), lambda: t.Approval(token())),
         )
@@ -227,6 +230,8 @@ class _Generator:
             (has("wait"), lambda: t.Wait(token(), self._fork(position), dice.random() < 0.5)),
             (has("timeout"), lambda: t.Timeout(token(), body(position), dice.choice((1, 2.5, 5)))),
             (has("try"), lambda: t.Try(token(), body(position), body(position, 1))),
+            (has("cleanup"), lambda: t.OnCancel(token(), body(position), (self._check(),))),
+            (has("object") * has("detached"), self._sends),
             (has("loop"), lambda: t.Loop(token(), body(position, 1))),
         )
 
@@ -256,6 +261,16 @@ class _Generator:
             refund = t.Step(refund.seconds, dice.choice(("broken", "broken", "declined", "down")))
         return t.Book(self._token(), self._step(), refund, self._maybe("call", 0.4))
 
+    def _check(self) -> t.Check:
+        return t.Check(self._token(), self._step())
+
+    def _ask(self) -> t.Ask:
+        return t.Ask(self._token(), self._dice.choice(_SECONDS), self._dice.random() < 0.25)
+
+    def _sends(self) -> t.Loop:
+        send = t.Call(self._token(), (self._change(),), "object", "send", self._object_key)
+        return t.Loop(self._token(), (send,), 3)
+
     def _change(self) -> t.Change:
         return t.Change(self._token(), self._dice.choice((*get_args(t.Field), "appended")))
 
@@ -271,7 +286,7 @@ class _Generator:
         dice = self._dice
         step = t.Step(dice.choice(_SECONDS), stop_seconds=2 * self._maybe("slow stops"))
         if self._maybe("retries", 0.3):
-            failure = dice.choice(("flaky", "lost"))
+            failure = dice.choice(("flaky", "lost", "lost", "hangs"))
             return replace(step, failure=failure, backoff=dice.choice((0.25, 3)))
         return replace(step, failure="pauses") if self._maybe("pauses", 0.2) else step
 

@@ -54,8 +54,12 @@ def steps_follow_their_policy(history: History) -> Verdicts:
     for run, place, node in history.visits(t.Book):
         if (key := run.detail("ended", place)) is not None:
             yield attempts[key][-1].began < run.when("ended", place), attempts[key]
-        elif node.step.failure in (None, "flaky", "lost") and not history.has_faults:
+        elif node.step.failure in (None, "flaky", "lost", "hangs") and not history.has_faults:
             yield run.detail("raised", place) in (None, CANCELLED), (run, place)
+    for run, place, node in history.visits(t.Check):
+        if node.step.failure == "down" and run.detail("raised", place) == "StepFailed":
+            tries = sum(each.place == place for each in history.world.work)
+            yield tries >= t.TRIES or history.has_faults, (run, place)
     for series in attempts.values():
         first, node = series[0], history.sites[series[0].place].node
         yield all(w.place == first.place and w.action == first.action for w in series), series
@@ -66,8 +70,10 @@ def steps_follow_their_policy(history: History) -> Verdicts:
         if history.has_faults or is_paused or history.requests("deploy"):
             continue
         yield len(series) <= t.TRIES, series
+        yield first.ended - first.began < t.STEP_TIMEOUT_S + step.stop_seconds + 0.01, first
         for old, new in pairwise(series):
-            has_failed = old.outcome in ("OSError", "KeyError")
+            has_timed_out = abs(old.ended - old.began - t.STEP_TIMEOUT_S) < 0.01
+            has_failed = has_timed_out or old.outcome in ("OSError", "KeyError")
             yield has_failed and new.began > old.ended + step.backoff - 0.01, series
 
 
@@ -87,11 +93,7 @@ def signals_arrive_once_in_order(history: History) -> Verdicts:
     """A handler receives each signal once and in order, even across ``continue_as_new``."""
     received = defaultdict[str, list[int]](list)
     for run in history.runs:
-        numbers = [
-            note.detail
-            for note in run.notes.values()
-            if note.event == "ended" and isinstance(history.sites[note.place].node, t.Receive)
-        ]
+        numbers = _find_signals(history, run)
         if history.is_original(run):
             received[run.invocation] += numbers
         elif numbers:
@@ -101,6 +103,62 @@ def signals_arrive_once_in_order(history: History) -> Verdicts:
         sent = [each.detail for each in signals if each.status == 200 or each.detail in numbers]
         for index, number in enumerate(numbers):
             yield [number] == sent[index : index + 1], (id, numbers, sent)
+
+
+def reruns_keep_earlier_signals(history: History) -> Verdicts:
+    """A rerun receives the signals that arrived before its step, before any others."""
+    for request in history.requests(*RERUNS):
+        rerun = request.detail and _find_rerun(history, request)
+        if not rerun or rerun.part or not history.is_original(request.detail.run):
+            continue
+        signals = [r for r in history.requests("signal") if r.invocation == request.invocation]
+        early = [each.detail for each in signals if each.answered < request.detail.step.at]
+        if all(each.status == 200 for each in signals):
+            for sent, received in zip(early, _find_signals(history, rerun), strict=False):
+                yield sent == received, (request, early)
+
+
+def answers_wake_the_handler(history: History) -> Verdicts:
+    """A handler promptly receives a call's result, an approval or an awakeable's first answer."""
+    waits: list[tuple[Run, str, float]] = []
+    for run, place, node in history.visits(t.Ask):
+        waits.append((run, place, run.when("began", place) + node.seconds))
+        if run.when("ended", place) < inf:
+            yield run.detail("ended", place) == place and not node.is_rejected, (run, place)
+    for run, place, _ in history.visits(t.Call):
+        if (callees := history.runs_at(place)) and history.is_original(callees[-1]):
+            waits.append((run, place, history.record(callees[0]).completed))
+    for run, place, _ in history.visits(t.Approval):
+        waits += ((run, place, r.answered) for r in history.requests("approve", at=[run.place]))
+    for run, place, _ in history.visits(t.Receive):
+        signals = (r for r in history.requests("signal") if r.detail == run.detail("ended", place))
+        waits += ((run, place, each.answered) for each in signals)
+    for run, place, due in waits:
+        if history.is_unhindered(run):
+            left = min(run.when("ended", place), run.when("raised", place), history.end_of(run))
+            yield left < max(due, run.when("began", place)) + SLACK_S, (run, place)
+
+
+def operators_are_obeyed(history: History) -> Verdicts:
+    """No step starts after a kill or during a pause, and a cancelled handler doesn't succeed."""
+    for request in history.requests("kill", "pause", "cancel"):
+        id, since = request.invocation, request.answered + history.slack_s
+        verbs = (*RERUNS, "resume", "cancel") if request.verb == "pause" else RERUNS
+        later = (r for r in history.requests(*verbs, "retry") if r.answered > request.sent)
+        until = min((each.sent for each in later), default=inf)
+        if request.status != 200 or id not in history.records:
+            continue
+        if request.verb == "cancel":
+            for run in history.runs:
+                if (
+                    run.invocation == id
+                    and history.is_unhindered(run)
+                    and not _may_swallow(history, run)
+                ):
+                    yield not since < run.when("returned", run.place) < until, (request, run)
+        elif request.verb == "kill" or history.records[id].cancel_reason is None:
+            steps = (each for each in history.world.work if each.invocation == id)
+            yield not any(since < each.began < until for each in steps), request
 
 
 def promises_keep_their_value(history: History) -> Verdicts:
@@ -152,6 +210,9 @@ CHECKS = (
     steps_follow_their_policy,
     timers_are_punctual,
     signals_arrive_once_in_order,
+    reruns_keep_earlier_signals,
+    answers_wake_the_handler,
+    operators_are_obeyed,
     promises_keep_their_value,
     state_keeps_every_change,
 )
@@ -173,6 +234,21 @@ def _keeps(history: History, rerun: Request, approval: Request) -> bool:
         return False
     step = rerun.detail.step
     return all(approval.answered < r.when(step.event, step.place) for r in history.runs)
+
+
+def _find_signals(history: History, run: Run) -> list[int]:
+    ended = (each for each in run.notes.values() if each.event == "ended")
+    return [each.detail for each in ended if isinstance(history.sites[each.place].node, t.Receive)]
+
+
+def _may_swallow(history: History, run: Run) -> bool:
+    """Returns whether the cleanup may have raised another error, which the handler then caught."""
+    runs = history.runs_at(run.place)
+    return any(
+        each.event == "undoing" or each.detail == "ExceptionGroup"
+        for r in runs
+        for each in r.notes.values()
+    )
 
 
 def _find_changes(run: Run) -> list[str]:

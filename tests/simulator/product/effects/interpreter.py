@@ -91,6 +91,8 @@ class Interpreter(ABC):
                 return await self.timeout(node, scope)
             case t.Try():
                 return await self.attempt(node, scope)
+            case t.OnCancel():
+                return await self.clean_up(node, scope)
             case t.Saga():
                 return await self.saga(node, scope)
             case t.Call():
@@ -154,6 +156,13 @@ class Interpreter(ABC):
         if has_failed:
             await self.perform_all(node.fallback, scope)
         return has_failed
+
+    async def clean_up(self, node: t.OnCancel, scope: Scope) -> None:
+        try:
+            await self.perform_all(node.body, scope)
+        except asyncio.CancelledError:
+            await self.perform_all(node.fallback, scope)
+            raise
 
     async def saga(self, node: t.Saga, scope: Scope) -> None:
         receipt: Receipt = {}

@@ -125,6 +125,8 @@ class DurableInterpreter(Interpreter):
         match node:
             case t.Receive():
                 return await perdure.signal(SIGNAL, int)
+            case t.Ask():
+                return await self._ask(node, place)
             case t.Approval():
                 return await self._instance.approval
             case t.Change():
@@ -137,6 +139,11 @@ class DurableInterpreter(Interpreter):
                 return self._continue(self._body[self._body.index(node) + 1 :])
             case _:
                 raise AssertionError(f"unknown node: {node}")
+
+    async def _ask(self, node: t.Ask, place: str) -> str:
+        awakeable = perdure.awakeable(str)
+        self._services.answer.using(delay=node.seconds).send(awakeable.id, place, node.is_rejected)
+        return await awakeable
 
     async def _change(self, field: t.Field, place: str) -> list[str]:
         """Returns the field's new contents."""
@@ -182,7 +189,12 @@ class Services:
         async def give_back(place: str, step: t.Step) -> None:
             await _declare_step("refund", step.backoff)(place, step)
 
-        self.run, self.debounced, self.give_back = run, debounced, give_back
+        @shop.handler
+        async def answer(awakeable_id: str, place: str, is_rejected: bool) -> None:
+            (perdure.reject if is_rejected else perdure.resolve)(awakeable_id, place)
+            perdure.resolve(awakeable_id, "too late")
+
+        self.run, self.debounced, self.give_back, self.answer = run, debounced, give_back, answer
         self.classes = self._declare_classes(options, has_lazy_state)
         self._services = shop, *self.classes.values()
         self._discover = cache(perdure.App(*self._services).discover)
@@ -261,7 +273,7 @@ def services_for(suspends_early: bool, has_lazy_state: bool) -> Services:
 def _declare_step(action: t.Action, backoff: float) -> Any:
     retry = perdure.Retry(on=OSError, tries=t.TRIES, first=backoff, factor=1)
 
-    @perdure.step(name=action, retry=retry, stop_grace=10)
+    @perdure.step(name=action, retry=retry, timeout=t.STEP_TIMEOUT_S, stop_grace=10)
     async def request(place: str, step: t.Step) -> str:
         return await _worlds[-1].serve(action, place, step, perdure.current_step().idempotency_key)
 

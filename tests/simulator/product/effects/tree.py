@@ -13,10 +13,13 @@ from tests.simulator.product.scenario import Value
 TRIES = 3
 """The number of attempts that each step gets."""
 
+STEP_TIMEOUT_S = 7
+
 Action = Literal["book", "refund", "write", "check"]
 Failure = Literal[
     "flaky",  # the first attempt raises OSError before the side effect
     "lost",  # the first attempt raises OSError after the side effect
+    "hangs",  # the first attempt exceeds the step's timeout
     "down",  # every attempt raises OSError
     "declined",  # raises TerminalError
     "broken",  # raises TerminalError until the operator has fixed the bug
@@ -90,6 +93,13 @@ class Receive(Node):
     """Waits for the next signal."""
 
 
+class Ask(Node):
+    """Waits for an awakeable, which another handler resolves or rejects after ``seconds``."""
+
+    seconds: float = 0
+    is_rejected: bool = False
+
+
 class Approval(Node):
     """Waits for the workflow's promise."""
 
@@ -148,6 +158,12 @@ class Try(Block):
     fallback: "Nodes" = ()
 
 
+class OnCancel(Block):
+    """Runs ``fallback`` if its body is cancelled, and then lets the cancellation propagate."""
+
+    fallback: "Nodes" = ()
+
+
 class Saga(Block):
     """Refunds what its body has booked if the body fails. A nested saga is independent."""
 
@@ -178,7 +194,7 @@ class Call(Block):
 
 Nodes = tuple[
     Book | Write | Check | Sleep | Raise | Stumble | Receive | Approval | Change | Continue
-    | Draw | Sequence | Loop | Gather | Group | Wait | Timeout | Try | Saga | Call,
+    | Draw | Ask | OnCancel | Sequence | Loop | Gather | Group | Wait | Timeout | Try | Saga | Call,
     ...,
 ]  # fmt: skip
 
@@ -189,7 +205,7 @@ def walk(nodes: Nodes) -> Iterator[Node]:
         yield node
         if isinstance(node, Block):
             yield from walk(node.body)
-        if isinstance(node, Try):
+        if isinstance(node, Try | OnCancel):
             yield from walk(node.fallback)
 
 

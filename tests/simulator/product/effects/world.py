@@ -114,6 +114,8 @@ class World:
         is_first = all(each.key != key for each in self.work)
         self.work.append(work := Work(action, place, key, self.now()))
         try:
+            if step.failure == "hangs" and is_first:
+                await asyncio.sleep(2 * t.STEP_TIMEOUT_S)
             await self._take_time(work, step)
             self._respond(work, step.failure, is_first)
         except BaseException as error:
