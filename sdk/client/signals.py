@@ -25,6 +25,12 @@ async def send_signal(client: "Client", path: str, body: bytes, headers: Mapping
     except TerminalError as error:
         if error.code not in _PUT_UNSUPPORTED:
             raise
-    if not is_automatic(headers["idempotency-key"]):
+    if has_own_key(headers):
         warn_unsupported("a signal", "idempotency_key", "0.8.0")
     await client.fetch("POST", path, body, headers, may_repeat=False)
+
+
+def has_own_key(headers: Mapping[str, str]) -> bool:
+    """Returns whether ``headers`` include an idempotency key that the user chose."""
+    key = headers.get("idempotency-key")
+    return key is not None and not is_automatic(key)

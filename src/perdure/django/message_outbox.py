@@ -12,10 +12,10 @@ from perdure.django.json_values import check_size
 from perdure.django.messages import Message, post
 from perdure.django.payloads import find_payloads
 from perdure.django.servers import connect, find_backend
-from perdure.proto.automatic_keys import is_automatic
 from perdure.sdk.api.context import invocation
 from perdure.sdk.api.handlers import Object, handler
 from perdure.sdk.api.steps import step
+from perdure.sdk.client.signals import has_own_key
 from perdure.sdk.client.sync_client import InlineRunner
 from perdure.sdk.errors import AccessRefused, Failure, TerminalError
 from perdure.sdk.protocol import commands
@@ -124,8 +124,7 @@ def _exists(database: str, condition: str, value: object) -> bool:
 
 def _needs_ingress(message: Message) -> bool:
     """Returns whether a message is a send, or has a user's key that a journal can't deliver."""
-    key = message.headers.get("idempotency-key")
-    return message.kind == "send" or (key is not None and not is_automatic(key))
+    return message.kind == "send" or has_own_key(message.headers)
 
 
 def _to_command(message: Message) -> commands.Command:
