@@ -214,7 +214,7 @@ class _Generator:
             (3 * has("signal"), lambda: t.Receive(token())),
             (2 * has("awakeable"), self._ask),
             (has("draw"), lambda: t.Draw(token())),
-            (has("stumble"), lambda: t.Stumble(token())),
+            (has("stumble") and not position.is_concurrent, lambda: t.Stumble(token())),
             (3 * (position.target != "service"), self._change),
             (2 * (position.target == "workflow"), lambda: t.Approval(token())),
         )

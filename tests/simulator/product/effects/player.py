@@ -198,7 +198,8 @@ class Player:
             is_quiet = all(task.done() for task in tasks) and all(w.ended < inf for w in world.work)
             with suppress(Unreachable):
                 world.records = await list_invocations(self._backend, world.origin_ms)
-                outcomes = [each.outcome for each in world.records.values()]
+                records = world.records.values()  # the operator's own calls are no progress
+                outcomes = [r.outcome for r in records if not r.handler.endswith("/approve")]
                 notes = sum(len(run.notes) for run in world.runs.values())
                 previous, progress = progress, (outcomes, notes, len(world.effects))
                 # A listing isn't a snapshot, so it can miss a call between partitions.
