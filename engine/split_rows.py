@@ -41,6 +41,7 @@ from perdure.engine.tables.streams import (
 from perdure.engine.tables.table_rows import TableId
 from perdure.engine.tables.timer_table import decode_stored_key
 from perdure.engine.tables.timers import (
+    HAS_STEP_MARKS,
     POOL_TICKET_COUNTER,
     POOLS_TO_SCAN,
     RESULT_REQUESTS,
@@ -65,6 +66,7 @@ _COPIED_COUNTERS = (
     SHARED_TIMERS_UNTIL,
     STREAM_COUNTER,
     UNINDEXED_OUTCOMES,
+    HAS_STEP_MARKS,
 )
 _CHANNEL_COUNTERS = (inbound_counter(0)[:-_NUMBER_BYTES], outbox_counter(0)[:-_NUMBER_BYTES])
 

@@ -12,6 +12,9 @@ import msgspec
 MARK_BASE = 1 << 31
 """The lowest completion ID of a mark. No journal has this many commands."""
 
+AT_MOST_ONCE_METADATA = "perdure.at-most-once"
+"""The metadata key that all of a program's handlers have if it declares an at-most-once step."""
+
 
 class MarkKind(Enum):
     # The worker calls the function as soon as the server confirms this mark.

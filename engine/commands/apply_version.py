@@ -141,6 +141,12 @@ SIGNAL_KEY_LIFETIMES = 8
 """A signal's idempotency key is forgotten if a rerun discards the signal, or if it expires."""
 PURGED_PROMISES = 8
 """All replicas support ``PurgePromises``."""
+RETRY_FACTS = 8
+"""Partitions record what bulk retries need to know.
+
+This includes the latest invocation of a debounced group, the purpose of each call to a shared
+invocation, and whether any at-most-once step has started.
+"""
 
 
 def version_of_release(release: str) -> int:

@@ -13,6 +13,7 @@ from perdure.engine.commands.actions import NoOutput, Recorded, Stale
 from perdure.engine.commands.apply_version import (
     CONNECTED_HANDLERS,
     RESULTS_HAVE_TYPES,
+    RETRY_FACTS,
     RUNS,
     SAMPLED_AWAITS,
 )
@@ -74,9 +75,11 @@ from perdure.engine.tables.invocations import (
 )
 from perdure.engine.tables.journal import EventKind
 from perdure.engine.tables.keys import index_suffix
+from perdure.engine.tables.timers import HAS_STEP_MARKS
 from perdure.engine.tables.workflow_uses import ReusableKind
 from perdure.proto.frames import MessageType
 from perdure.proto.runs import ENDING_TAG
+from perdure.proto.step_marks import MARK_BASE
 
 _STORED = (Append, CompleteRun)
 _RUN_COMPLETION = int(MessageType.RUN_COMPLETION)
@@ -109,6 +112,8 @@ def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale |
                 index = journal.complete(
                     _RUN_COMPLETION, effect.completion_id, effect.payload, effect.failed
                 )
+                if effect.completion_id >= MARK_BASE:
+                    _note_step_mark(context)
             indices.append(index)
             completions.append(journal.length - index - 1)
             continue
@@ -141,6 +146,12 @@ def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale |
     running = Invoked(row.spec, journal.progress(), row.session, row.is_pausing)
     context.store.invocations.put(command.id, running)
     return Recorded(tuple(indices), tuple(completions), journal.length, True)
+
+
+def _note_step_mark(context: ApplyContext) -> None:
+    store = context.store
+    if store.apply_version >= RETRY_FACTS and not store.sequences.get(HAS_STEP_MARKS):
+        store.sequences.put(HAS_STEP_MARKS, 1)
 
 
 def _bind_host(

@@ -200,7 +200,9 @@ def _coalesce(
         return None
     completion_id = message.invocation_id_notification_idx
     sink = CallerSink(caller, spec.accepted_lsn, completion_id, T.CALL_INVOCATION_ID_COMPLETION)
-    return msgspec.structs.replace(call.coalescing, notified=sink)
+    return msgspec.structs.replace(
+        call.coalescing, notified=sink, is_compensation=message.is_compensation
+    )
 
 
 # --- Effects ------------------------------------------------------------------------------------

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from perdure.core.ids import INVOCATION_ID_BYTES, InvocationId, parse_invocation_id
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.commands.apply_version import ACCOUNTED_CALLS
+from perdure.engine.commands.apply_version import ACCOUNTED_CALLS, RETRY_FACTS
 from perdure.engine.commands.commands import Invoke
 from perdure.engine.invocations.transition_types import Removal, RerunHandover, Termination
 from perdure.engine.tables.calls import (
@@ -60,9 +60,12 @@ def record_call(
     summary = find_summary(store, invocation)
     if is_first:
         is_replacing, superseded = options.on_conflict == OnConflict.REPLACE, None
-        if options.on_conflict:
-            superseded = _set_latest(context, invocation, options.group, is_replacing)
-        summary = CallSummary(context.lsn, False, is_replacing, superseded)
+        is_debounced = not (options.on_conflict or options.count)
+        group = options.group if is_debounced and store.apply_version >= RETRY_FACTS else b""
+        if options.on_conflict or group:
+            is_tracked = is_replacing or is_debounced
+            superseded = _set_latest(context, invocation, options.group, is_tracked)
+        summary = CallSummary(context.lsn, False, is_replacing, superseded, group)
         store.calls.put(invocation, SUMMARY, summary)
     elif options.repeatable_ms:
         store.joined.put(command.id, InvocationId(invocation + _generation(store, invocation)))
@@ -72,6 +75,9 @@ def record_call(
     caller = command.source.invocation if command.source.kind in FROM_SERVICES else None
     if caller is not None and options.notified is not None and command.idempotency_key is None:
         call = HandlerCall(command.id, caller, options.notified.accepted_lsn)
+        if store.apply_version >= RETRY_FACTS:
+            is_awaited = command.sink is not None
+            call = replace(call, is_awaited=is_awaited, is_cleanup=options.is_compensation)
         store.calls.put(invocation, CALLER + (input_number or command.id), call)
     elif not summary.has_other_calls:
         store.calls.put(invocation, SUMMARY, replace(summary, has_other_calls=True))
@@ -134,9 +140,9 @@ def _forget(context: ApplyContext, invocation: InvocationId, spec: Spec) -> None
         return
     summary = find_summary(store, invocation)
     store.calls.clear(invocation)
-    if not spec.unique or summary is None:
+    if summary is None or not (group := spec.unique or summary.debounce_group):
         return
-    key = _latest_key(invocation, spec.unique)
+    key = _latest_key(invocation, group)
     if store.joined.get(key) not in (invocation, None):
         return
     store.joined.delete(key)
@@ -153,14 +159,15 @@ def find_summary(store: PartitionStore, invocation: InvocationId) -> CallSummary
 
 
 def is_superseded(store: PartitionStore, invocation: InvocationId, spec: Spec) -> bool:
-    """Returns whether a newer invocation has been accepted with the same unique key.
+    """Returns whether a newer invocation has been accepted with the same unique or debounce key.
 
-    Only an invocation with the ``replace`` conflict policy can be superseded.
+    Among unique invocations, only one with the ``replace`` conflict policy can be superseded.
     """
     summary = find_summary(store, invocation)
-    if summary is None or not summary.is_replacing:
+    if summary is None or not (summary.is_replacing or summary.debounce_group):
         return False
-    return store.joined.get(_latest_key(invocation, spec.unique)) != invocation
+    key = _latest_key(invocation, spec.unique or summary.debounce_group)
+    return store.joined.get(key) != invocation
 
 
 def hand_over(rerun: RerunHandover) -> None:
@@ -173,6 +180,11 @@ def hand_over(rerun: RerunHandover) -> None:
         is_replacing = summary is not None and summary.is_replacing
         store.calls.put(rerun.new_id, SUMMARY, CallSummary(context.lsn, True, is_replacing))
         _set_latest(context, rerun.new_id, rerun.spec.unique, is_replacing)
+    elif (summary := find_summary(store, rerun.id)) is not None and summary.debounce_group:
+        group = summary.debounce_group
+        store.calls.put(rerun.new_id, SUMMARY, CallSummary(context.lsn, True, debounce_group=group))
+        if not is_superseded(store, rerun.id, rerun.spec):  # An outdated input stays outdated.
+            _set_latest(context, rerun.new_id, group, True)
 
 
 def _record_repeated_calls(
@@ -219,7 +231,7 @@ def _set_latest(
     """Sets or clears a unique key's latest invocation, and returns the previous one, if any.
 
     Clears it if ``is_replacing`` is false, because ``is_superseded`` needs it only under the
-    ``replace`` conflict policy.
+    ``replace`` conflict policy. A debounced group is tracked like such a key.
     """
     joined, key = context.store.joined, _latest_key(invocation, unique_key)
     previous = joined.get(key)

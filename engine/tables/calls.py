@@ -44,12 +44,14 @@ class CallSummary(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False)
         is_replacing: Whether the first call had a unique key with the ``replace`` policy.
         superseded: The previous invocation with the same unique key, which becomes the latest
             again if a pool rejects this one. Set only if that invocation used ``replace``.
+        debounce_group: The group of a debounced invocation, from apply version 8 onwards.
     """
 
     accepted_lsn: int
     has_other_calls: bool = False
     is_replacing: bool = False
     superseded: InvocationId | None = None
+    debounce_group: bytes = b""
 
 
 class HandlerCall(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
@@ -61,12 +63,16 @@ class HandlerCall(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False)
         id: The call's ID in the caller's journal.
         caller_lsn: The LSN at which the calling run was accepted, or 0 if unknown.
         span: For a batch, this call's byte range within the combined input.
+        is_awaited: False for a one-way call, and before apply version 8.
+        is_cleanup: Whether the call is a compensation. False before apply version 8.
     """
 
     id: InvocationId
     caller: InvocationId
     caller_lsn: int
     span: tuple[int, int] | None = None
+    is_awaited: bool = False
+    is_cleanup: bool = False
 
 
 class AwaitedCleanup(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):

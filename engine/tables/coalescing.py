@@ -6,6 +6,7 @@
 | ``gathered`` | id of a batch, u32 number | ``CoalescedInput``, until the batch starts |
 | ``joined`` | id of a call | id and first LSN of the shared invocation |
 | | digest of a unique key | id of the key's latest invocation (``replace`` policy only) |
+| | digest of a debounced group | id of the group's latest invocation |
 
 A *group* is a set of calls that will share an invocation. The invocation takes the first call's id,
 and waits in the scheduled status. Before apply version 7, rows in the ``joined`` table have no LSN.
@@ -32,6 +33,7 @@ class CoalescingOptions(msgspec.Struct, frozen=True, array_like=True, gc=False):
         takes_lists: Whether the inputs are arrays to be concatenated into one batch.
         on_conflict: The ``OnConflict`` policy if the group is a unique key (see ``unique.py``),
             otherwise 0.
+        is_compensation: Whether the call is a saga's compensation.
     """
 
     group: bytes
@@ -42,6 +44,7 @@ class CoalescingOptions(msgspec.Struct, frozen=True, array_like=True, gc=False):
     repeatable_ms: int = 0
     takes_lists: bool = False
     on_conflict: int = 0
+    is_compensation: bool = False
 
 
 class CoalescingRow(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="gathering"):

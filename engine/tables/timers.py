@@ -83,6 +83,8 @@ POOL_TICKET_COUNTER = b"ticket"
 """The key in ``sequences`` for the counter that numbers slot requests to shared pools."""
 POOLS_TO_SCAN = b"pools"
 """The key in ``sequences`` that marks a pending scan of all pools. It holds the request's LSN."""
+HAS_STEP_MARKS = b"marks"
+"""The key in ``sequences`` that is set once any at-most-once step has started."""
 UNINDEXED_OUTCOMES = b"outcomes"
 """The key in ``sequences`` for the time at which the ``outcomes`` index becomes complete.
 

@@ -6,6 +6,7 @@ from typing import Any
 import msgspec
 
 from perdure.proto.input_values import DEFAULTS_METADATA
+from perdure.proto.step_marks import AT_MOST_ONCE_METADATA
 from perdure.sdk.api import inputs, schedules, unique
 from perdure.sdk.api.gathering import gather_metadata
 from perdure.sdk.api.handler_options import Options
@@ -16,6 +17,7 @@ from perdure.sdk.api.mappings import MappingField
 from perdure.sdk.api.pools import pool_metadata
 from perdure.sdk.options import to_seconds
 from perdure.sdk.retries import Retry
+from perdure.sdk.steps.step_options import StepOptions
 
 CONTENT_TYPE = "application/vnd.restate.endpointmanifest.v{}+json"
 VERSIONS = (1, 2, 3, 4)
@@ -128,6 +130,8 @@ def _declared(handler: Handler[..., Any]) -> dict[str, str]:
         found |= gather_metadata(handler.options.gather)
     if handler.options.unique is not None:
         found[unique.METADATA] = unique.unique_text(handler.options.unique)
+    if StepOptions.any_at_most_once:
+        found[AT_MOST_ONCE_METADATA] = "true"
     if handler.options.sticky:
         found[_STICKY] = "true"
     found |= option_metadata(handler.options.labels, handler.options.deadline)

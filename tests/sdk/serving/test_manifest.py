@@ -8,6 +8,7 @@ import pytest
 
 from perdure import Object, Retry, Service, Workflow, handler
 from perdure.sdk.serving.manifest import make_manifest
+from perdure.sdk.steps.step_options import StepOptions
 
 
 def describe(service: Any, version: int = 4) -> dict[str, Any]:
@@ -66,7 +67,8 @@ def test_run_inherits_the_retention_of_its_workflow(own: int | None, expected_ms
     assert "workflowCompletionRetention" not in handlers["approve"]
 
 
-def test_shared_pools_are_metadata() -> None:
+def test_shared_pools_are_metadata(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(StepOptions, "any_at_most_once", False)  # other test modules declare some
     service = Service("Model", elsewhere=True)
 
     @service.handler(pools="@model/{input:/tenant}")
