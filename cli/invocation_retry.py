@@ -1,18 +1,25 @@
 """``perdure invocations retry``: retries failed invocations, each at most once."""
 
-from collections import Counter
+import shlex
+from collections.abc import Iterator
+from typing import cast
 
 import click
 
 from perdure.cli.admin_client import Document, rows_of
-from perdure.cli.invocation_selection import Selection, filters, label_option
-from perdure.cli.node_release import check_release
+from perdure.cli.invocation_selection import Selection, dry_run_option, filters, label_option
+from perdure.cli.node_release import check_release, supports
 from perdure.cli.options import CliContext, admin_options, confirm, confirm_option, identifier
 from perdure.cli.output import print_error, print_message
 from perdure.core.clock import SystemClock
 from perdure.core.durations import parse_duration
+from perdure.core.labels import parse_labels
 from perdure.core.limits import BATCH_INVOCATIONS_MAX
 from perdure.core.timestamps import format_time
+from perdure.engine.commands.apply_version import RETRY_FACTS
+
+_PATH = "/internal/invocations_batch_operations/retry"
+_LISTS = ("succeeded", "skipped", "failed", "warnings", "pending_callers")
 
 
 @click.command()
@@ -32,6 +39,14 @@ from perdure.core.timestamps import format_time
     help="Select invocations that finished within this period, such as 2h or 1d.",
 )
 @label_option
+@click.option(
+    "--include",
+    type=click.Choice(("handled", "superseded", "unverified")),
+    multiple=True,
+    help="Also retry calls whose callers carried on, calls that newer ones have replaced, or "
+    "invocations that can't be checked for at-most-once steps. May be repeated.",
+)
+@dry_run_option
 @confirm_option
 @admin_options
 def retry(
@@ -40,13 +55,16 @@ def retry(
     status: tuple[str, ...],
     since: str | None,
     label: tuple[str, ...],
+    include: tuple[str, ...],
+    dry_run: bool,
     yes: bool,
     **target: str | None,
 ) -> None:
     """Retry failed invocations from the start, on the latest code.
 
     Pass invocation ids, or select invocations with the filter options. Each invocation is retried
-    at most once, so it is safe to run the command again.
+    at most once, so it is safe to run the command again. Work that is no longer wanted, or isn't
+    safe to repeat, is skipped and reported.
     """
     query = filters(target["service"], target["handler"], target["key"], status, label)
     if since is not None:
@@ -54,39 +72,102 @@ def retry(
     if bool(ids) == bool(query):
         raise click.UsageError("pass either invocation ids or filters such as --since")
     check_release(context, "retry")
-    chosen = [*ids]
+    if dry_run or include:
+        check_release(context, "--dry-run" if dry_run else "--include", RETRY_FACTS)
+    chosen = [*dict.fromkeys(ids)]
     if not ids:
         chosen = Selection(ids=(), query={"result": "failed", **query}).find(context, "retry")
-        if chosen:
+        if chosen and not dry_run:
             confirm(f"Retry up to {len(chosen)} invocations from the start?", yes)
-    found: dict[str, list[Document]] = {"succeeded": [], "skipped": [], "failed": []}
-    callers: set[str] = set()
-    for start in range(0, len(chosen), BATCH_INVOCATIONS_MAX):
-        body: Document = {"invocation_ids": chosen[start : start + BATCH_INVOCATIONS_MAX]}
-        path = "/internal/invocations_batch_operations/retry"
+    if ids or "handler" in query:
+        include = (*include, "handled")
+    found: dict[str, list[Document]] = {name: [] for name in _LISTS}
+    selected: list[str] = []
+    for batch in _batches(_in_order(context, chosen)):
+        body: Document = {"invocation_ids": batch, "include": [*include]}
+        path = f"{_PATH}/preview" if dry_run else _PATH
         response = context.client.request("POST", path, body).document
+        selected += cast(list[str], response.get("selected", []))
         for name, rows in found.items():
             rows.extend(rows_of(response, name))
-        callers.update(str(row["caller_id"]) for row in rows_of(response, "pending_callers"))
+    callers = {str(row["caller_id"]) for row in found.pop("pending_callers")}
     unselected = sorted(callers.difference(chosen))
     for row in found["failed"]:
         print_error(str(row["error"]), None, where=str(row["invocation_id"]))
 
     def show() -> None:
-        print_message(f"retry: {len(found['succeeded'])} of {len(chosen)} started")
-        for reason, count in Counter(row["reason"] for row in found["skipped"]).items():
-            print_message(f"{count} skipped: {reason}")
-            for row in found["skipped"]:
-                if row["reason"] == reason and row.get("needs_review"):
-                    print_message(f"  {row['invocation_id']}")
+        for id in selected:
+            click.echo(id)
+        if dry_run:
+            print_message(f"retry: {len(selected)} of {len(chosen)} would be started (dry run)")
+        else:
+            print_message(f"retry: {len(found['succeeded'])} of {len(chosen)} started")
+        _show_notes(found["skipped"], found["warnings"])
         if unselected:
             print_message("Some calls are repeated only if you also retry their callers:")
             print_message(f"perdure invocations retry {' '.join(unselected)}")
 
     advice = {"unselected_callers": unselected} if unselected else {}
-    context.emit({"operation": "retry", **found, **advice}, show)
+    preview = {"dry_run": True, "selected": selected} if dry_run else {}
+    context.emit({"operation": "retry", **found, **advice, **preview}, show)
     if found["failed"]:
         raise click.exceptions.Exit(1)
+
+
+def _batches(ids: list[str]) -> Iterator[list[str]]:
+    for start in range(0, len(ids), BATCH_INVOCATIONS_MAX):
+        yield ids[start : start + BATCH_INVOCATIONS_MAX]
+
+
+def _in_order(context: CliContext, ids: list[str]) -> list[str]:
+    """Sorts a selection that needs several batches. The node orders each batch itself."""
+    if len(ids) <= BATCH_INVOCATIONS_MAX or not supports(context, RETRY_FACTS):
+        return ids
+    ranks: dict[object, list[int]] = {}
+    for batch in _batches(ids):
+        body: Document = {"invocation_ids": batch}
+        response = context.client.request("POST", "/internal/retries/positions", body).document
+        for row in rows_of(response, "positions"):
+            if "error" in row:
+                raise click.ClickException(f"nothing was retried: {row['error']}")
+            ranks[row["id"]] = cast(list[int], row["rank"])
+    return sorted(ids, key=lambda id: ranks.get(id, []))
+
+
+def _show_notes(skipped: list[Document], warnings: list[Document]) -> None:
+    for reason, rows in _by_reason(skipped).items():
+        print_message(f"{len(rows)} skipped: {reason}")
+        for row in rows:
+            if row.get("needs_review"):
+                print_message(f"  {row['invocation_id']}")
+        if kind := rows[0].get("include"):
+            print_message(f"  To include them: {_command_including(str(kind))}")
+    for reason, rows in _by_reason(warnings).items():
+        print_message(f"{len(rows)} with a warning: {reason}")
+        for target in dict.fromkeys(row["target"] for row in rows):
+            print_message(f"  {target}")
+
+
+def _by_reason(rows: list[Document]) -> dict[object, list[Document]]:
+    groups: dict[object, list[Document]] = {}
+    for row in rows:
+        groups.setdefault(row["reason"], []).append(row)
+    return groups
+
+
+def _command_including(kind: str) -> str:
+    """Returns a command with the current selection that doesn't skip invocations of ``kind``."""
+    given = click.get_current_context().params
+    words = ["perdure", "invocations", "retry", *given["ids"]]
+    for name in ("service", "handler", "key", "since"):
+        if given[name] is not None:
+            words += (f"--{name}", given[name])
+    labels = ("=".join(pair) for text in given["label"] for pair in parse_labels(text))
+    repeated = {"status": given["status"], "label": labels, "include": (*given["include"], kind)}
+    for name, values in repeated.items():
+        for value in values:
+            words += (f"--{name}", value)
+    return shlex.join(words)
 
 
 def _time_before(duration: str) -> str:

@@ -1,13 +1,13 @@
 """Selects invocations by ID or by filter, and applies bulk operations to them."""
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import cast
 
 import click
 import msgspec
 
-from perdure.cli.admin_client import Document, rows_of
+from perdure.cli.admin_client import Document, path_to, rows_of
 from perdure.cli.options import CliContext, confirm, identifier
 from perdure.cli.output import print_error, print_message
 from perdure.core.labels import check_label, format_labels, parse_labels
@@ -31,6 +31,7 @@ STATUSES = (
 # The outcomes of completed invocations, for which the admin API has a separate filter.
 OUTCOMES = ("succeeded", "failed", "cancelled", "killed")
 _UNFINISHED = ("scheduled", "inboxed", "invoked", "suspended", "paused")
+_GROUPS = {"inboxed": ("pending",), "invoked": ("ready", "running", "backing-off")}
 # The statuses that each command applies to, which are also its default for --status.
 ELIGIBLE = {
     "cancel": _UNFINISHED,
@@ -69,14 +70,17 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
         ``verb`` names the command, such as ``"cancel"``. If the user gave no status filter, the
         search is limited to the statuses that this command can act on.
         """
+        return [str(row["id"]) for row in self.find_rows(context, verb)]
+
+    def find_rows(self, context: CliContext, verb: str) -> Iterator[Document]:
+        """Like ``find``, but yields the invocations' summaries."""
         query = {"status": ",".join(ELIGIBLE[verb]), **self.query, "limit": str(_PAGE)}
         query["order"] = "newest"  # otherwise 0.5.0 nodes reject cursors from newer nodes
-        found: list[str] = []
         while True:
             document = context.client.get("/perdure/invocations", query)
-            found += [str(row["id"]) for row in matching_rows(document, query)]
+            yield from matching_rows(document, query)
             if "cursor" not in document:
-                return found
+                return
             query["cursor"] = str(document["cursor"])
 
 
@@ -119,6 +123,9 @@ label_option = click.option(
     multiple=True,
     callback=_encode_labels,
     help="Select invocations with this label. If repeated, all labels must match.",
+)
+dry_run_option = click.option(
+    "--dry-run", is_flag=True, help="List the invocations that would be affected, and change none."
 )
 
 
@@ -186,6 +193,27 @@ def make_selection(
             "pass invocation ids, or select invocations with a filter such as --service"
         )
     return Selection(ids=ids, query=query)
+
+
+def preview(context: CliContext, verb: str, selection: Selection) -> None:
+    """Lists the invocations that a command would affect. It only reads, whatever the release."""
+    rows: list[Document] = []
+    for id in dict.fromkeys(selection.ids):
+        rows.append(context.client.get(path_to("/perdure/invocations", id), {"limit": "1"}))
+    if selection.is_filter:
+        rows += selection.find_rows(context, verb)
+    eligible = {status for name in ELIGIBLE[verb] for status in _GROUPS.get(name, (name,))}
+    ids = [str(row["id"]) for row in rows if row["status"] in eligible]
+    show_preview(context, verb, ids, len(rows))
+
+
+def show_preview(context: CliContext, verb: str, ids: list[str], total: int) -> None:
+    def show() -> None:
+        for id in ids:
+            click.echo(id)
+        print_message(f"{verb}: {len(ids)} of {total} would be affected (dry run)")
+
+    context.emit({"operation": verb, "dry_run": True, "selected": ids}, show)
 
 
 def act_on_matching(

@@ -17,11 +17,14 @@ from perdure.cli.invocation_selection import (
     STATUSES,
     Selection,
     act_on_matching,
+    dry_run_option,
     filters,
     label_option,
     make_selection,
     matching_rows,
+    preview,
     selection_options,
+    show_preview,
 )
 from perdure.cli.invocation_text import (
     awaited_text,
@@ -384,7 +387,12 @@ def _rest(entry: Document) -> str:
     )
 
 
-def _act(verb: str, question: str, context: CliContext, selection: Selection, yes: bool) -> None:
+def _act(
+    verb: str, question: str, context: CliContext, selection: Selection, yes: bool, dry_run: bool
+) -> None:
+    if dry_run:
+        preview(context, verb, selection)
+        return
     if selection.is_filter:
         act_on_matching(context, verb, selection, question.format, yes, {})
         return
@@ -395,58 +403,78 @@ def _act(verb: str, question: str, context: CliContext, selection: Selection, ye
 
 @invocations.command()
 @selection_options
+@dry_run_option
 @confirm_option
 @admin_options
-def cancel(context: CliContext, yes: bool, **chosen: Unpack[SelectionOptions]) -> None:
+def cancel(
+    context: CliContext, yes: bool, dry_run: bool, **chosen: Unpack[SelectionOptions]
+) -> None:
     """Cancel invocations, letting their handlers clean up and compensate.
 
     An invocation is shown as cancelling until its handler finishes. It ends without cleanup if the
     handler can't receive the cancellation, either because it keeps failing before it waits for
     anything or because no connected worker has compatible code.
     """
-    _act("cancel", "Cancel {}?", context, make_selection(**chosen), yes)
+    _act("cancel", "Cancel {}?", context, make_selection(**chosen), yes, dry_run)
 
 
 @invocations.command()
 @selection_options
+@dry_run_option
 @confirm_option
 @admin_options
-def kill(context: CliContext, yes: bool, **chosen: Unpack[SelectionOptions]) -> None:
+def kill(context: CliContext, yes: bool, dry_run: bool, **chosen: Unpack[SelectionOptions]) -> None:
     """Stop invocations and their calls immediately, without cleanup or compensation."""
-    _act("kill", "Kill {} without cleanup?", context, make_selection(**chosen), yes)
+    _act("kill", "Kill {} without cleanup?", context, make_selection(**chosen), yes, dry_run)
 
 
 @invocations.command()
 @selection_options
+@dry_run_option
 @confirm_option
 @admin_options
-def purge(context: CliContext, yes: bool, **chosen: Unpack[SelectionOptions]) -> None:
+def purge(
+    context: CliContext, yes: bool, dry_run: bool, **chosen: Unpack[SelectionOptions]
+) -> None:
     """Delete completed invocations, including their results and journals.
 
     Use this command to delete invocations before their retention period expires. With only
     --service and --key, it also deletes the promises of a workflow that was never started.
     """
     selection = make_selection(**chosen)
-    purge_promises(context, selection.query, yes)
-    _act("purge", "Delete {}?", context, selection, yes)
+    purge_promises(context, selection.query, yes, dry_run)
+    _act("purge", "Delete {}?", context, selection, yes, dry_run)
 
 
 @invocations.command("purge-journal")
 @selection_options
+@dry_run_option
 @confirm_option
 @admin_options
-def purge_journal(context: CliContext, yes: bool, **chosen: Unpack[SelectionOptions]) -> None:
+def purge_journal(
+    context: CliContext, yes: bool, dry_run: bool, **chosen: Unpack[SelectionOptions]
+) -> None:
     """Delete the journals of completed invocations, but keep their results."""
-    _act("purge-journal", "Delete the journal of {}?", context, make_selection(**chosen), yes)
+    _act(
+        "purge-journal",
+        "Delete the journal of {}?",
+        context,
+        make_selection(**chosen),
+        yes,
+        dry_run,
+    )
 
 
 @invocations.command()
 @selection_options
+@dry_run_option
 @confirm_option
 @admin_options
-def pause(context: CliContext, yes: bool, **chosen: Unpack[SelectionOptions]) -> None:
+def pause(
+    context: CliContext, yes: bool, dry_run: bool, **chosen: Unpack[SelectionOptions]
+) -> None:
     """Pause invocations after their current step."""
-    _act("pause", "Pause {}?", context, make_selection(**chosen), yes)
+    _act("pause", "Pause {}?", context, make_selection(**chosen), yes, dry_run)
 
 
 @invocations.command()
@@ -457,14 +485,21 @@ def pause(context: CliContext, yes: bool, **chosen: Unpack[SelectionOptions]) ->
     help="Resume on this deployment, whose code must be compatible with the journal. If an "
     "invocation is failing, pause it first.",
 )
+@dry_run_option
 @confirm_option
 @admin_options
 def resume(
-    context: CliContext, deployment: str | None, yes: bool, **chosen: Unpack[SelectionOptions]
+    context: CliContext,
+    deployment: str | None,
+    yes: bool,
+    dry_run: bool,
+    **chosen: Unpack[SelectionOptions],
 ) -> None:
     """Resume paused invocations, or immediately retry invocations that are failing."""
     selection = make_selection(**chosen)
-    if selection.is_filter:
+    if dry_run:
+        preview(context, "resume", selection)
+    elif selection.is_filter:
         extra: Document = {"deployment": deployment} if deployment else {}
         act_on_matching(context, "resume", selection, "Resume {}?".format, yes, extra)
     else:
@@ -481,10 +516,16 @@ def resume(
     metavar="HOST",
     help="Host to move the invocations to.  [default: any host with a worker]",
 )
+@dry_run_option
 @confirm_option
 @admin_options
 def move(
-    context: CliContext, ids: tuple[str, ...], source: str | None, to: str | None, yes: bool
+    context: CliContext,
+    ids: tuple[str, ...],
+    source: str | None,
+    to: str | None,
+    yes: bool,
+    dry_run: bool,
 ) -> None:
     """Move sticky invocations to another host.
 
@@ -494,6 +535,10 @@ def move(
         raise click.UsageError("pass either invocation ids or --from HOST")
     if source:
         ids = tuple(_on_host(context, source))
+    if dry_run:
+        show_preview(context, "move", [*ids], len(ids))
+        return
+    if source:
         if ids:
             confirm(f"Move {_count(ids)} away from {source}?", yes)
         else:

@@ -3,11 +3,17 @@
 import click
 
 from perdure.cli.options import CliContext
-from perdure.engine.commands.apply_version import RUNS, version_of_release
+from perdure.engine.commands.apply_version import RUNS, VERSIONS, version_of_release
 
 
-def check_release(context: CliContext, feature: str) -> None:
-    """Raises ``ClickException`` if the node is older than 0.6.0, which ``feature`` requires."""
+def supports(context: CliContext, apply_version: int) -> bool:
+    """Returns whether the node's release is at least the one that introduced ``apply_version``."""
     release = context.client.get("/version").get("server_version", "")
-    if version_of_release(str(release)) < RUNS:
-        raise click.ClickException(f"{feature} requires a node of perdure 0.6 or later")
+    return version_of_release(str(release)) >= apply_version
+
+
+def check_release(context: CliContext, feature: str, apply_version: int = RUNS) -> None:
+    """Raises ``ClickException`` if the node is too old for ``feature``."""
+    if not supports(context, apply_version):
+        release = VERSIONS[apply_version].removesuffix(".0")
+        raise click.ClickException(f"{feature} requires a node of perdure {release} or later")

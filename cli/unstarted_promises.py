@@ -12,7 +12,7 @@ _UNKNOWN_ROUTE = (404, 405)
 _NOT_UPGRADED = 501
 
 
-def purge_promises(context: CliContext, query: dict[str, str], yes: bool) -> None:
+def purge_promises(context: CliContext, query: dict[str, str], yes: bool, dry_run: bool) -> None:
     """Asks for confirmation and deletes the promises, if ``query`` selects a whole key."""
     if query.keys() != {"service", "key"}:
         return
@@ -27,6 +27,9 @@ def purge_promises(context: CliContext, query: dict[str, str], yes: bool) -> Non
         return
     if names := ", ".join(cast(list[str], preview["promises"])):
         what = f"the promises of the unstarted workflow {query['service']}/{query['key']} ({names})"
+        if dry_run:
+            print_message(f"This would delete {what}.")
+            return
         confirm(f"Delete {what}?", yes)
         context.client.request("DELETE", path)
         print_message(f"Deleted {what}.")

@@ -51,7 +51,7 @@ _SECTIONS = {
     "Clients": (
         "",
         "Client ClientCall Started Status Events Inspection Selection Listed Page BulkResult "
-        "Refusal Erasure",
+        "Refusal RetryNote Erasure",
     ),
     "Synchronous client": ("", "SyncClient SyncCall SyncStarted SyncSelection SyncListed"),
     "Serving and embedding": ("", "lifespan connected Embedded aws_lambda"),
@@ -104,7 +104,7 @@ _RETURNED = {
     "sdk.api.sync": "SyncStep SyncHandler SyncBoundHandler SyncCallOptions SyncSent sync.Entries "
     "sync.Promise",
     "sdk.client.async_client": "ClientCall",
-    "sdk.client.selection": "Page Refusal",
+    "sdk.client.selection": "Page Refusal RetryNote",
     "sdk.client.started": "Status Events",
     "sdk.client.sync_client": "SyncCall SyncStarted SyncListed",
     "sdk.client.sync_selection": "SyncSelection",

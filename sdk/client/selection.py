@@ -68,6 +68,26 @@ class Refusal(msgspec.Struct, frozen=True):
     example: str
 
 
+class RetryNote(msgspec.Struct, frozen=True):
+    """A group of invocations that a bulk retry skipped, or warns about, for the same reason.
+
+    Attributes:
+        code: A stable name for the reason, such as ``"handled"``.
+        reason: The reason in words.
+        count: The number of affected invocations.
+        ids: The IDs of up to 1,000 of them.
+        needs_review: Whether work has been left undone.
+        include: The value to pass to ``retry`` in order to retry them anyway, if there is one.
+    """
+
+    code: str
+    reason: str
+    count: int
+    ids: list[str]
+    needs_review: bool = False
+    include: str | None = None
+
+
 class BulkResult(msgspec.Struct, frozen=True):
     """The outcome of a bulk operation on a ``Selection``.
 
@@ -77,12 +97,18 @@ class BulkResult(msgspec.Struct, frozen=True):
             already been retried.
         failed: The number of invocations that couldn't be changed.
         failures: The errors, with one ``Refusal`` per reason.
+        skips: Why ``retry`` skipped invocations, with one ``RetryNote`` per reason.
+        warnings: The risks in the retries that were started.
+        has_more: Whether a dry run ran out of time, in which case the counts are lower bounds.
     """
 
     done: int
     skipped: int
     failed: int
     failures: list[Refusal]
+    skips: list[RetryNote] = []
+    warnings: list[RetryNote] = []
+    has_more: bool = False
 
 
 class Selection:
@@ -96,6 +122,7 @@ class Selection:
 
     Bulk operations run on the server, and skip invocations with an unsuitable status. To prevent
     accidents, a bulk operation raises ``ValueError`` if there is no filter or a filter is empty.
+    With ``dry_run=True``, it reports what it would do, and changes nothing.
     """
 
     def __init__(self, client: "Client", filters: Filters) -> None:
@@ -150,36 +177,49 @@ class Selection:
             if cursor is None or len(items) >= limit:
                 return Page(items, cursor)
 
-    async def pause(self) -> BulkResult:
+    async def pause(self, *, dry_run: bool = False) -> BulkResult:
         """Pauses the selected invocations after their current step."""
-        return await self._run_job("pause")
+        return await self._run_job("pause", dry_run=dry_run)
 
-    async def resume(self) -> BulkResult:
+    async def resume(self, *, dry_run: bool = False) -> BulkResult:
         """Resumes paused invocations, and immediately retries those that are backing off."""
-        return await self._run_job("resume")
+        return await self._run_job("resume", dry_run=dry_run)
 
-    async def cancel(self) -> BulkResult:
+    async def cancel(self, *, dry_run: bool = False) -> BulkResult:
         """Cancels the selected invocations. Their handlers can clean up."""
-        return await self._run_job("cancel")
+        return await self._run_job("cancel", dry_run=dry_run)
 
-    async def kill(self) -> BulkResult:
+    async def kill(self, *, dry_run: bool = False) -> BulkResult:
         """Stops the selected invocations and their calls immediately, without cleanup."""
-        return await self._run_job("kill")
+        return await self._run_job("kill", dry_run=dry_run)
 
-    async def purge(self) -> BulkResult:
+    async def purge(self, *, dry_run: bool = False) -> BulkResult:
         """Deletes the completed invocations, with their results and journals."""
-        return await self._run_job("purge")
+        return await self._run_job("purge", dry_run=dry_run)
 
-    async def retry(self) -> BulkResult:
-        """Reruns the failed invocations, except those that have already been retried.
+    async def retry(
+        self, *, include: str | Iterable[str] = (), dry_run: bool = False
+    ) -> BulkResult:
+        """Reruns the failed invocations whose work is still wanted, oldest first.
 
         For this operation, the ``since`` and ``until`` filters refer to the time of the failure.
+
+        Args:
+            include: The kinds of invocations to retry that are skipped by default: ``"handled"``,
+                ``"superseded"`` or ``"unverified"``.
+            dry_run: Whether to only report what would be retried. Defaults to False.
         """
         query = {name.replace("created_", "completed_"): text for name, text in self._query.items()}
-        return await self._run_job("retry", filter=query)
+        kinds = [include] if isinstance(include, str) else [*include]
+        return await self._run_job("retry", dry_run=dry_run, filter=query, include=kinds)
 
     async def signal(
-        self, name: str, value: Any = None, *, idempotency_key: str | None = None
+        self,
+        name: str,
+        value: Any = None,
+        *,
+        idempotency_key: str | None = None,
+        dry_run: bool = False,
     ) -> BulkResult:
         """Sends a signal to each unfinished invocation.
 
@@ -189,7 +229,10 @@ class Selection:
             idempotency_key: Each invocation receives a signal with this name and key only once. By
                 default, the client generates a key, and reuses it if you repeat a call that was
                 interrupted or had failures.
+            dry_run: Whether to only count the recipients. Defaults to False.
         """
+        if dry_run:
+            return await self._run_job("signal", dry_run=True, signal={"name": name})
         encoded, unfinished = encode_untyped(value), self._client._unfinished_signals
         request = (repr(self._filters), name, encoded, idempotency_key)
         key = idempotency_key or unfinished.pop(request, None) or make_key(SystemEntropy().bits)
@@ -229,6 +272,8 @@ class Selection:
         admin = self._client._admin()
         body = msgspec.json.encode({"verb": verb, "filter": self._query, **fields})
         content = (await admin.fetch("POST", "/perdure/jobs", body, _JSON, may_repeat=False)).body
+        if fields.get("dry_run"):
+            return _read_preview(verb, content)
         pause_s = _POLL_S_MIN
         while (job := msgspec.json.decode(content, type=_Job)).state == "running":
             await admin._pause(pause_s)
@@ -239,7 +284,16 @@ class Selection:
                 f"{verb}() ended early, after {job.done} invocations: "
                 f"{job.error or 'an operator stopped the job'}"
             )
-        return BulkResult(job.done, job.skipped, job.failed, job.failures)
+        return BulkResult(job.done, job.skipped, job.failed, job.failures, job.skips, job.warnings)
+
+
+def _read_preview(verb: str, content: bytes) -> BulkResult:
+    preview = msgspec.json.decode(content, type=_Preview)
+    if verb != "retry":
+        return BulkResult(preview.count, 0, 0, [], has_more=preview.has_more)
+    if preview.retry is None:
+        raise TerminalError("a dry run of retry() requires perdure 0.8 or later", code=501)
+    return preview.retry
 
 
 def read_listed(content: bytes, client: "Client", codec: Codec) -> Listed:
@@ -255,6 +309,14 @@ class _Job(msgspec.Struct):
     failures: list[Refusal]
     skipped: int = 0
     error: str = ""
+    skips: list[RetryNote] = []
+    warnings: list[RetryNote] = []
+
+
+class _Preview(msgspec.Struct):
+    count: int
+    has_more: bool
+    retry: BulkResult | None = None
 
 
 class _Failure(msgspec.Struct):

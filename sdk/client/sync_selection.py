@@ -1,6 +1,6 @@
 """The blocking counterpart of ``Selection``, for ``SyncClient``."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from perdure.sdk.client.selection import PAGE_ROWS, BulkResult, Page, Selection
@@ -35,34 +35,39 @@ class SyncSelection:
         page = self._runner.run(self._selection.page(limit, cursor))
         return Page([self._bind(item, self._runner) for item in page.items], page.cursor)
 
-    def pause(self) -> BulkResult:
+    def pause(self, *, dry_run: bool = False) -> BulkResult:
         """Pauses the selected invocations after their current step."""
-        return self._runner.run(self._selection.pause())
+        return self._runner.run(self._selection.pause(dry_run=dry_run))
 
-    def resume(self) -> BulkResult:
+    def resume(self, *, dry_run: bool = False) -> BulkResult:
         """Resumes paused invocations, and immediately retries those that are backing off."""
-        return self._runner.run(self._selection.resume())
+        return self._runner.run(self._selection.resume(dry_run=dry_run))
 
-    def cancel(self) -> BulkResult:
+    def cancel(self, *, dry_run: bool = False) -> BulkResult:
         """Cancels the selected invocations. Their handlers can clean up."""
-        return self._runner.run(self._selection.cancel())
+        return self._runner.run(self._selection.cancel(dry_run=dry_run))
 
-    def kill(self) -> BulkResult:
+    def kill(self, *, dry_run: bool = False) -> BulkResult:
         """Stops the selected invocations and their calls immediately, without cleanup."""
-        return self._runner.run(self._selection.kill())
+        return self._runner.run(self._selection.kill(dry_run=dry_run))
 
-    def purge(self) -> BulkResult:
+    def purge(self, *, dry_run: bool = False) -> BulkResult:
         """Deletes the completed invocations, with their results and journals."""
-        return self._runner.run(self._selection.purge())
+        return self._runner.run(self._selection.purge(dry_run=dry_run))
 
-    def retry(self) -> BulkResult:
-        """Reruns the failed invocations, except those that have already been retried."""
-        return self._runner.run(self._selection.retry())
+    def retry(self, *, include: str | Iterable[str] = (), dry_run: bool = False) -> BulkResult:
+        """Reruns the failed invocations whose work is still wanted, oldest first."""
+        return self._runner.run(self._selection.retry(include=include, dry_run=dry_run))
 
     def signal(
-        self, name: str, value: Any = None, *, idempotency_key: str | None = None
+        self,
+        name: str,
+        value: Any = None,
+        *,
+        idempotency_key: str | None = None,
+        dry_run: bool = False,
     ) -> BulkResult:
         """Sends a signal to each unfinished invocation. See ``Selection.signal``."""
         return self._runner.run(
-            self._selection.signal(name, value, idempotency_key=idempotency_key)
+            self._selection.signal(name, value, idempotency_key=idempotency_key, dry_run=dry_run)
         )

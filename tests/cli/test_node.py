@@ -299,6 +299,22 @@ def test_interrupt_needs_a_step_rather_than_an_index(shop: Shop) -> None:
     assert (refused.code, "--from-step" in refused.err) == (exit_codes.USAGE, True)
 
 
+@pytest.mark.parametrize(
+    "verb", ["retry", "purge", "purge-journal", "cancel", "kill", "pause", "resume"]
+)
+def test_dry_run_changes_nothing(shop: Shop, verb: str) -> None:
+    id = shop.send("/Greeter/refuse")
+    shop.wait_status(id, "completed")
+    before = shop.describe(id)
+    for selection in ((id,), ("--status", "failed")):
+        selected = shop.type("invocations", verb, *selection, "--dry-run", "--json").json[
+            "selected"
+        ]
+        assert (id in selected) == verb.startswith(("retry", "purge"))
+    after = shop.describe(id)
+    assert after["journal"] == before["journal"] and "rerun_as" not in after
+
+
 def test_retry_starts_a_failed_invocation_once(shop: Shop) -> None:
     old = shop.send("/Greeter/refuse")
     shop.wait_status(old, "completed")

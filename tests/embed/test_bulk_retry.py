@@ -186,8 +186,8 @@ def test_each_input_of_a_batch_is_processed_once(durable):
 def test_job_reports_callers_that_it_does_not_select(durable):
     durable.start(welcome, ["h"])
     durable.start(deliver_all, ["c"])
-    (failure,) = retry(durable, handler="deliver_all")["failures"]
-    assert "Mail/welcome" in failure["reason"] and delivered == ["c"]
+    (warning,) = retry(durable, handler="deliver_all")["warnings"]
+    assert "Mail/welcome" in warning["reason"] and delivered == ["c"]
     assert retry_twice(durable) == ["c", "h"]
 
 

@@ -1,9 +1,12 @@
 """A bulk retry skips and reports the invocations whose at-most-once steps it could repeat."""
 
+import asyncio
+
 import pytest
 from tests.embed.admin_requests import admin
 
-from perdure import Service, TerminalError, Workflow, handler, step
+from perdure import Service, TerminalError, Workflow, continue_as_new, handler, step
+from perdure.sdk.steps.step_options import StepOptions
 
 blog = Service("RetriedBlog", elsewhere=True)
 posts = list[str]()
@@ -19,6 +22,25 @@ async def relay(depth: int) -> None:
     await (relay(depth - 1) if depth else post())
 
 
+@blog.handler
+async def continued(is_first: bool) -> None:
+    if not is_first:
+        return None
+    await post()
+    return continue_as_new(False)
+
+
+@blog.handler(retention=1, journal_retention=1)
+async def expired() -> None:
+    await post()
+
+
+@blog.handler
+async def late() -> None:
+    await asyncio.sleep(600)
+    await post()
+
+
 class Announcement(Workflow, elsewhere=True):
     @handler
     async def run(self) -> None:
@@ -29,10 +51,16 @@ class Announcement(Workflow, elsewhere=True):
 async def publish(way: str) -> None:
     if way == "step":
         await post()
-    elif way == "calls":
+    elif way in ("calls", "purge", "purge-journal"):
         await relay(3)
     elif way == "workflow":
         await Announcement("a").run()
+    elif way == "continued":
+        await continued(True)
+    elif way == "expired":
+        await expired()
+    elif way == "late":
+        late.send()
     raise TerminalError("no thanks")
 
 
@@ -58,7 +86,8 @@ def test_started_step_is_reported_by_batches_and_jobs(durable, way):
     assert skipped["needs_review"] and "at-most-once" in skipped["reason"]
     job = admin(durable, "POST", "/perdure/jobs", {"verb": "retry", "ids": [id]})
     durable.advance(seconds=5)
-    assert admin(durable, "GET", f"/perdure/jobs/{job['id']}")["failed_ids"] == [id]
+    job = admin(durable, "GET", f"/perdure/jobs/{job['id']}")
+    assert (job["failed"], job["skipped"], job["skips"][0]["ids"]) == (0, 1, [id])
     assert posts == ["hello"]
 
 
@@ -68,10 +97,31 @@ def test_retry_that_repeats_no_such_step_goes_ahead(durable, way, count):
     assert len(posts) == count
 
 
+@pytest.mark.parametrize("way", ["continued", "expired", "purge", "purge-journal", "late"])
+def test_step_that_no_journal_shows_is_repeated_only_on_request(durable, way):
+    fail(durable, way)
+    if way.startswith("purge"):
+        admin(durable, "POST", "/perdure/jobs", {"verb": way, "filter": {"handler": "relay"}})
+    durable.advance(minutes=2)
+    failed = durable.client.list(status="failed")
+    (skip,) = failed.retry().skips
+    assert (skip.code, skip.needs_review) == ("unverified", True)
+    assert failed.retry(include=skip.include).done == 1
+    durable.advance(hours=1)
+    assert len(posts) == 2
+
+
+@pytest.mark.parametrize(("way", "done"), [("late", 1), ("continued", 0)])
+def test_without_a_declared_step_gaps_matter_once_one_has_started(durable, monkeypatch, way, done):
+    monkeypatch.setattr(StepOptions, "any_at_most_once", False)
+    fail(durable, way)
+    assert durable.client.list(status="failed").retry().done == done
+
+
 def test_other_nodes_can_follow_the_calls(durable):
     ids, started = [fail(durable, "calls")], []
     for id in ids:
-        steps = admin(durable, "GET", f"/internal/invocations/{id}/started-steps")
-        ids += steps["next_ids"]
-        started.append(steps["has_started"])
+        steps = admin(durable, "GET", f"/internal/invocations/{id}/work")
+        ids += steps.get("calls", ())
+        started.append("has_started_step" in steps)
     assert started == [False] * 4 + [True]

@@ -69,12 +69,28 @@ class JobFailure(msgspec.Struct, kw_only=True):
     example: str
 
 
+class JobNote(msgspec.Struct, kw_only=True):
+    """One reason why a retry skipped invocations, or one warning about those that it retried.
+
+    - `ids` lists up to 1,000 of the `count` invocations.
+    - `needs_review` is true if work has been left undone.
+    - If `include` is set, a job that lists this value retries the invocations anyway.
+    """
+
+    code: str
+    reason: str
+    count: Count = 0
+    ids: list[str] = []
+    needs_review: bool = False
+    include: str | None = None
+
+
 class JobStatus(msgspec.Struct, kw_only=True):
     """A job and its progress.
 
     - `total` is the number of invocations that matched when the job started. It is a lower bound if
       `has_more` is true.
-    - `skipped` counts the invocations that didn't need to be retried.
+    - `skipped` counts the invocations that a retry left alone, and `skips` says why.
     - `failed_ids` lists up to 1,000 invocations for which the operation was rejected. You can pass
       them to another job.
     - `error` is set if the job ended early, and explains why.
@@ -96,6 +112,8 @@ class JobStatus(msgspec.Struct, kw_only=True):
     ended_at: Given[Time] = UNSET
     error: Given[str] = UNSET
     started_by: str = ""
+    skips: list[JobNote] = []
+    warnings: list[JobNote] = []
 
 
 class Matches(NamedTuple):
@@ -105,13 +123,58 @@ class Matches(NamedTuple):
     cursor: str | None
 
 
-ReadPage = Callable[[str | None], Awaitable[Matches]]
-Apply = Callable[[Sequence[str]], Awaitable[Sequence[tuple[str, str | None]]]]
-"""Applies a job's operation to a batch of invocation IDs.
+class Note(NamedTuple):
+    """Reports that an invocation was left unchanged, or warns about it. See ``JobNote``."""
 
-Returns an ``(id, reason)`` pair for each invocation that was left unchanged. ``reason`` says why
-the operation was rejected, or is None if the invocation was skipped.
-"""
+    id: str
+    kind: Literal["failed", "skipped", "warning"]
+    reason: str
+    code: str = ""
+    needs_review: bool = False
+    include: str | None = None
+
+
+ReadPage = Callable[[str | None], Awaitable[Matches]]
+Apply = Callable[[Sequence[str]], Awaitable[Sequence[Note]]]
+"""Applies a job's operation to a batch of invocation IDs."""
+
+
+def record_batch(status: JobStatus, size: int, notes: Sequence[Note]) -> None:
+    """Adds the outcome of a batch of ``size`` invocations to a job's status."""
+    status.done += size - sum(note.kind != "warning" for note in notes)
+    for note in notes:
+        if note.kind == "failed":
+            _add_failure(status, note.id, note.reason)
+        elif note.kind == "skipped":
+            status.skipped += 1
+            _add_note(status.skips, note)
+        else:
+            _add_note(status.warnings, note)
+
+
+def _add_failure(status: JobStatus, id: str, reason: str) -> None:
+    status.failed += 1
+    if len(status.failed_ids) < JOB_FAILED_IDS_MAX:
+        status.failed_ids.append(id)
+    # Remove the ID, so that failures with the same cause are grouped.
+    reason = reason.replace(id, "it")
+    known = next((each for each in status.failures if each.reason == reason), None)
+    if known is not None:
+        known.count += 1
+    elif len(status.failures) < JOB_FAILURES_MAX:
+        status.failures.append(JobFailure(reason=reason, count=1, example=id))
+
+
+def _add_note(groups: list[JobNote], note: Note) -> None:
+    group = next((each for each in groups if each.reason == note.reason), None)
+    if group is None:
+        group = JobNote(
+            code=note.code, reason=note.reason, needs_review=note.needs_review, include=note.include
+        )
+        groups.append(group)
+    group.count += 1
+    if len(group.ids) < JOB_FAILED_IDS_MAX:
+        group.ids.append(note.id)
 
 
 class Job:
@@ -134,7 +197,6 @@ class Job:
         self._now = now
         self._on_progress = on_progress
         self._task: asyncio.Task[None] | None = None
-        self._failures: dict[str, JobFailure] = {}
 
     def start(self) -> None:
         """Starts the job in a background task."""
@@ -177,28 +239,9 @@ class Job:
                 return
             due_at = loop.time() + step / JOB_INVOCATIONS_PER_SECOND
             chosen = ids[start : start + step]
-            rejected = await self._apply(chosen)
-            self.status.done += len(chosen) - len(rejected)
-            for id, reason in rejected:
-                if reason is None:
-                    self.status.skipped += 1
-                else:
-                    self._add_failure(id, reason)
+            record_batch(self.status, len(chosen), await self._apply(chosen))
             self._on_progress()
             await asyncio.sleep(max(due_at - loop.time(), 0))
-
-    def _add_failure(self, id: str, reason: str) -> None:
-        self.status.failed += 1
-        if len(self.status.failed_ids) < JOB_FAILED_IDS_MAX:
-            self.status.failed_ids.append(id)
-        # Remove the ID, so that failures with the same cause are grouped.
-        reason = reason.replace(id, "it")
-        known = self._failures.get(reason)
-        if known is not None:
-            known.count += 1
-        elif len(self._failures) < JOB_FAILURES_MAX:
-            self._failures[reason] = failure = JobFailure(reason=reason, count=1, example=id)
-            self.status.failures.append(failure)
 
     def _end(self, state: JobState) -> None:
         self.status.state = state

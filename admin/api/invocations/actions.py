@@ -280,8 +280,6 @@ async def rerun(
         row = _completed(row, text)
         if is_retry and row.rerun_as is not None:
             return None
-    if not row.progress.journal_length:
-        raise Gone(f"the journal of {text} is no longer retained, so its input is unavailable")
     command = _plan_rerun(context, target, row, point, deployment)
     command = msgspec.structs.replace(command, is_retry=is_retry, input=input)
     await check_undone_calls(context, target, command.cut)
@@ -301,6 +299,14 @@ async def rerun(
     return command.new_id
 
 
+async def check_retry(
+    context: Context, target: InvocationId, row: Completed, deployment: str
+) -> None:
+    """Raises the error with which ``rerun`` would refuse to start over, but changes nothing."""
+    _plan_rerun(context, target, row, 0, deployment)
+    await check_undone_calls(context, target, 1)
+
+
 def _plan_rerun(
     context: Context,
     target: InvocationId,
@@ -308,6 +314,9 @@ def _plan_rerun(
     point: str | int,
     deployment: str,
 ) -> Rerun:
+    if not row.progress.journal_length:
+        text = format_invocation_id(target)
+        raise Gone(f"the journal of {text} is no longer retained, so its input is unavailable")
     spec, key, cut = row.spec, partition_key_of(target), 1
     if point != 0:
         journal = [entry for _, entry in context.gateway.store(key).journal.scan(target)]

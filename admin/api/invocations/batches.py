@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from itertools import chain
-from typing import Annotated, Any, cast
+from typing import Annotated, Any
 
 import msgspec
 
@@ -24,9 +24,16 @@ from perdure.admin.api.invocations.actions import (
     resume,
     start,
 )
+from perdure.admin.api.invocations.bulk_retry import BulkRetry
 from perdure.admin.api.invocations.listing import read_by_id
-from perdure.admin.api.invocations.retries import Retry, retry
-from perdure.admin.api.invocations.retry_order import order_retries
+from perdure.admin.api.invocations.retries import RetryVerdict
+from perdure.admin.api.invocations.retry_decision import (
+    INCLUDED_BY,
+    NEEDS_REVIEW,
+    SKIP_REASONS,
+    WARNINGS,
+    Includable,
+)
 from perdure.core.errors import BadRequest, NotImplementedHere, PerdureError, Unprocessable
 from perdure.core.ids import (
     InvocationId,
@@ -86,16 +93,37 @@ class BatchRestarts(msgspec.Struct):
     failed: list[FailedInvocation]
 
 
+class RetryBatch(InvocationBatch):
+    """The invocations to retry, and the deployment to retry them on.
+
+    `include` lists the kinds of invocations to retry that would otherwise be skipped. It defaults
+    to `handled`, because the invocations were chosen by ID.
+    """
+
+    include: tuple[Includable, ...] = ("handled",)
+
+
 class SkippedInvocation(msgspec.Struct, omit_defaults=True):
     """An invocation that was skipped by a retry.
 
-    `needs_review` is true if a retry could repeat an at-most-once step. Otherwise, the invocation
-    doesn't need to be retried.
+    `needs_review` is true if the skip leaves work undone. If `include` is set, a request that lists
+    this value retries the invocation anyway.
     """
 
     invocation_id: str
     reason: str
+    code: str = ""
     needs_review: bool = False
+    include: Includable | None = None
+
+
+class RetryWarning(msgspec.Struct):
+    """A risk in retrying an invocation."""
+
+    invocation_id: str
+    target: str
+    reason: str
+    code: str
 
 
 class PendingCaller(msgspec.Struct):
@@ -114,10 +142,17 @@ class BatchRetries(BatchRestarts):
 
     skipped: list[SkippedInvocation]
     pending_callers: list[PendingCaller] = []
+    warnings: list[RetryWarning] = []
+
+
+class RetryPreview(BatchRetries):
+    """What a batch retry would do. `selected` lists the invocations that it would retry."""
+
+    selected: list[str] = []
 
 
 Outcome = BatchOutcome | BatchRestarts
-_OUTCOMES: dict[str, type[Outcome]] = {_RESTART: BatchRestarts, _RETRY: BatchRetries}
+_OUTCOMES: dict[str, type[Outcome]] = {_RESTART: BatchRestarts}
 
 
 def _add_verb(verb: str) -> None:
@@ -128,7 +163,7 @@ def _add_verb(verb: str) -> None:
         is_filtered=True,
         body=InvocationBatch,
         returns=_OUTCOMES.get(verb, BatchOutcome),
-        errors=(400, 415, 422, *((501,) if verb == _RETRY else ()), 503),
+        errors=(400, 415, 422, 503),
         summary=(
             f"Apply {verb} to up to {BATCH_INVOCATIONS_MAX} invocations. Each succeeds or fails "
             "independently."
@@ -144,8 +179,68 @@ def _add_verb(verb: str) -> None:
         )
 
 
-for _verb in (*VERBS, _RESUME, _RESTART, _RETRY, _START):
+for _verb in (*VERBS, _RESUME, _RESTART, _START):
     _add_verb(_verb)
+
+
+@ROUTES.add(
+    "POST",
+    f"{_PATH}/{_RETRY}",
+    permission=Permission.ACT,
+    is_filtered=True,
+    body=RetryBatch,
+    errors=(400, 415, 422, 501, 503),
+)
+async def batch_retry_invocations(context: Context, request: Request) -> BatchRetries:
+    """Apply retry to up to 1000 invocations. Each succeeds or fails independently."""
+    outcome = BatchRetries([], [], [])
+    started = await _retry(context, request, outcome, dry_run=False)
+    outcome.succeeded = [RestartedInvocation(each.id, each.run_id) for each in started]
+    return outcome
+
+
+# This is a route rather than an option, which an older node would ignore and start the retries.
+@ROUTES.add(
+    "POST",
+    f"{_PATH}/{_RETRY}/preview",
+    permission=Permission.ACT,
+    is_filtered=True,
+    body=RetryBatch,
+    errors=(400, 415, 422, 501, 503),
+)
+async def preview_batch_retry(context: Context, request: Request) -> RetryPreview:
+    """Report which invocations a batch retry would retry or skip, without changing any."""
+    preview = RetryPreview([], [], [])
+    preview.selected = [each.id for each in await _retry(context, request, preview, dry_run=True)]
+    return preview
+
+
+async def _retry(
+    context: Context, request: Request, outcome: BatchRetries, *, dry_run: bool
+) -> list[RetryVerdict]:
+    """Returns the verdicts of the retried invocations, and adds the rest to ``outcome``."""
+    body = request.json(RetryBatch)
+    ids = dict.fromkeys(map(format_invocation_id, _parse_targets(body)))
+    deployment, viewer = choose(body.deployment, LATEST), acting_viewer(request.caller)
+    context.gateway.check_version(RUNS, "reruns and retries")
+    retry = BulkRetry(context, deployment, body.include, viewer, dry_run=dry_run)
+    started = []
+    for each in await retry.run([*ids]):
+        id, code = each.id, each.skip
+        if each.error:
+            outcome.failed.append(FailedInvocation(id, each.error))
+        elif code is not None:
+            reason, include = SKIP_REASONS[code], INCLUDED_BY.get(code)
+            outcome.skipped.append(
+                SkippedInvocation(id, reason, code, code in NEEDS_REVIEW, include)
+            )
+        else:
+            started.append(each)
+        outcome.pending_callers += (PendingCaller(id, caller) for caller in each.caller_ids)
+        outcome.warnings += (
+            RetryWarning(id, each.target, WARNINGS[risk], risk) for risk in each.warnings
+        )
+    return started
 
 
 def warn_about_deployment(request: Request, verb: str, deployment: str | None) -> None:
@@ -192,8 +287,6 @@ async def apply_verb(
         BadRequest: ``deployment`` is invalid.
     """
     chosen = choose(deployment, LATEST if verb in _OUTCOMES else KEEP)
-    if verb == _RETRY:
-        context.gateway.check_version(RUNS, "reruns and retries")
     if viewer is not None:
         known, _ = await read_by_id(context, targets, viewer)
         unknown = [each for each in targets if format_invocation_id(each) not in known]
@@ -210,8 +303,6 @@ async def apply_verb(
         if verb == _RESTART:
             fresh = await restart(context, target, 0, chosen)
             return RestartedInvocation(text, format_invocation_id(fresh))
-        if verb == _RETRY:
-            return await retry(context, target, chosen)
         if verb == _RESUME:
             await resume(context, target, chosen)
         elif verb == _START:
@@ -223,32 +314,11 @@ async def apply_verb(
     if verb in VERBS:  # these are plain commands, which any node can propose
         return await _apply_each(targets, apply)
     # The other operations read the partition's tables, so they must run on its leader.
-    outcomes: list[Outcome] = []
-    for group in await order_retries(context, targets) if verb == _RETRY else (targets,):
-        local, remote = _divide(context, group)
-        forwarded = (_forward(context, each, verb, ids, deployment) for each, ids in remote.items())
-        outcomes += await asyncio.gather(_apply_each(local, apply), *forwarded)
-    return _merge(verb, outcomes)
-
-
-def _merge(verb: str, outcomes: Sequence[Outcome]) -> BatchOutcome:
+    local, remote = _divide(context, targets)
+    forwarded = (_forward(context, each, verb, ids, deployment) for each, ids in remote.items())
+    outcomes: list[Outcome] = await asyncio.gather(_apply_each(local, apply), *forwarded)
     done: list[Any] = [*chain.from_iterable(outcome.succeeded for outcome in outcomes)]
-    failed = [*chain.from_iterable(outcome.failed for outcome in outcomes)]
-    if verb != _RETRY:
-        return BatchOutcome(done, failed)
-    merged = BatchRetries([each for each in done if not isinstance(each, Retry)], failed, [])
-    for outcome in outcomes:
-        if isinstance(outcome, BatchRetries):
-            merged.skipped += outcome.skipped
-            merged.pending_callers += outcome.pending_callers
-    for local in (each for each in done if isinstance(each, Retry)):
-        id = format_invocation_id(local.target)
-        if local.run is None:
-            merged.skipped.append(SkippedInvocation(id, local.skip_reason, local.needs_review))
-        else:
-            merged.succeeded.append(RestartedInvocation(id, format_invocation_id(local.run)))
-        merged.pending_callers += [PendingCaller(id, caller) for caller in local.caller_ids]
-    return cast(BatchOutcome, merged)
+    return BatchOutcome(done, [*chain.from_iterable(outcome.failed for outcome in outcomes)])
 
 
 def _parse_targets(body: InvocationBatch) -> list[InvocationId]:

@@ -11,27 +11,40 @@ import msgspec
 
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import ONE_PARTITION, ForwardRequest, by_partition_parameter
-from perdure.admin.api.http.job_registry import FITTING, Job, JobStatus, Matches, ReadPage, Verb
-from perdure.admin.api.http.json_types import Count, format_time
+from perdure.admin.api.http.job_registry import (
+    FITTING,
+    JOB_INVOCATIONS_PER_STEP,
+    Apply,
+    Job,
+    JobFailure,
+    JobNote,
+    JobStatus,
+    Matches,
+    Note,
+    ReadPage,
+    Verb,
+    record_batch,
+)
+from perdure.admin.api.http.json_types import Count, Given, format_time
 from perdure.admin.api.http.requests import Request, Response, json_response, parse_invocation
 from perdure.admin.api.http.routes import Routing, Success
 from perdure.admin.api.http.scatter import query_other_nodes
+from perdure.admin.api.invocations.actions import LATEST, choose
 from perdure.admin.api.invocations.batches import (
-    BatchRetries,
-    PendingCaller,
     acting_viewer,
     apply_verb,
     send_signal,
     warn_about_deployment,
 )
+from perdure.admin.api.invocations.bulk_retry import BulkRetry
 from perdure.admin.api.invocations.filters import (
     CREATED_BEFORE,
     FILTERS,
+    HANDLER,
     RESULT,
     SERVICE,
     STATUS,
     filter_of,
-    outcome_shown,
 )
 from perdure.admin.api.invocations.invocation_json import Invocation
 from perdure.admin.api.invocations.listing import (
@@ -42,12 +55,13 @@ from perdure.admin.api.invocations.listing import (
     list_invocations,
     read_by_id,
 )
-from perdure.admin.api.invocations.retry_order import RetryPages, as_invocation, order_retries
+from perdure.admin.api.invocations.retry_decision import Includable
+from perdure.admin.api.invocations.retry_jobs import RetryJob
 from perdure.admin.api.invocations.unstarted_promises import purge_selected
 from perdure.admin.invocation_status import STATUSES
 from perdure.core.entropy import ulid
 from perdure.core.errors import BadRequest, NotFound
-from perdure.core.ids import PartitionId, format_invocation_id
+from perdure.core.ids import PartitionId
 from perdure.core.limits import JOB_IDS_MAX
 from perdure.engine.commands.apply_version import RUNS
 from perdure.node.access.authenticator import require_any_target
@@ -87,6 +101,8 @@ class JobRequest(msgspec.Struct, kw_only=True):
       invocations unless the filter includes `result`.
     - `deployment` is `keep`, `latest` or an ID. It applies to resume, retry and restart-as-new.
     - `dry_run` returns a preview instead of starting the job.
+    - `include` lists the kinds of invocations that a retry shouldn't skip. Selecting by `ids` or by
+      handler implies `handled`.
     - `signal` is the signal to send if `verb` is `signal`. That operation requires a `filter` and
       the `complete` permission.
     """
@@ -97,6 +113,7 @@ class JobRequest(msgspec.Struct, kw_only=True):
     deployment: Annotated[str, msgspec.Meta(max_length=64)] | None = None
     dry_run: bool = False
     signal: JobSignal | None = None
+    include: list[Includable] = []
 
 
 class ServiceCount(msgspec.Struct):
@@ -104,6 +121,18 @@ class ServiceCount(msgspec.Struct):
 
     service: str
     count: Count
+
+
+class RetryForecast(msgspec.Struct, kw_only=True):
+    """What a retry job would report. `has_more` is true if time ran out before all were checked."""
+
+    done: Count
+    skipped: Count
+    failed: Count
+    failures: list[JobFailure]
+    skips: list[JobNote]
+    warnings: list[JobNote]
+    has_more: bool
 
 
 class JobPreview(msgspec.Struct, kw_only=True):
@@ -122,6 +151,7 @@ class JobPreview(msgspec.Struct, kw_only=True):
     services: list[ServiceCount]
     sample: list[Invocation]
     left_out: dict[str, Count]
+    retry: Given[RetryForecast] = msgspec.UNSET
 
 
 class Jobs(msgspec.Struct):
@@ -183,13 +213,15 @@ async def create_job(context: Context, request: Request) -> Response:
         )
     if body.verb == "retry":
         context.gateway.check_version(RUNS, "reruns and retries")
+    else:
+        request.ignore("it applies only to retry", include=body.include or None)
     warn_about_deployment(request, body.verb, body.deployment)
     query, viewer = _query(context, body), acting_viewer(request.caller)
     if body.signal is not None:
         require_any_target(request.caller, Permission.COMPLETE)
         viewer = acting_viewer(request.caller, Permission.COMPLETE)
     preview = await _preview(context, body, query, viewer)
-    if body.dry_run:
+    if body.dry_run and body.verb != "retry":
         return json_response(200, preview)
     if body.verb == "purge":
         await purge_selected(context, request.caller, body.filter)
@@ -208,13 +240,18 @@ async def create_job(context: Context, request: Request) -> Response:
     )
     read: ReadPage = partial(_read_matches, context, query, viewer)
     if body.ids:
-        read = partial(_read_ids, context, body)
-    elif body.verb == "retry" and query is not None:
-        read = RetryPages(query, partial(_read_rows, context, viewer)).read
+        read = partial(_read_ids, body)
+    apply: Apply = partial(_apply, context, body, viewer)
+    if body.verb == "retry":
+        retry = _make_retry(context, body, read, viewer)
+        if body.dry_run:
+            preview.retry = await _forecast(status, read, retry.apply)
+            return json_response(200, preview)
+        read, apply = retry.read, retry.apply
     job = Job(
         status,
         read,
-        partial(_apply, context, body, viewer),
+        apply,
         lambda: format_time(context.clock.now_ms()),
         partial(context.activity.change_feed.add, Topic("job", status.id)),
     )
@@ -369,11 +406,8 @@ async def _preview(
 
 async def _apply(
     context: Context, body: JobRequest, viewer: Caller | None, ids: Sequence[str]
-) -> Sequence[tuple[str, str | None]]:
-    """Applies a job's operation to the given invocations.
-
-    Returns ``(id, error)`` for each one that was rejected, and ``(id, None)`` for each one skipped.
-    """
+) -> list[Note]:
+    """Applies a job's operation to the given invocations, and reports those that rejected it."""
     context.check_accepting()
     targets = [parse_invocation(id) for id in ids]
     if (signal := body.signal) is not None:  # the IDs were already filtered for the viewer
@@ -381,43 +415,37 @@ async def _apply(
         outcome = await send_signal(context, signal.name, signal.value, key, targets)
     else:
         outcome = await apply_verb(context, body.verb, body.deployment, targets, viewer)
-    reasons: dict[str, str | None] = {}
-    if isinstance(outcome, BatchRetries):
-        reasons |= {
-            each.invocation_id: each.reason if each.needs_review else None
-            for each in outcome.skipped
-        }
-        reasons |= await _find_unselected_callers(context, body, viewer, outcome.pending_callers)
-    return [*reasons.items(), *((each.invocation_id, each.error) for each in outcome.failed)]
+    return [Note(each.invocation_id, "failed", each.error) for each in outcome.failed]
 
 
-async def _find_unselected_callers(
-    context: Context, body: JobRequest, viewer: Caller | None, pending: Sequence[PendingCaller]
-) -> dict[str, str]:
-    """Finds the invocations that a retry job would silently miss, and maps their IDs to messages.
-
-    A failed call isn't retried directly if retrying its caller would repeat it. If the job doesn't
-    include that caller, nothing repeats the call, so the user is told to retry the caller too.
-    """
-    if not pending:
-        return {}
+def _make_retry(
+    context: Context, body: JobRequest, read: ReadPage, viewer: Caller | None
+) -> RetryJob:
+    include, ids = [*body.include], set(body.ids)
+    if ids or HANDLER.name in body.filter:
+        include.append("handled")
     criteria = filter_of(_list_request({RESULT.name: "failed", **body.filter}), 0)
-    callers = [parse_invocation(id) for id in {each.caller_id: None for each in pending}]
-    documents, _ = await read_by_id(context, callers, viewer)
-    ids, advice = set(body.ids), {}
-    for each in pending:
-        name = "that you can't access"
-        if (document := documents.get(each.caller_id)) is not None:
-            caller = as_invocation(document)
-            is_selected = caller.id in ids if ids else criteria.selects(caller)
-            if is_selected or outcome_shown(caller) in (None, "succeeded"):
-                continue
-            name = f"in {caller.service}/{caller.handler}"
-        advice[each.invocation_id] = (
-            f"a call has to be retried through its failed caller {name}, but this job doesn't "
-            "select that caller: retry it too"
-        )
-    return advice
+
+    def selects(invocation: Invocation) -> bool:
+        return invocation.id in ids if ids else criteria.selects(invocation)
+
+    deployment = choose(body.deployment, LATEST)
+    retry = BulkRetry(context, deployment, include, viewer, dry_run=body.dry_run)
+    return RetryJob(context, retry, read, selects, viewer)
+
+
+async def _forecast(status: JobStatus, read: ReadPage, apply: Apply) -> RetryForecast:
+    """Performs the dry run of a retry, within a time limit."""
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + JOB_PREVIEW_MS_MAX / 1000
+    ids, cursor = await read(None)
+    while (ids or cursor is not None) and loop.time() < deadline:
+        if not ids:
+            ids, cursor = await read(cursor)
+        batch, ids = ids[:JOB_INVOCATIONS_PER_STEP], ids[JOB_INVOCATIONS_PER_STEP:]
+        record_batch(status, len(batch), await apply(batch))
+    status.has_more = bool(ids) or cursor is not None
+    return msgspec.convert(status, RetryForecast, from_attributes=True)
 
 
 async def _read_matches(
@@ -430,18 +458,8 @@ async def _read_matches(
     return Matches([_decode_row(row).id for row in page.invocations], page.cursor)
 
 
-async def _read_ids(context: Context, body: JobRequest, cursor: str | None) -> Matches:
-    if body.verb != "retry":
-        return Matches(body.ids, None)
-    groups = await order_retries(context, [parse_invocation(id) for id in body.ids])
-    return Matches([format_invocation_id(id) for group in groups for id in group], None)
-
-
-async def _read_rows(
-    context: Context, viewer: Caller | None, query: dict[str, str], cursor: str | None
-) -> tuple[list[Invocation], str | None]:
-    page = await _read_page(context, query, viewer, cursor)
-    return [msgspec.json.decode(row, type=Invocation) for row in page.invocations], page.cursor
+async def _read_ids(body: JobRequest, cursor: str | None) -> Matches:
+    return Matches([*dict.fromkeys(body.ids)], None)
 
 
 async def _read_page(

@@ -1,7 +1,8 @@
 """Determines whether retrying an invocation would repeat a call that it made.
 
 Suppose that A called B, and both failed. A bulk retry of both could run B twice: once directly, and
-once when A calls it again. This module lets the bulk retry detect that case.
+once when A calls it again. This module lets the bulk retry detect that case, and the case in
+which A received the failure and carried on, so that nobody needs B any more.
 
 Only the leader of the caller's partition has the necessary data, so other nodes query it over an
 internal route.
@@ -12,12 +13,20 @@ from typing import Any, Literal
 from urllib.parse import urlencode
 
 import msgspec
+from msgspec.structs import replace
 
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import ForwardRequest, by_invocation
 from perdure.admin.api.http.json_types import format_time
 from perdure.admin.api.http.requests import Request, parse_invocation
+from perdure.admin.api.invocations.compensations import (
+    Cleanup,
+    has_compensated,
+    kept_commands,
+    read_saga,
+)
+from perdure.core.errors import NotImplementedHere
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of, partition_of
 from perdure.engine.invocations.shared_calls import call_in, find_summary, is_superseded
 from perdure.engine.outcomes import outcome_of
@@ -29,6 +38,7 @@ from perdure.engine.tables.invocations import (
     Invocation,
     InvocationOutcome,
     SourceKind,
+    origin_of,
 )
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.access.permissions import Permission
@@ -49,6 +59,9 @@ CALLER_LSN = parameters.Parameter(
 )
 IS_STOPPED = parameters.flag("is_stopped", "Whether the callee was cancelled or killed.")
 IS_WORKFLOW = parameters.flag("is_workflow", "Whether the callee is a reusable workflow.")
+HAS_FIXED_ID = parameters.flag("has_fixed_id", "Whether another call would attach to the callee.")
+IS_AWAITED = parameters.flag("is_awaited", "Whether the caller asked for the result.")
+IS_CLEANUP = parameters.flag("is_cleanup", "Whether the call is part of a cleanup.")
 DEPTH = parameters.number("depth", "The number of callers below this one.", 0, _DEPTH_MAX, 0)
 ROUTES = Routes("invocations")
 
@@ -61,10 +74,15 @@ class Repetition(msgspec.Struct, frozen=True):
     - `never`: No retry will repeat the call.
     - `pending`: The call will be repeated once the invocations in `caller_ids` are retried.
     - `done`: A retry that repeats the call has already started.
+
+    `is_handled` is true if the call was awaited, and a caller has carried on after its failure.
+    `saga` is set if the call is a compensation that has to be repeated by resuming that saga.
     """
 
     state: Literal["never", "pending", "done"]
     caller_ids: tuple[str, ...] = ()
+    is_handled: bool = False
+    saga: Cleanup | None = None
 
 
 NEVER, DONE = Repetition("never"), Repetition("done")
@@ -78,6 +96,7 @@ class _Query(msgspec.Struct, frozen=True):
     called_at_ms: int
     is_stopped: bool
     is_workflow: bool
+    has_fixed_id: bool
     depth: int
 
 
@@ -86,25 +105,56 @@ class _Query(msgspec.Struct, frozen=True):
     _PATH,
     permission=Permission.LOOK,
     routing=by_invocation,
-    query=(HANDLER, CALLED_AT, CALLER_LSN, IS_STOPPED, IS_WORKFLOW, DEPTH),
+    query=(
+        HANDLER,
+        CALLED_AT,
+        CALLER_LSN,
+        IS_STOPPED,
+        IS_WORKFLOW,
+        DEPTH,
+        HAS_FIXED_ID,
+        IS_AWAITED,
+        IS_CLEANUP,
+    ),
     errors=(400, 503),
 )
 async def get_call_repetition(context: Context, request: Request) -> Repetition:
     """Check whether retrying an invocation repeats one of its calls. Used by bulk retries."""
     caller, id = (parse_invocation(request.parameters[name]) for name in ("id", "call"))
     query = _Query(
-        HandlerCall(id, caller, request.get(CALLER_LSN)),
+        HandlerCall(
+            id,
+            caller,
+            request.get(CALLER_LSN),
+            None,
+            request.get(IS_AWAITED),
+            request.get(IS_CLEANUP),
+        ),
         request.get(HANDLER) or "",
         request.get(CALLED_AT) or 0,
         request.get(IS_STOPPED),
         request.get(IS_WORKFLOW),
+        request.get(HAS_FIXED_ID),
         request.get(DEPTH),
     )
     return await _examine_caller(context, query)
 
 
+def find_original(
+    store: PartitionStore, id: InvocationId, row: Invocation
+) -> tuple[InvocationId, Invocation]:
+    """Follows reruns from a step back to the invocation whose calls they are still serving."""
+    while kept_commands(row) and row.spec.source.kind == SourceKind.RESTART:
+        earlier_id = row.spec.source.invocation or id
+        earlier = store.invocations.get(earlier_id)
+        if earlier is None or earlier.spec.accepted_lsn >= row.spec.accepted_lsn:
+            break
+        id, row = earlier_id, earlier
+    return id, row
+
+
 def calls_of(context: Context, id: InvocationId, row: Invocation) -> tuple[list[HandlerCall], bool]:
-    """Returns the calls to an invocation that could be made again by retrying their callers.
+    """Returns the calls that handlers have made to an invocation.
 
     The result is ``(calls, is_complete)``. A shared invocation, such as a batch, can have several
     calls. ``is_complete`` is false if it may also have received calls that aren't in the list.
@@ -116,15 +166,23 @@ def calls_of(context: Context, id: InvocationId, row: Invocation) -> tuple[list[
         calls = [call for _, call in rows if isinstance(call, HandlerCall)]
         return calls[:_CALLS_MAX], 0 < len(calls) <= _CALLS_MAX and not summary.has_other_calls
     caller = spec.source.invocation if spec.source.kind in FROM_SERVICES else None
-    # A second call with the same workflow key or idempotency key doesn't start anything.
-    runs_once = spec.target.kind == HandlerKind.WORKFLOW_RUN and not store.workflow_uses.get(id)
-    has_fixed_id = runs_once or spec.idempotency_key is not None
     # Before apply version 7, nothing records the other calls of a shared invocation.
     rule = context.registry.catalogue.coalescing_rule(spec.target.service, spec.target.handler)
     may_be_shared = bool(spec.unique) or (rule is not None and spec.sink is None)
-    if caller is None or has_fixed_id or may_be_shared:
+    if caller is None or may_be_shared:
         return [], False
-    return [HandlerCall(id, caller, spec.sink.accepted_lsn if spec.sink else 0)], True
+    lsn = spec.sink.accepted_lsn if spec.sink else 0
+    call = HandlerCall(id, caller, lsn, None, spec.sink is not None, spec.source.is_cleanup)
+    has_attachers = isinstance(row, Completed) and row.progress.has_attachers
+    return [call], spec.idempotency_key is None or not has_attachers
+
+
+def _has_fixed_id(store: PartitionStore, id: InvocationId, row: Invocation) -> bool:
+    """Returns whether making the call ``id`` again would attach to its invocation, ``row``."""
+    if find_summary(store, id) is not None or store.invocations.get(id) is None:
+        return False  # A shared invocation lists only the calls that can be repeated.
+    runs_once = row.spec.target.kind == HandlerKind.WORKFLOW_RUN and not store.workflow_uses.get(id)
+    return runs_once or row.spec.idempotency_key is not None
 
 
 async def find_repetition(
@@ -141,9 +199,10 @@ async def find_repetition(
     """
     handler, called_at_ms = callee.spec.target.handler_name(), callee.spec.created_at_ms
     is_workflow = callee.spec.target.kind == HandlerKind.WORKFLOW_RUN
+    has_fixed_id = _has_fixed_id(context.gateway.store(partition_key_of(call.id)), call.id, callee)
     partition = partition_of(partition_key_of(call.caller), context.gateway.partition_count)
     if context.forwarder.is_local(partition):
-        query = _Query(call, handler, called_at_ms, is_stopped, is_workflow, depth)
+        query = _Query(call, handler, called_at_ms, is_stopped, is_workflow, has_fixed_id, depth)
         return await _examine_caller(context, query)
     path = _PATH.format(id=format_invocation_id(call.caller), call=format_invocation_id(call.id))
     values = {
@@ -152,10 +211,18 @@ async def find_repetition(
         CALLER_LSN.name: call.caller_lsn,
         IS_STOPPED.name: str(is_stopped).lower(),
         IS_WORKFLOW.name: str(is_workflow).lower(),
+        HAS_FIXED_ID.name: str(has_fixed_id).lower(),
+        IS_AWAITED.name: str(call.is_awaited).lower(),
+        IS_CLEANUP.name: str(call.is_cleanup).lower(),
         DEPTH.name: depth,
     }
     request = ForwardRequest(partition, "GET", f"{path}?{urlencode(values)}", None, None, b"")
     document = await context.forwarder.query_leader(request, wait_for_leader=True)
+    if "is_handled" not in document:
+        raise NotImplementedHere(
+            f"its caller in partition {partition} can't be checked: retry when all nodes are "
+            "upgraded"
+        )
     return msgspec.convert(document, Repetition)
 
 
@@ -165,7 +232,7 @@ def combine(repetitions: list[Repetition]) -> Repetition:
     The state is ``never`` if any call won't be repeated, ``pending`` if any caller still has to be
     retried, and ``done`` otherwise.
     """
-    if NEVER in repetitions:
+    if any(each.state == "never" for each in repetitions):
         return NEVER
     callers = dict.fromkeys(id for each in repetitions for id in each.caller_ids)
     return Repetition("pending", tuple(callers)) if callers else DONE
@@ -184,21 +251,67 @@ async def _examine_caller(context: Context, query: _Query) -> Repetition:
     row = store.invocations.get(caller)
     if row is None:
         return NEVER
+    if query.call.is_cleanup and (found := _as_compensation(store, row, query)) is not None:
+        return found
     # A rerun attaches to the workflow that it has started. Only a new call starts it again.
-    own = NEVER if query.is_workflow else _by_own_retry(store, row, query)
-    calls, has_no_others = calls_of(context, caller, row)
-    if own == DONE or not has_no_others or query.depth == _DEPTH_MAX:
+    own = NEVER if query.is_workflow or query.has_fixed_id else _by_own_retry(store, row, query)
+    if own == DONE:
         return own
-    if isinstance(row, Completed) and row.rerun_as is not None and own != NEVER:
-        return own
-    # If the caller is itself called again, it starts from its first input and repeats everything.
+    is_handled = query.call.is_awaited and _has_carried_on(store, row, query)
+    # A rerun from the start has no callers, unlike one that only continues from a step.
+    is_restarted = any(not kept_commands(each) for _, each in _reruns(store, row))
+    id, original = find_original(store, caller, row)
+    calls, has_no_others = calls_of(context, id, original)
+    if not has_no_others or query.depth == _DEPTH_MAX or (is_restarted and own != NEVER):
+        return replace(own, is_handled=is_handled)
     repetitions = []
     for call in calls:
-        repetition = await find_repetition(context, call, row, query.is_stopped, query.depth + 1)
-        if repetition == NEVER:
-            return own
-        repetitions.append(repetition)
-    return combine(repetitions)
+        above = await find_repetition(context, call, original, query.is_stopped, query.depth + 1)
+        if above == NEVER:
+            return replace(own, is_handled=is_handled)
+        repetitions.append(above)
+    # The failure may have passed through the caller, and been handled further up.
+    is_handled |= query.call.is_awaited and all(each.is_handled for each in repetitions)
+    is_dropped = all(each.is_handled and each.state == "never" for each in repetitions)
+    if is_dropped and not query.call.is_awaited:
+        return NEVER  # The sender won't be retried, and a send is still wanted.
+    # If the caller is itself called again, it starts from its first input and repeats everything.
+    combined = NEVER if query.has_fixed_id else combine(repetitions)
+    return replace(own if combined == NEVER else combined, is_handled=is_handled)
+
+
+def _as_compensation(store: PartitionStore, row: Invocation, query: _Query) -> Repetition | None:
+    """Determines whether a compensation is repeated by a rerun from that compensation.
+
+    A retry from the start never repeats it. Returns None for an ordinary call that a compensation
+    has made.
+    """
+    caller = query.call.caller
+    if row.spec.source.is_cleanup and not has_compensated(store, caller, row):
+        return None
+    if query.has_fixed_id:
+        return NEVER
+    if _is_discarded_in_place(store, row, query):
+        return DONE
+    if (rerun := next(_reruns(store, row), None)) is not None:
+        kept = kept_commands(rerun[1])
+        number = _command_number(store, row, query, needs_number=True) if kept else None
+        return DONE if number is not None and number > kept else NEVER
+    if read_saga(store, caller, row).call == query.call.id:
+        id, origin_id = map(format_invocation_id, (caller, origin_of(caller, row.spec)))
+        return Repetition("never", saga=Cleanup(id, origin_id, is_saga=True))
+    return NEVER
+
+
+def _has_carried_on(store: PartitionStore, row: Invocation, query: _Query) -> bool:
+    """Returns whether a caller has succeeded, has continued as new, or is still running."""
+    run = row.spec.run
+    if run is not None and run.continued_lsn > query.call.caller_lsn:
+        return True
+    if not isinstance(row, Completed):  # A rerun may not have reached the call yet.
+        return run is None or row.spec.accepted_lsn == query.call.caller_lsn
+    runs = (row, *(each for _, each in _reruns(store, row)))
+    return any(isinstance(each, Completed) and each.is_success for each in runs)
 
 
 def _by_own_retry(store: PartitionStore, row: Invocation, query: _Query) -> Repetition:
@@ -211,7 +324,7 @@ def _by_own_retry(store: PartitionStore, row: Invocation, query: _Query) -> Repe
     if isinstance(row, Completed) and row.is_success and row.rerun_as is None and not row.spec.run:
         return NEVER
     reruns = list(_reruns(store, row))
-    kept = min((_kept_commands(each) for _, each in reruns), default=None)
+    kept = min((kept_commands(each) for _, each in reruns), default=None)
     number = _command_number(store, row, query, needs_number=bool(kept))
     if number is not None:
         is_discarded = kept is not None and number > kept
@@ -235,11 +348,6 @@ def _reruns(
         yield id, row
 
 
-def _kept_commands(rerun: Invocation | None) -> int:
-    run = rerun.spec.run if rerun is not None else None
-    return run.retained[-1].last_command if run is not None and run.retained else 0
-
-
 def _command_number(
     store: PartitionStore, row: Invocation, query: _Query, *, needs_number: bool
 ) -> int | None:
@@ -255,7 +363,7 @@ def _command_number(
         is_in_run = spec.run is None and spec.created_at_ms <= query.called_at_ms
     if is_in_run and not needs_number:
         return 1
-    if call.caller_lsn and not is_in_run and not _kept_commands(row):
+    if call.caller_lsn and not is_in_run and not kept_commands(row):
         return None
     number = -1
     for _, entry in store.journal.scan(call.caller):

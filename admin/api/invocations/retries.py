@@ -1,118 +1,267 @@
-"""Retries failed invocations from the start, without running any call twice.
+"""The part of a bulk retry that runs on an invocation's leader.
 
-When a failed caller is retried, it makes its calls again (see ``repeated_calls.py``). Retrying one
-of the called invocations directly would run it a second time, so it is skipped.
+It collects the facts for ``retry_decision.py``, and reruns the invocation unless it is skipped.
 
-An invocation can serve several calls, as a batch does. It is skipped only if all of those calls are
-made again. If only some are, their inputs are removed from the batch, and the rest is rerun.
-
-An invocation is also skipped if a retry could repeat an at-most-once step (``started_steps.py``).
+An invocation can serve several calls, as a batch does. If retries of its callers make only some of
+those calls again, their inputs are removed from the batch, and the rest is rerun.
 """
 
-import msgspec
+import asyncio
+from collections.abc import Iterable
+from itertools import chain
+from typing import Annotated, Literal
 
-from perdure.admin.api.http.context import Context
-from perdure.admin.api.invocations.actions import rerun
+import msgspec
+from msgspec.structs import replace
+
+from perdure.admin.api.http.context import Context, Routes
+from perdure.admin.api.http.requests import Request, parse_invocation
+from perdure.admin.api.invocations.actions import LATEST, check_retry, choose, rerun
+from perdure.admin.api.invocations.compensations import Cleanup, is_cleanup_run, read_saga
+from perdure.admin.api.invocations.descendants import read_work, survey
 from perdure.admin.api.invocations.repeated_calls import (
-    NEVER,
     Repetition,
     calls_of,
     combine,
+    find_original,
     find_repetition,
     has_been_stopped,
 )
-from perdure.admin.api.invocations.started_steps import find_started_step
-from perdure.core.ids import InvocationId, partition_key_of
+from perdure.admin.api.invocations.retry_decision import (
+    Facts,
+    Includable,
+    SkipCode,
+    WarningCode,
+    decide,
+)
+from perdure.admin.api.invocations.retry_forwarding import by_partition, post_to_leader
+from perdure.admin.api.invocations.retry_order import has_newer_success
+from perdure.core.errors import NotFound, PerdureError
+from perdure.core.ids import InvocationId, PartitionId, format_invocation_id, partition_key_of
+from perdure.core.limits import BATCH_INVOCATIONS_MAX
 from perdure.engine.invocations import workflow_uses
 from perdure.engine.invocations.shared_calls import find_summary, is_superseded
 from perdure.engine.tables.calls import HandlerCall
-from perdure.engine.tables.invocations import Completed, HandlerKind
+from perdure.engine.tables.invocations import Completed, HandlerKind, Invocation, origin_of
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
+from perdure.node.access.permissions import Permission
 from perdure.proto import service_pb2 as pb
 
-_RETRIED_BEFORE = "it has been retried before"
+_PATH = "/internal/retries"
+ROUTES = Routes("invocations")
 
 
-class Retry(msgspec.Struct, frozen=True):
-    """The outcome of a retry: either a new run, or the reason for skipping it."""
+class RetryOptions(msgspec.Struct, frozen=True, kw_only=True):
+    """How to retry invocations.
 
-    target: InvocationId
-    run: InvocationId | None = None
-    skip_reason: str = ""
-    # Callers that still have to be retried, because they are expected to repeat their calls.
+    With `resumes`, each one is rerun from its failed compensation instead of from the start.
+    `wanted_ids` lists such reruns that are known to need a retry afterwards.
+    """
+
+    deployment: str = LATEST
+    include: tuple[Includable, ...] = ()
+    dry_run: bool = False
+    resumes: bool = False
+    wanted_ids: tuple[str, ...] = ()
+    uses_at_most_once: bool = True
+
+
+class RetryRound(msgspec.Struct):
+    """Invocations that can be retried concurrently."""
+
+    invocation_ids: Annotated[list[str], msgspec.Meta(max_length=BATCH_INVOCATIONS_MAX)]
+    options: RetryOptions
+
+
+class RetryVerdict(msgspec.Struct, omit_defaults=True):
+    """What became of an invocation: a new run, a skip or an error. A dry run starts no new run.
+
+    - `caller_ids` lists the callers that still have to be retried, so that they repeat their calls.
+    - `due` lists the failed compensations that have to be repeated.
+    """
+
+    id: str
+    target: str = ""
+    origin_id: str = ""
+    run_id: str = ""
+    skip: SkipCode | None = None
+    error: str = ""
+    warnings: tuple[WarningCode, ...] = ()
     caller_ids: tuple[str, ...] = ()
-    # True if a person has to decide whether to rerun the invocation.
-    needs_review: bool = False
+    due: list[Cleanup] = []
 
 
-async def retry(context: Context, target: InvocationId, deployment: str) -> Retry:
-    """Reruns a failed invocation from the start, or returns the reason for skipping it.
+class RetryVerdicts(msgspec.Struct):
+    """The verdicts for a round of a bulk retry."""
 
-    Raises:
-        PerdureError: ``rerun`` failed, or a caller's partition can't be read.
-    """
+    verdicts: list[RetryVerdict]
+
+
+@ROUTES.add("POST", _PATH, permission=Permission.ACT, body=RetryRound, errors=(400, 415, 422))
+async def run_retry_round(context: Context, request: Request) -> RetryVerdicts:
+    """Run one round of a bulk retry. Used internally between nodes."""
+    body = request.json(RetryRound)
+    options = replace(body.options, deployment=choose(body.options.deployment, LATEST))
+    return RetryVerdicts(await submit(context, body.invocation_ids, options))
+
+
+async def submit(context: Context, ids: Iterable[str], options: RetryOptions) -> list[RetryVerdict]:
+    """Has each invocation's leader retry or skip it, in no particular order."""
+
+    async def retry_here(id: str) -> RetryVerdict:
+        try:
+            return await _retry(context, id, options)
+        except PerdureError as error:
+            return RetryVerdict(id, error=str(error))
+
+    async def submit_to(partition: PartitionId, ids: list[str]) -> list[RetryVerdict]:
+        if context.forwarder.is_local(partition):
+            return await asyncio.gather(*map(retry_here, ids))
+        try:
+            body = RetryRound(ids, options)
+            return (await post_to_leader(context, partition, _PATH, body, RetryVerdicts)).verdicts
+        except PerdureError as error:
+            return [RetryVerdict(id, error=str(error)) for id in ids]
+
+    requests = (
+        submit_to(partition, group[start : start + BATCH_INVOCATIONS_MAX])
+        for partition, group in by_partition(context, ids).items()
+        for start in range(0, len(group), BATCH_INVOCATIONS_MAX)
+    )
+    return [*chain.from_iterable(await asyncio.gather(*requests))]
+
+
+async def _retry(context: Context, id: str, options: RetryOptions) -> RetryVerdict:
+    target = parse_invocation(id)
     store = context.gateway.store(partition_key_of(target))
-    row = store.invocations.get(target)
-    input, caller_ids = None, tuple[str, ...]()
-    if row is not None:
-        if not isinstance(row, Completed):
-            return Retry(target, skip_reason="it has not completed")
-        if row.is_success:
-            return Retry(target, skip_reason="it has succeeded")
-        if row.rerun_as is not None:
-            return Retry(target, skip_reason=_RETRIED_BEFORE)
-        repeated, is_all = await _find_repeated_calls(context, target, row)
-        caller_ids = combine([*repeated.values()]).caller_ids
-        if is_all and caller_ids:
-            reason = "retrying its caller repeats the call, so the caller has to be retried"
-            return Retry(target, None, reason, caller_ids)
-        if is_all:
-            return Retry(target, skip_reason="a rerun of its caller has repeated the call")
-        is_workflow = row.spec.target.kind == HandlerKind.WORKFLOW_RUN
-        if is_workflow and workflow_uses.is_superseded(store, target, row.spec):
-            return Retry(target, skip_reason="its key has been used again")
-        if is_superseded(store, target, row.spec):
-            return Retry(target, skip_reason="a newer call with its unique key has replaced it")
-        if (started := await find_started_step(context, target)) is not None:
-            subject = "it" if started == target else "a call that it would repeat"
-            reason = f"{subject} has started an at-most-once step: check the outcome, then rerun it"
-            return Retry(target, skip_reason=reason, needs_review=True)
-        input = _input_without(store, target, [each.span for each in repeated if each.span])
-    run = await rerun(context, target, 0, deployment, is_retry=True, input=input)
-    return Retry(target, run, "" if run else _RETRIED_BEFORE, caller_ids)
+    if (row := store.invocations.get(target)) is None:
+        raise NotFound(f"there is no invocation {id}")
+    origin_id = format_invocation_id(origin_of(target, row.spec))
+    verdict = RetryVerdict(id, row.spec.target.text(), origin_id)
+    if (state := _state_of(row)) != "failed" or not isinstance(row, Completed):
+        return replace(verdict, skip=decide(Facts(state=state)).skip)
+    if options.resumes:
+        return await _resume(context, target, row, verdict, options)
+    facts, repeated, sagas = await _read_facts(context, target, row)
+    if id in options.wanted_ids:
+        facts = replace(facts, is_cleanup_only=False)
+    verdict.caller_ids = combine([*repeated.values()]).caller_ids
+    if decide(facts, options.include).skip is None:  # The survey is expensive, so it comes last.
+        found = await survey(context, id)
+        verdict.due = found.due = found.due or sagas
+        facts = replace(
+            facts,
+            has_started_step=found.has_started_step,
+            may_hide_step=found.has_gaps and options.uses_at_most_once,
+            cleanup=found.cleanup,
+        )
+    elif read_saga(store, target, row).state == "resumable":
+        verdict.due = [Cleanup(id, origin_id, is_saga=True)]  # It is owed even without a retry.
+    decision = decide(facts, options.include)
+    if options.dry_run and decision.skip == "compensating" and verdict.due:
+        decision = decide(replace(facts, cleanup="done"), options.include)
+    if options.dry_run and verdict.due:
+        decision = replace(decision, warnings=(*decision.warnings, "compensates"))
+    verdict.skip, verdict.warnings = decision.skip, decision.warnings
+    if decision.skip is not None:
+        return verdict
+    if options.dry_run:
+        await check_retry(context, target, row, options.deployment)
+        return verdict
+    input = _input_without(store, target, [each.span for each in repeated if each.span])
+    run = await rerun(context, target, 0, options.deployment, is_retry=True, input=input)
+    return _with_run(verdict, run)
 
 
-async def _find_repeated_calls(
+async def _resume(
+    context: Context,
+    target: InvocationId,
+    row: Completed,
+    verdict: RetryVerdict,
+    options: RetryOptions,
+) -> RetryVerdict:
+    """Reruns an invocation from its failed compensation, if that is safe to repeat."""
+    saga = read_saga(context.gateway.store(partition_key_of(target)), target, row)
+    is_safe = saga.state == "resumable"
+    if saga.call is not None:
+        call_id = format_invocation_id(saga.call)
+        call, found = await read_work(context, call_id), await survey(context, call_id)
+        may_repeat_step = found.has_started_step or (found.has_gaps and options.uses_at_most_once)
+        is_pending = call.state == "failed" and call.has_full_journal and not call.rerun_id
+        is_safe = is_pending and found.cleanup == "done" and not may_repeat_step
+    if not is_safe:
+        return replace(verdict, skip="compensation_failed")
+    if options.dry_run:
+        return verdict
+    run = await rerun(context, target, saga.entry, options.deployment, is_retry=True)
+    return _with_run(verdict, run)
+
+
+def _with_run(verdict: RetryVerdict, run: InvocationId | None) -> RetryVerdict:
+    if run is None:  # Another request was faster.
+        return replace(verdict, skip="retried", warnings=())
+    return replace(verdict, run_id=format_invocation_id(run))
+
+
+def _state_of(row: Invocation) -> Literal["failed", "unfinished", "succeeded", "retried"]:
+    if not isinstance(row, Completed):
+        return "unfinished"
+    if row.is_success:
+        return "succeeded"
+    return "failed" if row.rerun_as is None else "retried"
+
+
+async def _read_facts(
     context: Context, target: InvocationId, row: Completed
-) -> tuple[dict[HandlerCall, Repetition], bool]:
-    """Finds the calls to ``target`` that a retry of their caller will repeat, or has repeated.
+) -> tuple[Facts, dict[HandlerCall, Repetition], list[Cleanup]]:
+    """Examines an invocation and its callers, and returns ``(facts, repeated, sagas)``.
 
-    Returns ``(repeated, is_all)``. ``is_all`` is true if every call is repeated, in which case
-    ``target`` needs no retry.
-
-    Otherwise, ``repeated`` holds the calls whose inputs should be left out of the retry. It is
-    empty unless ``target`` is a batch from which individual inputs can be removed.
+    ``repeated`` holds the calls that are left to their callers. Those are either all calls or none,
+    unless individual inputs can be removed from a batch. ``sagas`` lists the callers to resume if
+    the invocation is a compensation.
     """
-    store = context.gateway.store(partition_key_of(target))
-    calls, is_all = calls_of(context, target, row)
-    summary, is_stopped = find_summary(store, target), has_been_stopped(store, target)
+    store, spec = context.gateway.store(partition_key_of(target)), row.spec
+    id, original = find_original(store, target, row)
+    calls, is_complete = calls_of(context, id, original)
+    summary, is_stopped = find_summary(store, id), has_been_stopped(store, target)
     # Calls can be separated only while each has its own part of the input.
     is_divisible = (
         summary is not None
-        and summary.accepted_lsn == row.spec.accepted_lsn
+        and summary.accepted_lsn == original.spec.accepted_lsn
         and any(call.span for call in calls)
     )
-    repeated: dict[HandlerCall, Repetition] = {}
-    for call in calls if is_all or is_divisible else ():
-        repetition = await find_repetition(context, call, row, is_stopped)
-        if repetition != NEVER:
-            repeated[call] = repetition
-        elif is_divisible:
-            is_all = False
-        else:
-            return {}, False
-    return repeated, is_all
+    found = {call: await find_repetition(context, call, original, is_stopped) for call in calls}
+    repeated = {call: each for call, each in found.items() if each.state != "never"}
+    is_repeated = is_complete and len(repeated) == len(calls)
+    handled = sum(each.is_handled for each in found.values())
+    is_unwanted = is_complete and all(
+        each.is_handled or call in repeated for call, each in found.items()
+    )
+    is_workflow = spec.target.kind == HandlerKind.WORKFLOW_RUN
+    facts = Facts(
+        repetition=combine([*repeated.values()]).state if is_repeated else "never",
+        handled=("all" if is_unwanted else "some") if handled else "none",
+        is_cleanup_only=await _is_cleanup_only(context, id, original),
+        is_key_reused=is_workflow and workflow_uses.is_superseded(store, target, spec),
+        is_superseded=is_superseded(store, target, spec),
+        has_newer_calls=has_newer_success(store, target, spec),
+    )
+    sagas = [each.saga for each in found.values() if each.saga is not None]
+    return facts, repeated if is_repeated or is_divisible else {}, sagas
+
+
+async def _is_cleanup_only(context: Context, id: InvocationId, row: Invocation) -> bool:
+    """Returns whether ``row`` is a resumed saga that may no longer be needed by anyone."""
+    if not is_cleanup_run(context.gateway.store(partition_key_of(id)), id, row):
+        return False
+    if row.spec.target.kind != HandlerKind.WORKFLOW_RUN:
+        return True  # The original run is gone, and with it the link to any caller.
+    if (caller := row.spec.source.lineage) is None:
+        return False
+    # A workflow's rerun knows its caller, but not whether that caller awaited it.
+    call = HandlerCall(id, caller.origin, caller.accepted_lsn, is_awaited=True)
+    return (await find_repetition(context, call, row, False)).is_handled
 
 
 def _input_without(

@@ -1,118 +1,178 @@
 """Determines the order in which a bulk retry processes its invocations.
 
-1. Child workflows and calls with an idempotency key come first. Retrying their caller doesn't start
-   them again, so the caller would otherwise receive their old failure.
-2. Cancelled and killed invocations come next. Until they have been retried, it isn't known whether
-   they will repeat their calls.
+1. Child workflows and awaited calls with an idempotency key come first. Retrying their caller
+   doesn't start them again, so the caller would otherwise receive their old failure.
+2. Cancelled and killed invocations that have made calls come next. Until they have been retried, it
+   isn't known whether they will repeat those calls.
 3. All other invocations come last.
+
+Within each phase, the calls to an object are retried one by one, in their original order.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
+from itertools import chain, groupby, islice
+from typing import Annotated
 
 import msgspec
 
-from perdure.admin.api.http.context import Context
-from perdure.admin.api.http.job_registry import Matches
-from perdure.admin.api.invocations.filters import RESULT, outcome_shown
-from perdure.admin.api.invocations.invocation_json import Invocation
+from perdure.admin.api.http.context import Context, Routes
+from perdure.admin.api.http.permissions import limited_viewer
+from perdure.admin.api.http.requests import Request, parse_invocation
 from perdure.admin.api.invocations.listing import read_by_id
-from perdure.core.ids import InvocationId, format_invocation_id
+from perdure.admin.api.invocations.repeated_calls import has_been_stopped
+from perdure.admin.api.invocations.retry_forwarding import by_partition, post_to_leader
+from perdure.core.errors import PerdureError
+from perdure.core.ids import InvocationId, PartitionId, format_invocation_id, partition_key_of
+from perdure.core.limits import BATCH_INVOCATIONS_MAX
+from perdure.engine.invocations.shared_calls import call_in
+from perdure.engine.tables.invocations import (
+    Completed,
+    HandlerKind,
+    Spec,
+    lock_of,
+    origin_of,
+    split_target_key,
+    target_key,
+)
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.node.access.permissions import Permission
 
-ReadRows = Callable[[dict[str, str], str | None], Awaitable[tuple[list[Invocation], str | None]]]
-"""Takes a query and a cursor, and returns a page of invocations and the next cursor."""
+_PATH = "/internal/retries/positions"
+_CHILDREN, _STOPPED, _OTHERS = range(3)
+# The number of an object's latest calls that are searched for a success.
+_NEWER_CALLS_MAX = 200
+_END_OF_TIME_MS = (1 << 64) - 1
+ROUTES = Routes("invocations")
 
-# A job holds this many children in memory to sort them. Any further ones are retried newest first,
-# which also puts children before their parents unless they have been retried before.
-_SORTED_CHILDREN_MAX = 100_000
-_START_DELAY_S = 0.002
+
+class RetryPosition(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+    """An invocation's place in a bulk retry, which processes lower values of `rank` first.
+
+    Invocations with the same `lock` run one at a time. `caller_id` is set if the caller has to be
+    retried after this invocation. `error` is set if the position couldn't be determined.
+    """
+
+    id: str
+    rank: tuple[int, ...]
+    lock: str = ""
+    caller_id: str = ""
+    error: str = ""
 
 
-class RetryPages:
-    """Supplies a retry job with pages of invocation IDs, in the order that they must be retried."""
+class RetryPositionsRequest(msgspec.Struct):
+    """The invocations to put in order."""
 
-    def __init__(self, query: dict[str, str], read_rows: ReadRows) -> None:
-        self._query = query
-        self._read_rows = read_rows
-        self._pages = self._read_pages()
+    invocation_ids: Annotated[list[str], msgspec.Meta(max_length=BATCH_INVOCATIONS_MAX)]
 
-    async def read(self, cursor: str | None) -> Matches:
-        """Returns the next page of IDs.
 
-        This object tracks its own position, so ``cursor`` is ignored. The returned cursor is just a
-        placeholder, which becomes None when there are no pages left.
-        """
-        ids = await anext(self._pages, None)
-        return Matches([], None) if ids is None else Matches(ids, "next")
+class RetryPositions(msgspec.Struct):
+    """The positions of invocations in a bulk retry, in order."""
 
-    async def _read_pages(self) -> AsyncIterator[list[str]]:
-        # The job's filter includes the millisecond in which it started. Wait until that has passed,
-        # so that the job doesn't match its own reruns.
-        await asyncio.sleep(_START_DELAY_S)
-        children: dict[str, str] = {}
-        async for rows in self._scan(self._query):
-            if len(children) < _SORTED_CHILDREN_MAX:
-                children |= {row.id: str(row.completed_at) for row in rows if _is_child(row)}
-            yield []  # gives the job a chance to stop
+    positions: list[RetryPosition]
+
+
+@ROUTES.add(
+    "POST",
+    _PATH,
+    permission=Permission.LOOK,
+    is_filtered=True,
+    body=RetryPositionsRequest,
+    errors=(400, 415, 422),
+)
+async def find_retry_positions(context: Context, request: Request) -> RetryPositions:
+    """Get the order in which to retry invocations that span several batches."""
+    ids = request.json(RetryPositionsRequest).invocation_ids
+    if (viewer := limited_viewer(request.caller)) is not None:
+        visible, _ = await read_by_id(context, [*map(parse_invocation, ids)], viewer)
+        ids = [*visible]
+    return RetryPositions(await read_positions(context, ids))
+
+
+async def read_positions(context: Context, ids: Iterable[str]) -> list[RetryPosition]:
+    """Returns the positions of one batch of invocations, sorted by rank."""
+
+    async def read(partition: PartitionId, ids: list[str]) -> list[RetryPosition]:
+        try:
+            if context.forwarder.is_local(partition):
+                return [_position_of(context, id) for id in ids]
+            body = RetryPositionsRequest(ids)
+            return (await post_to_leader(context, partition, _PATH, body, RetryPositions)).positions
+        except PerdureError as error:
+            return [RetryPosition(id, (_OTHERS,), error=str(error)) for id in ids]
+
+    parts = await asyncio.gather(*(read(*each) for each in by_partition(context, ids).items()))
+    return sorted(chain.from_iterable(parts), key=lambda each: each.rank)
+
+
+def split_into_rounds(positions: Sequence[RetryPosition]) -> list[list[RetryPosition]]:
+    """Splits sorted positions into consecutive rounds, each of which may run concurrently."""
+    rounds: list[list[RetryPosition]] = []
+    for _, phase in groupby(positions, lambda each: each.rank[0]):
+        first = len(rounds)
+        earliest: dict[str, int] = {}  # by lock, and by the ID of a caller
+        for each in _callees_first([*phase]):
+            number = max(earliest.get(each.lock, first), earliest.get(each.id, first))
+            if number == len(rounds):
+                rounds.append([])
+            rounds[number].append(each)
+            for name in filter(None, (each.lock, each.caller_id)):
+                earliest[name] = max(earliest.get(name, 0), number + 1)
+    return rounds
+
+
+def has_newer_success(store: PartitionStore, id: InvocationId, spec: Spec) -> bool:
+    """Returns whether an object has successfully run a call that came after this one."""
+    if spec.target.kind != HandlerKind.EXCLUSIVE:
+        return False
+    age, lock = _age_of(store, id, spec), lock_of(spec)
+    lower, upper = (target_key(spec.target, at_ms, id) for at_ms in (0, _END_OF_TIME_MS))
+    for key in islice(store.targets.keys_back(lower, upper), _NEWER_CALLS_MAX):
+        row = store.invocations.get(other := split_target_key(key)[2])
+        if not isinstance(row, Completed) or not row.is_success:
+            continue
+        if lock_of(row.spec) == lock and _age_of(store, other, row.spec) > age:
+            return True
+    return False
+
+
+def _callees_first(positions: list[RetryPosition]) -> list[RetryPosition]:
+    """Moves callers behind their callees. Ranks can't do so for those that end simultaneously."""
+    ordered: list[RetryPosition] = []
+    callees: dict[str, list[RetryPosition]] = {}
+    for each in positions:
+        callees.setdefault(each.caller_id, []).append(each)
+    stack = positions[::-1]
+    while stack:
+        if waiting := callees.pop(stack[-1].id, None):
+            stack += reversed(waiting)
+        else:
+            ordered.append(stack.pop())
+    return [*dict.fromkeys(ordered)]
+
+
+def _position_of(context: Context, text: str) -> RetryPosition:
+    id = parse_invocation(text)
+    store = context.gateway.store(partition_key_of(id))
+    row = store.invocations.get(id)
+    if not isinstance(row, Completed):
+        return RetryPosition(text, (_OTHERS,))
+    spec = row.spec
+    age, lock, caller = _age_of(store, id, spec), lock_of(spec).hex(), spec.source.caller_lineage()
+    is_workflow = spec.target.kind == HandlerKind.WORKFLOW_RUN
+    if caller is not None and (is_workflow or (spec.idempotency_key and spec.sink)):
         # A child that makes its parent fail completes first, even if both are reruns.
-        yield sorted(children, key=children.__getitem__)
-        outcomes = {name.strip() for name in self._query[RESULT.name].lower().split(",")}
-        for selected in filter(None, (outcomes - {"failed"}, outcomes & {"failed"})):
-            async for rows in self._scan({**self._query, RESULT.name: ",".join(sorted(selected))}):
-                yield [row.id for row in rows if row.id not in children]
-
-    async def _scan(self, query: dict[str, str]) -> AsyncIterator[list[Invocation]]:
-        rows, cursor = await self._read_rows(query, None)
-        yield rows
-        while cursor is not None:
-            rows, cursor = await self._read_rows(query, cursor)
-            yield rows
+        tiebreak = age if spec.target.kind == HandlerKind.EXCLUSIVE else (-spec.created_at_ms,)
+        caller_id = format_invocation_id(spec.sink.caller if spec.sink else caller.origin)
+        return RetryPosition(text, (_CHILDREN, row.completed_at_ms, *tiebreak), lock, caller_id)
+    if has_been_stopped(store, id) and any(call_in(entry) for _, entry in store.journal.scan(id)):
+        return RetryPosition(text, (_STOPPED, *age), lock)
+    return RetryPosition(text, (_OTHERS, *age), lock)
 
 
-async def order_retries(
-    context: Context, targets: Sequence[InvocationId]
-) -> list[list[InvocationId]]:
-    """Splits ``targets`` into groups, and returns them in the order in which to retry them.
-
-    See the module docstring for the ordering rules.
-    """
-    documents, _ = await read_by_id(context, targets, None)
-    rows = {id: as_invocation(document) for id, document in documents.items()}
-    children = {id: row for id, row in rows.items() if _is_child(row)}
-    ranks = {id: (0, level) for level, ids in enumerate(_callees_first(children)) for id in ids}
-    groups: dict[tuple[int, int], list[InvocationId]] = {}
-    for target in targets:
-        id = format_invocation_id(target)
-        is_stopped = id in rows and outcome_shown(rows[id]) != "failed"
-        groups.setdefault(ranks.get(id, (1 if is_stopped else 2, 0)), []).append(target)
-    return [groups[rank] for rank in sorted(groups)]
-
-
-def as_invocation(document: object) -> Invocation:
-    """Returns an invocation's summary as a struct, converting it from a dict if necessary.
-
-    This is needed because ``read_by_id`` returns structs for local invocations, but dicts for those
-    on other nodes.
-    """
-    return document if isinstance(document, Invocation) else msgspec.convert(document, Invocation)
-
-
-def _is_child(row: Invocation) -> bool:
-    """Returns whether an invocation may be a child workflow, or a call with an idempotency key.
-
-    Retrying the caller doesn't start such an invocation again.
-    """
-    if row.invoked_by == "restart_as_new":
-        return row.invoked_by_id == row.id  # only a workflow is rerun under its own ID
-    # Lists don't show the kind of a handler, so this includes objects as well as workflows.
-    has_key = isinstance(row.key, str) or isinstance(row.idempotency_key, str)
-    return row.invoked_by == "service" and has_key
-
-
-def _callees_first(rows: dict[str, Invocation]) -> Iterator[set[str]]:
-    remaining = set(rows)
-    while remaining:
-        callers = {rows[id].invoked_by_id for id in remaining if rows[id].invoked_by_id != id}
-        level = remaining - callers or set(remaining)  # reused IDs can form a cycle
-        remaining -= level
-        yield level
+def _age_of(store: PartitionStore, id: InvocationId, spec: Spec) -> tuple[int, int]:
+    """Sort key: when the call was originally due, so that a rerun keeps the original's place."""
+    lsn = (spec.run.origin_lsn if spec.run is not None else 0) or spec.accepted_lsn
+    if (original := store.invocations.get(origin_of(id, spec))) is None:
+        return 0, lsn  # It has expired, so it is older than those that haven't.
+    return max(original.spec.created_at_ms, original.spec.execute_at_ms), lsn

@@ -1,110 +1,70 @@
-"""Determines whether retrying an invocation could repeat an at-most-once step.
+"""Finds the at-most-once steps that a bulk retry must not repeat.
 
-A retry starts from the beginning and makes its calls again, so the journals of those calls count
-too. Only a partition's leader can read them, so other nodes use an internal route.
+A journal shows whether such a step has started. Without a complete journal, a retry has to assume
+the worst, but only in a cluster that uses these steps at all.
 """
-
-import asyncio
-from typing import Literal
 
 import msgspec
 from google.protobuf.unknown_fields import UnknownFieldSet
 
 from perdure.admin.api.http.context import Context, Routes
-from perdure.admin.api.http.forwarding import ForwardRequest, by_invocation
-from perdure.admin.api.http.requests import Request, parse_invocation
-from perdure.core.errors import PartitionUnavailable, PerdureError
-from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of, partition_of
-from perdure.engine.invocations.shared_calls import call_in
-from perdure.engine.tables.invocations import Completed, HandlerKind
+from perdure.admin.api.http.forwarding import by_partition_parameter
+from perdure.admin.api.http.requests import Request
+from perdure.admin.api.http.scatter import query_partitions
+from perdure.admin.api.http.table_scan import store_of
+from perdure.core.ids import PartitionId
 from perdure.engine.tables.journal import Entry
-from perdure.engine.tables.partition_store import PartitionStore
+from perdure.engine.tables.timers import HAS_STEP_MARKS
 from perdure.node.access.permissions import Permission
 from perdure.node.invoker.step_starts import read_mark
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType
+from perdure.proto.step_marks import AT_MOST_ONCE_METADATA
 
-_PATH = "/internal/invocations/{id}/started-steps"
-# A batch checks all of its invocations concurrently, so each one reads only a few journals at once.
-_CONCURRENT_READS_MAX = 8
+_PATH = "/internal/retries/started-steps"
 _AT_MOST_ONCE_FIELD = 1002  # of ``RunCommandMessage``, which must not declare it
 ROUTES = Routes("invocations")
 
 
 class StartedSteps(msgspec.Struct, frozen=True):
-    """Whether an invocation has started an at-most-once step.
+    """Whether an at-most-once step has ever started. A partition that is unavailable counts too."""
 
-    `next_ids` lists the invocations that it has called, and its rerun if there is one.
-    """
-
-    has_started: bool = False
-    kind: Literal["call", "workflow", "reusable_workflow"] = "call"
-    next_ids: tuple[str, ...] = ()
+    may_have_started: bool
 
 
-@ROUTES.add("GET", _PATH, permission=Permission.LOOK, routing=by_invocation, errors=(400, 503))
+@ROUTES.add(
+    "GET", _PATH, permission=Permission.LOOK, routing=by_partition_parameter, errors=(400, 503)
+)
 async def get_started_steps(context: Context, request: Request) -> StartedSteps:
-    """Check whether an invocation has started an at-most-once step. Used by bulk retries."""
-    id = parse_invocation(request.parameters["id"])
-    return _read_local(context.gateway.store(partition_key_of(id)), id)
+    """Check whether any at-most-once step has ever started. Used by bulk retries."""
+    return StartedSteps(await _may_have_started(context, dict(request.query)))
 
 
-async def find_started_step(context: Context, target: InvocationId) -> InvocationId | None:
-    """Returns an invocation whose at-most-once step a retry of ``target`` could repeat, if any.
+async def uses_at_most_once(context: Context) -> bool:
+    """Returns whether any deployment declares an at-most-once step, or one has ever started.
 
-    Calls with an idempotency key count as repeated, because the key may be random.
-
-    Raises:
-        PerdureError: A descendant's partition can't be read.
+    The second check covers steps that a program declares only after it has been registered.
     """
-    # Each entry also says whether ``target`` called the invocation directly.
-    pending, seen = [(target, False)], {(target, False)}
-    while batch := pending[-_CONCURRENT_READS_MAX:]:
-        del pending[-_CONCURRENT_READS_MAX:]
-        results = await asyncio.gather(*(_read(context, id) for id, _ in batch))
-        for (id, is_child), steps in zip(batch, results, strict=True):
-            is_attached = steps.kind == "workflow" or (steps.kind != "call" and is_child)
-            if is_attached and id != target:
-                continue  # The retry attaches to this workflow instead of starting it again.
-            if steps.has_started:
-                return id
-            callees = ((parse_invocation(each), id == target) for each in steps.next_ids)
-            unseen = [each for each in callees if each not in seen]
-            seen.update(unseen)
-            pending += unseen
-    return None
+    is_declared = any(
+        AT_MOST_ONCE_METADATA in handler.metadata
+        for deployment in context.registry.catalogue.registry.deployments.values()
+        for service in deployment.services.values()
+        for handler in service.handlers.values()
+    )
+    return is_declared or await _may_have_started(context, {})
 
 
-async def _read(context: Context, id: InvocationId) -> StartedSteps:
-    partition = partition_of(partition_key_of(id), context.gateway.partition_count)
-    if context.forwarder.is_local(partition):
-        return _read_local(context.gateway.store(partition_key_of(id)), id)
-    path = _PATH.format(id=format_invocation_id(id))
-    request = ForwardRequest(partition, "GET", path, None, None, b"")
-    try:
-        document = await context.forwarder.query_leader(request, wait_for_leader=True)
-    except PerdureError as error:
-        raise PartitionUnavailable(
-            f"its calls in partition {partition} can't be checked for at-most-once steps: retry "
-            "when that partition is available and all nodes are upgraded"
-        ) from error
-    return msgspec.convert(document, StartedSteps)
+async def _may_have_started(context: Context, query: dict[str, str]) -> bool:
+    async def read(partition: int) -> StartedSteps:
+        store = store_of(context, PartitionId(partition))
+        return StartedSteps(bool(store.sequences.get(HAS_STEP_MARKS)))
+
+    found = await query_partitions(context, _PATH, StartedSteps, query, read_local=read)
+    return bool(found.missing) or any(each.may_have_started for each in found.results.values())
 
 
-def _read_local(store: PartitionStore, id: InvocationId) -> StartedSteps:
-    if (row := store.invocations.get(id)) is None:
-        return StartedSteps()
-    journal = [entry for _, entry in store.journal.scan(id)]
-    rerun = row.rerun_as if isinstance(row, Completed) else None
-    callees = dict.fromkeys(each for each in (*map(call_in, journal), rerun) if each is not None)
-    steps = StartedSteps(_has_started(journal), "call", tuple(map(format_invocation_id, callees)))
-    if row.spec.target.kind != HandlerKind.WORKFLOW_RUN:
-        return steps
-    kind = "reusable_workflow" if store.workflow_uses.get(id) else "workflow"
-    return msgspec.structs.replace(steps, kind=kind)
-
-
-def _has_started(journal: list[Entry]) -> bool:
+def has_started_step(journal: list[Entry]) -> bool:
+    """Returns whether an at-most-once step in a journal may have had its side effect."""
     declared: set[int] = set()
     for entry in journal:
         if entry.type == MessageType.RUN_COMMAND:

@@ -5,15 +5,14 @@ import asyncio
 import pytest
 from tests.admin.api.remote_partitions import node, row
 
-from perdure.admin.api.invocations.started_steps import find_started_step
+from perdure.admin.api.invocations.descendants import survey
 from perdure.core.errors import NotFound, PartitionUnavailable
-from perdure.core.ids import parse_invocation_id
 
 IDS = [row(partition, 1)["id"] for partition in range(3)]
 
 
 def search(answer):
-    return asyncio.run(find_started_step(node(answer), parse_invocation_id(IDS[0])))
+    return asyncio.run(survey(node(answer), IDS[0])).has_started_step
 
 
 @pytest.mark.parametrize(
@@ -29,10 +28,10 @@ def search(answer):
 def test_step_of_a_grandchild(kinds, is_repeated):
     def answer(request):
         depth = request.partition
-        callees = IDS[: depth + 2]  # Reused IDs can form cycles.
-        return {"kind": kinds[depth], "has_started": depth == 2, "next_ids": callees}
+        calls = dict.fromkeys(IDS[: depth + 2], "call")  # Reused IDs can form cycles.
+        return {"kind": kinds[depth], "has_started_step": depth == 2, "calls": calls}
 
-    assert search(answer) == (parse_invocation_id(IDS[2]) if is_repeated else None)
+    assert search(answer) == is_repeated
 
 
 def test_partition_that_cannot_be_checked_prevents_the_retry():

@@ -50,6 +50,7 @@ def test_every_changing_route_is_a_change() -> None:
         "query",
         "look_up_invocations",
         "preview_schedule",
+        "find_retry_positions",
         "encode_payload",
         "decode_payload",
     }

@@ -12,7 +12,7 @@ from unittest.mock import patch
 
 from tests.simulator.product import scenario as s
 
-from perdure.admin.api.invocations import actions, repeated_calls, retries
+from perdure.admin.api.invocations import actions, descendants, repeated_calls, retries
 from perdure.core import hashing
 from perdure.core.ids import InvocationId
 from perdure.engine import erasure, hooks, schedules
@@ -330,7 +330,7 @@ _STEPS = [
     Mutation(
         "retries-skip-started-steps",
         "a bulk retry looks for started at-most-once steps",
-        patch.object(retries, "find_started_step", return_value=None),
+        patch.object(descendants, "has_started_step", return_value=False),
         _scenario(_handler(s.Call(2, body=(s.Post(3),), is_awaited=True), s.Gate(4))),
     ),
 ]

@@ -10,6 +10,7 @@ import { Heading, Missing } from "../parts/basics.js";
 import { Bulk } from "../parts/bulk.js";
 import { html } from "../parts/html.js";
 import { address } from "../parts/place.js";
+import { RetryNotes } from "../parts/retry-notes.js";
 import { now } from "../parts/settings.js";
 
 const RUNNING_MS = 700;
@@ -29,6 +30,7 @@ export default function Job({ parts: [, id] }) {
   const [every, setEvery] = useState(RUNNING_MS);
   const data = useData(path`perdure/jobs/${id}`, { every, topics: `job:${id}` });
   const [isRetrying, retry] = useState(false);
+  const [included, include] = useState(/** @type {any} */ (null));
   const job = data.value;
   if (!job) return html`<${Heading} title="Job">Job<//><${Missing} data=${data} what="the job" />`;
   const isRunning = job.state === "running";
@@ -56,6 +58,9 @@ export default function Job({ parts: [, id] }) {
         <td class="end"><a href=${address(["invocations", each.example])}>example</a></td>
       </tr>`)}</tbody></table>
     </section>`}
+    <${RetryNotes} title="Skipped" notes=${job.skips} onInclude=${isRunning ? undefined : include} />
+    <${RetryNotes} title="Warnings" notes=${job.warnings} />
+    ${included && html`<${Bulk} ids=${included.ids} verb="retry" include=${[included.include]} onClose=${() => include(null)} />`}
     ${isRetrying && html`<${Bulk} ids=${job.failed_ids} verb=${job.verb} onClose=${() => retry(false)} />`}
   `;
 }

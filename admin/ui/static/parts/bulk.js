@@ -11,11 +11,12 @@ import { html } from "./html.js";
 import { address, go } from "./place.js";
 
 const TYPED_FROM = 100;
+const FORECASTS = { skips: "will be skipped", failures: "will be rejected", warnings: "with a warning" };
 const VERBS = ["resume", "pause", "start", "retry", "restart-as-new", "cancel", "kill", "purge"];
 
-/** @param {{ filter?: Record<string, string>, ids?: string[], verb?: string, onClose: () => void }} props
+/** @param {{ filter?: Record<string, string>, ids?: string[], verb?: string, include?: string[], onClose: () => void }} props
  *   Pass either `filter`, with the admin API's list parameters, or `ids`. */
-export function Bulk({ filter = {}, ids = [], verb: first = "resume", onClose }) {
+export function Bulk({ filter = {}, ids = [], verb: first = "resume", include = [], onClose }) {
   const [verb, setVerb] = useState(first);
   const [known, setPreview] = useState({ verb, preview: /** @type {any} */ (null) });
   const preview = known.verb === verb ? known.preview : null;
@@ -24,7 +25,7 @@ export function Bulk({ filter = {}, ids = [], verb: first = "resume", onClose })
   const [isBusy, setBusy] = useState(false);
   const [isLatest, setLatest] = useState(false);
   const version = verb === "resume" && isLatest ? { deployment: "latest" } : {};
-  const wanted = { verb, ...(ids.length ? { ids } : { filter }), ...version };
+  const wanted = { verb, ...(ids.length ? { ids } : { filter }), ...version, ...(verb === "retry" ? { include } : {}) };
 
   useEffect(() => {
     const abort = new AbortController();
@@ -71,6 +72,10 @@ export function Bulk({ filter = {}, ids = [], verb: first = "resume", onClose })
         <ul class="plain">${preview.services.map((/** @type {any} */ each) => html`<li class="muted">${each.service} <span class="number">${grouped(each.count)}</span></li>`)}</ul>
         ${leftOut.length > 0 && html`<p class="muted">Skipped because this action doesn't apply: ${leftOut
           .map(([status, count]) => `${grouped(/** @type {number} */ (count))} ${lookOf(status).word}`).join(", ")}.</p>`}
+        ${preview.retry && html`<ul class="plain" aria-label="Forecast">
+          <li>${grouped(preview.retry.done)}${preview.retry.has_more ? " or more" : ""} will be retried.</li>
+          ${Object.entries(FORECASTS).map(([name, words]) => preview.retry[name].map((/** @type {any} */ each) => html`<li class="muted">${grouped(each.count)} ${words}: ${each.reason}</li>`))}
+        </ul>`}
       </div>`}
       ${isTyped && html`<label class="field">Type ${number} to confirm
         <input type="text" inputmode="numeric" autocomplete="off" value=${typed} onInput=${(/** @type {any} */ event) => setTyped(event.target.value.replaceAll(",", "").trim())} />

@@ -1,0 +1,214 @@
+"""Surveys the work that retrying an invocation would repeat.
+
+A retry starts from the beginning and makes its calls again, so the at-most-once steps and failed
+compensations of its descendants count as well as its own. Only a partition's leader can read a
+journal, so other nodes use an internal route.
+"""
+
+import asyncio
+from typing import Literal, NamedTuple
+
+import msgspec
+
+from perdure.admin.api.http.context import Context, Routes
+from perdure.admin.api.http.forwarding import ForwardRequest, by_invocation
+from perdure.admin.api.http.requests import Request, parse_invocation
+from perdure.admin.api.invocations.compensations import (
+    Cleanup,
+    SagaState,
+    kept_commands,
+    read_operations,
+    read_saga,
+)
+from perdure.admin.api.invocations.repeated_calls import has_been_stopped
+from perdure.admin.api.invocations.started_steps import has_started_step
+from perdure.core.errors import PartitionUnavailable, PerdureError
+from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of, partition_of
+from perdure.engine.tables.calls import REPEATED
+from perdure.engine.tables.invocations import (
+    Completed,
+    HandlerKind,
+    Invocation,
+    Started,
+    origin_of,
+)
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.node.access.permissions import Permission
+
+_PATH = "/internal/invocations/{id}/work"
+# A batch checks all of its invocations concurrently, so each one reads only a few journals at once.
+_CONCURRENT_READS_MAX = 8
+ROUTES = Routes("invocations")
+
+_State = Literal["gone", "unfinished", "cancelling", "succeeded", "failed", "stopped"]
+_Role = Literal["call", "compensation", "failed_compensation", "resumed_saga"]
+
+
+class InvocationWork(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What one invocation has done, as far as it matters to a bulk retry.
+
+    - `has_started_step` is true if it has started an at-most-once step.
+    - `has_full_journal` is false if part of its work is no longer, or not yet, in its journal.
+    - `calls` maps the ID of each callee to the purpose of the call.
+    - `origin_id` is the first invocation in its chain of reruns, and `rerun_id` is the next one.
+    """
+
+    state: _State = "gone"
+    kind: Literal["call", "workflow", "reusable_workflow"] = "call"
+    has_started_step: bool = False
+    has_full_journal: bool = False
+    is_cleanup: bool = False
+    saga: SagaState = "done"
+    calls: dict[str, _Role] = {}
+    origin_id: str = ""
+    rerun_id: str = ""
+
+
+class Survey(msgspec.Struct):
+    """The combined findings for an invocation and the descendants that its retry would repeat."""
+
+    has_started_step: bool = False
+    has_gaps: bool = False
+    is_cleaning_up: bool = False
+    is_stuck: bool = False
+    due: list[Cleanup] = []
+
+    @property
+    def cleanup(self) -> Literal["done", "due", "running", "stuck"]:
+        if self.is_stuck:
+            return "stuck"
+        if self.due:
+            return "due"
+        return "running" if self.is_cleaning_up else "done"
+
+
+class _Visit(NamedTuple):
+    id: str
+    role: _Role = "call"
+    # The invocation that is being retried made this call itself.
+    is_child: bool = False
+    is_caller_cleanup: bool = False
+
+
+@ROUTES.add("GET", _PATH, permission=Permission.LOOK, routing=by_invocation, errors=(400, 503))
+async def get_invocation_work(context: Context, request: Request) -> InvocationWork:
+    """Get an invocation's calls, compensations and at-most-once steps. Used by bulk retries."""
+    id = parse_invocation(request.parameters["id"])
+    return _read_local(context.gateway.store(partition_key_of(id)), id)
+
+
+async def survey(context: Context, target: str) -> Survey:
+    """Examines ``target`` and the descendants that retrying it would repeat.
+
+    Calls with an idempotency key count as repeated, because the key may be random.
+
+    Raises:
+        PerdureError: A descendant's partition can't be read.
+    """
+    found, pending, seen = Survey(), [_Visit(target)], {_Visit(target)}
+    while batch := pending[-_CONCURRENT_READS_MAX:]:
+        del pending[-_CONCURRENT_READS_MAX:]
+        results = await asyncio.gather(*(read_work(context, visit.id) for visit in batch))
+        for visit, work in zip(batch, results, strict=True):
+            unseen = [each for each in _add(found, visit, work, target) if each not in seen]
+            seen.update(unseen)
+            pending += unseen
+    return found
+
+
+def _add(found: Survey, visit: _Visit, work: InvocationWork, target: str) -> list[_Visit]:
+    """Adds one invocation to ``found``, and returns the invocations to visit next."""
+    is_target, role = visit.id == target, visit.role
+    if role == "call" and work.is_cleanup and not (visit.is_caller_cleanup or is_target):
+        role = "compensation"  # The caller has cleaned up after a cancellation, without a saga.
+    if not (work.rerun_id or is_target):
+        _add_cleanup(found, visit.id, role, work)
+    found.is_stuck |= work.saga == "stuck"
+    if work.saga == "resumable":
+        found.due.append(Cleanup(visit.id, work.origin_id, is_saga=True))
+    is_attached = work.kind == "workflow" or (work.kind != "call" and visit.is_child)
+    if is_attached and not is_target:
+        return []  # The retry attaches to this workflow instead of starting it again.
+    found.has_started_step |= work.has_started_step
+    found.has_gaps |= not (work.has_full_journal or is_target)
+    is_covered = work.is_cleanup or work.saga != "done"
+    visits = [_Visit(id, purpose, is_target, is_covered) for id, purpose in work.calls.items()]
+    if work.rerun_id and role == "call":
+        visits.append(_Visit(work.rerun_id, "resumed_saga" if work.saga == "resumed" else role))
+    elif work.rerun_id:
+        visits.append(_Visit(work.rerun_id, role))
+    return visits
+
+
+def _add_cleanup(found: Survey, id: str, role: _Role, work: InvocationWork) -> None:
+    match role, work.state:
+        case ("call", "unfinished"):
+            pass
+        case (_, "unfinished" | "cancelling"):
+            found.is_cleaning_up = True
+        case ("compensation" | "failed_compensation", "failed"):
+            found.due.append(Cleanup(id, work.origin_id))
+        case ("compensation" | "failed_compensation", "stopped"):
+            found.is_stuck = True
+        case ("failed_compensation" | "resumed_saga", "gone"):
+            found.is_stuck = True
+
+
+async def read_work(context: Context, text: str) -> InvocationWork:
+    """Reads what an invocation has done, from whichever node leads its partition."""
+    id = parse_invocation(text)
+    partition = partition_of(partition_key_of(id), context.gateway.partition_count)
+    if context.forwarder.is_local(partition):
+        return _read_local(context.gateway.store(partition_key_of(id)), id)
+    request = ForwardRequest(partition, "GET", _PATH.format(id=text), None, None, b"")
+    try:
+        document = await context.forwarder.query_leader(request, wait_for_leader=True)
+    except PerdureError as error:
+        raise PartitionUnavailable(
+            f"its calls in partition {partition} can't be checked for at-most-once steps and "
+            "compensations: retry when that partition is available and all nodes are upgraded"
+        ) from error
+    return msgspec.convert(document, InvocationWork)
+
+
+def _read_local(store: PartitionStore, id: InvocationId) -> InvocationWork:
+    if (row := store.invocations.get(id)) is None:
+        return InvocationWork()
+    journal = [entry for _, entry in store.journal.scan(id)]
+    rerun = row.rerun_as if isinstance(row, Completed) else None
+    saga = read_saga(store, id, row)
+    # A rerun from a step takes over the compensations: it either retains them or repeats them.
+    is_taken_over = rerun is not None and kept_commands(store.invocations.get(rerun)) > 0
+    calls: dict[str, _Role] = {}
+    for call in read_operations(journal):
+        if call.callee is None:
+            continue
+        role: _Role = "call"
+        if call.is_compensation and not is_taken_over and call.callee != saga.call:
+            role = "failed_compensation" if call.has_failed else "compensation"
+        calls[format_invocation_id(call.callee)] = role
+    has_continued = row.spec.run is not None and row.spec.run.continued_lsn > 0
+    has_lost_runs = has_continued or store.calls.get(id, REPEATED) is not None
+    work = InvocationWork(
+        state=_state_of(store, id, row),
+        has_started_step=has_started_step(journal),
+        has_full_journal=isinstance(row, Completed) and bool(journal) and not has_lost_runs,
+        is_cleanup=row.spec.source.is_cleanup,
+        saga="resumed" if is_taken_over else saga.state,
+        calls=calls,
+        origin_id=format_invocation_id(origin_of(id, row.spec)),
+        rerun_id=format_invocation_id(rerun) if rerun is not None else "",
+    )
+    if row.spec.target.kind != HandlerKind.WORKFLOW_RUN:
+        return work
+    kind = "reusable_workflow" if store.workflow_uses.get(id) else "workflow"
+    return msgspec.structs.replace(work, kind=kind)
+
+
+def _state_of(store: PartitionStore, id: InvocationId, row: Invocation) -> _State:
+    if not isinstance(row, Completed):
+        is_cancelling = isinstance(row, Started) and row.progress.cancellation is not None
+        return "cancelling" if is_cancelling else "unfinished"
+    if row.is_success:
+        return "succeeded"
+    return "stopped" if has_been_stopped(store, id) else "failed"

@@ -1,0 +1,118 @@
+"""Decides what a bulk retry does with one invocation.
+
+``retries.py`` collects the facts, and ``bulk_retry.py`` runs any compensations that come first.
+"""
+
+from collections.abc import Collection
+from typing import Literal
+
+import msgspec
+
+Includable = Literal["handled", "superseded", "unverified"]
+"""The reasons for skipping an invocation that an operator can override."""
+
+SkipCode = Literal[
+    "unfinished",
+    "succeeded",
+    "retried",
+    "left_to_caller",
+    "unselected_caller",
+    "repeated",
+    "key_reused",
+    "superseded",
+    "handled",
+    "cleanup_only",
+    "at_most_once",
+    "unverified",
+    "compensating",
+    "compensation_failed",
+]
+WarningCode = Literal["handled", "newer_calls", "compensates", "unselected_caller"]
+
+SKIP_REASONS: dict[SkipCode, str] = {
+    "unfinished": "it has not completed",
+    "succeeded": "it has succeeded",
+    "retried": "it has been retried before",
+    "left_to_caller": "retrying its caller repeats the call, so the caller has to be retried",
+    "repeated": "a rerun of its caller has repeated the call",
+    "key_reused": "its key has been used again",
+    "superseded": "a newer call with its unique or debounce key has replaced it",
+    "handled": "its caller received the failure and carried on",
+    "cleanup_only": "it only finished the compensations of a call that may no longer be needed",
+    "at_most_once": "it, or a call that it would repeat, has started an at-most-once step: check "
+    "the outcome, then rerun it",
+    "unverified": "a call that it would repeat can't be checked for at-most-once steps, because "
+    "the call is unfinished or its journal is gone",
+    "compensating": "it has to wait for compensations that are still running: retry it later",
+    "compensation_failed": "a compensation failed again, or can't be repeated safely: undo the "
+    "remaining work, then rerun it",
+}
+WARNINGS: dict[WarningCode, str] = {
+    "handled": "its caller received the failure and carried on, so the work may be done twice",
+    "newer_calls": "its key has newer successful calls, whose changes the retry may overwrite",
+    "compensates": "a failed compensation is repeated first",
+}
+INCLUDED_BY: dict[SkipCode, Includable] = {
+    "handled": "handled",
+    "cleanup_only": "handled",
+    "superseded": "superseded",
+    "unverified": "unverified",
+}
+NEEDS_REVIEW = frozenset[SkipCode](
+    ("unselected_caller", "at_most_once", "unverified", "compensating", "compensation_failed")
+)
+"""The skips that leave work undone, and which a person should therefore look at."""
+
+
+class Facts(msgspec.Struct, frozen=True, kw_only=True):
+    """What is known about an invocation. The defaults describe a failure that is safe to retry."""
+
+    state: Literal["failed", "unfinished", "succeeded", "retried"] = "failed"
+    # Whether retries of its callers repeat all of the calls to it.
+    repetition: Literal["never", "pending", "done"] = "never"
+    # How many of the remaining calls were awaited by a caller that then carried on.
+    handled: Literal["none", "some", "all"] = "none"
+    # It is a rerun from a compensation, and it isn't known whether any caller still needs it.
+    is_cleanup_only: bool = False
+    is_key_reused: bool = False
+    is_superseded: bool = False
+    has_newer_calls: bool = False
+    # The remaining fields also cover the descendants that a retry would repeat.
+    has_started_step: bool = False
+    may_hide_step: bool = False
+    cleanup: Literal["done", "due", "running", "stuck"] = "done"
+
+
+class Decision(msgspec.Struct, frozen=True):
+    """The invocation is retried unless ``skip`` is set. A skip for "compensating" is temporary."""
+
+    skip: SkipCode | None = None
+    warnings: tuple[WarningCode, ...] = ()
+
+
+def decide(facts: Facts, include: Collection[Includable] = ()) -> Decision:
+    """Applies the first rule that matches, other than those that ``include`` overrides."""
+    if facts.state != "failed":
+        return Decision(facts.state)
+    rules: tuple[tuple[bool, SkipCode], ...] = (
+        # Is the work still wanted?
+        (facts.repetition == "pending", "left_to_caller"),
+        (facts.repetition == "done", "repeated"),
+        (facts.is_key_reused, "key_reused"),
+        (facts.is_superseded, "superseded"),
+        (facts.handled == "all", "handled"),
+        (facts.is_cleanup_only, "cleanup_only"),
+        # Is it safe to repeat?
+        (facts.has_started_step, "at_most_once"),
+        (facts.cleanup == "stuck", "compensation_failed"),
+        (facts.cleanup != "done", "compensating"),
+        (facts.may_hide_step, "unverified"),
+    )
+    for applies, code in rules:
+        if applies and INCLUDED_BY.get(code) not in include:
+            return Decision(code)
+    risks: tuple[tuple[bool, WarningCode], ...] = (
+        (facts.handled != "none", "handled"),
+        (facts.has_newer_calls, "newer_calls"),
+    )
+    return Decision(None, tuple(code for applies, code in risks if applies))

@@ -1,0 +1,69 @@
+"""What a bulk retry decides for each invocation, in which order, and how it treats older nodes."""
+
+import asyncio
+
+import pytest
+from tests.admin.api.remote_partitions import node, row
+
+from perdure.admin.api.invocations.retries import RetryOptions, submit
+from perdure.admin.api.invocations.retry_decision import Decision, Facts, decide
+from perdure.admin.api.invocations.retry_order import RetryPosition, split_into_rounds
+from perdure.core.errors import NotImplementedHere
+
+ALL = ("handled", "superseded", "unverified")
+
+
+@pytest.mark.parametrize(
+    ("facts", "include", "expected"),
+    [
+        (Facts(), (), Decision()),
+        (Facts(state="unfinished"), ALL, Decision("unfinished")),
+        (Facts(state="succeeded"), ALL, Decision("succeeded")),
+        (Facts(state="retried"), ALL, Decision("retried")),
+        (Facts(repetition="pending", handled="all"), ALL, Decision("left_to_caller")),
+        (Facts(repetition="done"), ALL, Decision("repeated")),
+        (Facts(is_key_reused=True), ALL, Decision("key_reused")),
+        (Facts(is_superseded=True), ("handled",), Decision("superseded")),
+        (Facts(is_superseded=True), ("superseded",), Decision()),
+        (Facts(handled="all", has_started_step=True), (), Decision("handled")),
+        (Facts(handled="all"), ("handled",), Decision(None, ("handled",))),
+        (Facts(handled="some"), (), Decision(None, ("handled",))),
+        (Facts(is_cleanup_only=True), (), Decision("cleanup_only")),
+        (Facts(is_cleanup_only=True), ("handled",), Decision()),
+        (Facts(has_started_step=True), ALL, Decision("at_most_once")),
+        (Facts(may_hide_step=True), ("handled",), Decision("unverified")),
+        (Facts(may_hide_step=True), ("unverified",), Decision()),
+        (Facts(cleanup="due"), ALL, Decision("compensating")),
+        (Facts(cleanup="running", may_hide_step=True), (), Decision("compensating")),
+        (Facts(cleanup="stuck"), ALL, Decision("compensation_failed")),
+        (Facts(has_newer_calls=True), (), Decision(None, ("newer_calls",))),
+    ],
+)
+def test_decision(facts, include, expected):
+    assert decide(facts, include) == expected
+
+
+@pytest.mark.parametrize(
+    ("positions", "rounds"),
+    [
+        ([("a", (2,), "x"), ("b", (2,), "y"), ("c", (2,), "x"), ("d", (2,))], ["abd", "c"]),
+        ([("a", (0,)), ("b", (1,)), ("c", (2,))], ["a", "b", "c"]),
+        ([("a", (0,)), ("b", (0,), "", "a"), ("c", (0,), "", "b")], ["c", "b", "a"]),
+        ([("a", (0,), "", "b"), ("b", (0,), "", "a")], ["a", "b"]),
+    ],
+    ids=["keys", "phases", "callees", "cycle"],
+)
+def test_rounds(positions, rounds):
+    found = split_into_rounds([RetryPosition(*each) for each in positions])
+    assert ["".join(each.id for each in round) for round in found] == rounds
+
+
+def test_dry_run_never_reaches_a_route_that_an_older_leader_knows():
+    paths = []
+
+    def answer(request):
+        paths.append(request.target)
+        raise NotImplementedHere("retry when all nodes are upgraded")
+
+    (verdict,) = asyncio.run(submit(node(answer), [row(1, 1)["id"]], RetryOptions(dry_run=True)))
+    assert paths == ["/internal/retries"] and "upgraded" in verdict.error

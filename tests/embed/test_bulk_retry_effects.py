@@ -1,0 +1,290 @@
+"""A bulk retry repeats only what is still wanted, in order, and after any failed compensations."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from perdure import (
+    Gather,
+    Object,
+    Saga,
+    Service,
+    TerminalError,
+    Workflow,
+    continue_as_new,
+    handler,
+    step,
+)
+from perdure.sdk.steps.step_options import StepOptions
+
+store = Service("RetriedStore", elsewhere=True)
+effects = list[str]()
+broken = set[str]()
+
+
+@pytest.fixture(autouse=True)
+def _serve(durable, monkeypatch):
+    monkeypatch.setattr(StepOptions, "any_at_most_once", False)  # other test modules declare some
+    effects.clear()
+    broken.clear()
+    durable.serve(store, Log, Task, Purchase)
+
+
+@step
+async def do(name: str) -> None:
+    if name in broken:
+        raise TerminalError("broken")
+    effects.append(name)
+
+
+@store.handler
+async def call(name: str) -> None:
+    await do(name)
+
+
+@store.handler
+async def relay(name: str) -> None:
+    await call(name)
+
+
+@store.handler
+async def slow(name: str) -> None:
+    await asyncio.sleep(50)
+    await do(name)
+
+
+@store.handler(gather=Gather(quiet="1s", at_most="5s"))
+async def debounced(name: str) -> None:
+    await do(name)
+
+
+class Log(Object, elsewhere=True):
+    @handler
+    async def add(self, name: str) -> None:
+        await do(name)
+
+
+class Task(Workflow, elsewhere=True):
+    @handler
+    async def run(self, name: str) -> None:
+        await do(name)
+
+
+@store.handler
+async def relay_to_workflow(name: str) -> None:
+    await Task("t").run(name)
+
+
+async def perform(way: str, name: str) -> None:
+    if way == "send":
+        call.send(name)
+    elif way == "workflow":
+        await Task("t").run(name)
+    elif way == "keyed":
+        await call.using(idempotency_key="k")(name)
+    else:
+        await (do if way == "step" else store.handlers[way])(name)
+
+
+@store.handler
+async def tolerate(way: str, then: str = "") -> None:
+    if way:
+        with suppress(TerminalError):
+            await perform(way, "card")
+    if then == "wait":
+        await asyncio.sleep(86_400)
+    return continue_as_new("") if then == "continue" else None
+
+
+async def purchase(way: str, reserves: bool = False, goes_on: bool = False) -> None:
+    async with Saga(continue_on_error=goes_on) as saga:
+        if reserves:
+            saga.undo(do, "release")
+        saga.undo(perform, way, "refund")
+        await do("charge")
+        await do("ship")
+
+
+@store.handler
+async def buy(way: str, reserves: bool = False, goes_on: bool = False) -> None:
+    await purchase(way, reserves, goes_on)
+
+
+class Purchase(Workflow, elsewhere=True):
+    @handler
+    async def run(self, way: str) -> None:
+        await purchase(way)
+
+
+@store.handler
+async def order(way: str) -> None:
+    await buy(way)
+
+
+@store.handler
+async def order_by_workflow(way: str) -> None:
+    await Purchase("p").run(way)
+
+
+@store.handler
+async def try_order(way: str, in_workflow: bool) -> None:
+    with suppress(TerminalError):
+        await (Purchase("p").run if in_workflow else buy)(way)
+
+
+@store.handler
+async def book() -> None:
+    async with Saga() as saga:
+        saga.undo(do, "unbook")
+        await Task("t").run("book")
+        await do("ship")
+
+
+def fail(durable, names, called, *args):
+    broken.update(names.split())
+    durable.start(called, *args)
+    durable.advance(minutes=1)
+    broken.clear()
+
+
+def retry(durable, include=(), dry_run=False, **filters):
+    result = durable.client.list(status="failed", **filters).retry(include=include, dry_run=dry_run)
+    durable.advance(minutes=1)
+    return result
+
+
+def codes(notes):
+    return {note.code for note in notes}
+
+
+def test_object_keeps_its_order_across_batches_and_retries(durable):
+    names = [str(number) for number in range(30)]
+    broken.update(names)
+    ids = [durable.client.send(Log("k").add, name).id for name in names]
+    durable.advance(seconds=1)
+    durable.client.invocation(Log("k").add, ids[0]).rerun()  # It fails again, but keeps its place.
+    durable.advance(seconds=1)
+    broken.clear()
+    assert retry(durable).warnings == []
+    assert effects == names
+
+
+def test_newer_success_on_the_same_key_is_reported(durable):
+    fail(durable, "old", Log("k").add, "old")
+    durable.run(Log("k").add, "new")
+    assert codes(retry(durable).warnings) == {"newer_calls"}
+
+
+def test_only_the_latest_debounced_call_is_retried(durable):
+    for name in ("old", "new"):
+        fail(durable, name, debounced, name)
+    broken.add("new")
+    retry(durable)
+    broken.clear()
+    assert "superseded" in codes(retry(durable).skips) and effects == ["new"]
+    retry(durable, "superseded")
+    assert effects == ["new", "old"]
+
+
+@pytest.mark.parametrize(
+    ("way", "then"),
+    [
+        *((way, "") for way in ("call", "relay", "debounced", "keyed", "relay_to_workflow")),
+        ("call", "wait"),
+        ("call", "continue"),
+    ],
+)
+def test_handled_failure_is_retried_only_on_request(durable, way, then):
+    fail(durable, "card", tolerate, way, then)
+    assert "handled" in codes(retry(durable).skips) and effects == []
+    assert codes(retry(durable, "handled").warnings) == {"handled"} and effects == ["card"]
+
+
+@pytest.mark.parametrize(("way", "filters"), [("send", {}), ("call", {"handler": "call"})])
+def test_sends_and_calls_selected_by_handler_are_retried(durable, way, filters):
+    fail(durable, "card", tolerate, way)
+    assert retry(durable, **filters).done == 1 and effects == ["card"]
+
+
+@pytest.mark.parametrize(
+    ("caller", "way"),
+    [
+        *(
+            (buy, way)
+            for way in ("step", "call", "relay", "send", "debounced", "keyed", "workflow")
+        ),
+        *((caller, way) for caller in (order, order_by_workflow) for way in ("step", "call")),
+    ],
+)
+def test_caller_is_retried_only_after_its_compensation(durable, caller, way):
+    fail(durable, "ship refund", caller, way)
+    broken.add("refund")
+    assert "compensation_failed" in codes(retry(durable).skips) and effects == ["charge"]
+    broken.clear()
+    for _ in range(2):
+        assert retry(durable).failures == []
+        assert effects == ["charge", "refund", "charge", "ship"]
+
+
+@pytest.mark.parametrize(
+    ("way", "goes_on", "expected"),
+    [
+        ("call", False, "charge refund release charge ship"),
+        ("call", True, "charge release refund charge ship"),
+        ("step", True, "charge release"),
+    ],
+)
+def test_other_compensations_run_exactly_once(durable, way, goes_on, expected):
+    fail(durable, "ship refund", buy, way, True, goes_on)
+    retry(durable, handler="buy")
+    assert effects == expected.split()
+
+
+@pytest.mark.parametrize("in_workflow", [False, True])
+@pytest.mark.parametrize("way", ["step", "call"])
+def test_handled_failure_is_still_compensated(durable, way, in_workflow):
+    fail(durable, "ship refund", try_order, way, in_workflow)
+    for _ in range(2):
+        retry(durable)
+        assert effects == ["charge", "refund"]
+
+
+def test_compensation_can_be_selected_without_its_caller(durable):
+    fail(durable, "ship refund", buy, "call", True)
+    retry(durable, handler="call")
+    assert effects == ["charge", "refund", "release"]
+
+
+def test_slow_compensation_leaves_its_caller_to_the_next_retry(durable):
+    fail(durable, "ship refund", buy, "slow")
+    assert "compensating" in codes(retry(durable).skips) and effects == ["charge", "refund"]
+    retry(durable)
+    assert effects == ["charge", "refund", "charge", "ship"]
+
+
+@pytest.mark.parametrize("dry_run", [False, True])
+def test_refusal_to_attach_to_undone_work_is_reported(durable, dry_run):
+    fail(durable, "ship", book)
+    (failure,) = retry(durable, dry_run=dry_run).failures
+    assert "compensated" in failure.reason and effects == ["book", "unbook"]
+
+
+def test_dry_runs_change_nothing(durable):
+    fail(durable, "ship refund", buy, "step")
+    fail(durable, "card", tolerate, "call", "wait")
+    everything = durable.client.list(service=store)
+    before = [(each.id, each.status) for each in everything]
+    result = retry(durable, dry_run=True)
+    assert result.done == 1
+    assert (codes(result.skips), codes(result.warnings)) == ({"handled"}, {"compensates"})
+    verbs = (
+        everything.pause,
+        everything.resume,
+        everything.cancel,
+        everything.kill,
+        everything.purge,
+    )
+    assert [verb(dry_run=True).done for verb in verbs] == [1, 0, 1, 1, 2]
+    assert everything.signal("go", dry_run=True).done == 1
+    assert [(each.id, each.status) for each in everything] == before
