@@ -28,6 +28,17 @@ def failure_means_refunded(history: History) -> Verdicts:
             yield booking.refunded < inf, (booking, run)
 
 
+def failed_refunds_are_visible(history: History) -> Verdicts:
+    """If a failed invocation leaves a refund to a person, its error mentions the compensation."""
+    errors = {
+        r.invocation: r.response for r in history.world.requests if r.verb == "result" and r.status
+    }
+    for booking in history.world.bookings():
+        run = _find_debtor(history, booking) if booking.refunded == inf else None
+        if run and run.invocation in errors and history.outcome(run) == "failed":
+            yield "compensation" in errors[run.invocation], (booking, errors[run.invocation])
+
+
 def refunds_precede_new_bookings(history: History) -> Verdicts:
     """An item isn't booked again while the refund of an earlier booking is outstanding."""
     for old, new in _find_repeats(history):
@@ -84,6 +95,7 @@ def newest_write_wins(history: History) -> Verdicts:
 CHECKS = (
     success_means_booked,
     failure_means_refunded,
+    failed_refunds_are_visible,
     refunds_precede_new_bookings,
     nothing_is_booked_twice,
     refunds_run_in_reverse,

@@ -99,7 +99,10 @@ def objects_keep_the_order(history: History) -> Verdicts:
                 is_in_order = caller.when("began", first.place) < caller.when("began", second.place)
                 yield is_in_order, (first, second, "order of a handler's calls")
         sends = [history.requests("send", at=[each.place]) for each in (first, second)]
-        rounds = {sum(at < each.began for at in retries) for each in (first, second)}
+        records = history.record(first), history.record(second)
+        rounds = {
+            each.is_rerun * sum(at < each.created + 0.001 for at in retries) for each in records
+        }
         is_moved = any(each.delay for each in calls) or history.requests(
             *RERUNS, at=[first.place, second.place]
         )
@@ -111,28 +114,26 @@ def objects_keep_the_order(history: History) -> Verdicts:
 def retries_repeat_what_is_wanted(history: History) -> Verdicts:
     """A bulk retry repeats a client's failed call, but not one whose caller has carried on."""
     for retry in history.requests("retry"):
+        outcomes = {id: record.outcome for id, record in (retry.detail or {}).items()}
         for place, call in history.calls.items():
-            before = [run for run in history.runs_at(place) if run.began < retry.sent]
-            if not before or retry.detail.get(before[-1].invocation) != "failed":
+            runs = history.runs_at(place)
+            before = [run for run in runs if run.began < retry.sent]
+            if not before or outcomes.get(before[-1].invocation) != "failed":
                 continue
-            is_repeated = any(
-                _has_new_work(history, run, retry.sent) for run in history.runs_at(place)
-            )
-            callers = _find_callers(history, place)
+            requests = history.requests(*RERUNS, "cancel", "kill", at=[place])
+            if any(each.answered > before[-1].began for each in requests):
+                continue
             if place in history.places.roots:
-                is_superseded = call.sharing == "replace" or call.target == "debounced"
-                is_rerun = any(
-                    r.sent > before[-1].began for r in history.requests(*RERUNS, at=[place])
-                )
-                if retry.status == 200 and not (
-                    is_superseded or is_rerun or _may_have_dependencies(call)
-                ):
-                    yield history.runs_at(place) != before, (place, "not retried", retry.response)
+                may_be_superseded = call.sharing == "replace" or call.target == "debounced"
+                if retry.status == 200 and not (may_be_superseded or _may_have_dependencies(call)):
+                    yield runs != before, (place, "not retried", retry.response)
             elif all(
                 history.sites[at].node.mode == "await"
-                and retry.detail.get(run.invocation) == "succeeded"
-                for run, at in callers
+                and outcomes.get(run.invocation) == "succeeded"
+                and run.began < retry.sent
+                for run, at in _find_callers(history, place)
             ):
+                is_repeated = any(_has_new_work(history, run, retry.sent) for run in runs)
                 yield not is_repeated, (place, "retried")
 
 

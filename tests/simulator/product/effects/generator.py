@@ -50,6 +50,7 @@ FEATURES = {
     "rerun": 0.4,
     "interrupt": 0.4,
     "repeated signal": 0.5,
+    "early retry": 0.15,
     "deploy": 0.1,
     "faults": 0.2,
 }
@@ -91,6 +92,8 @@ class _Generator:
         actions: list[Action] = [Deploy(after=self._pause())] * self._has("deploy")
         for _ in range(dice.randint(1, 3) * self._has("faults")):
             actions.append(Disrupt(after=self._pause()))
+        if self._has("early retry"):
+            actions += [s.Fix(after=2 + self._pause()), s.Retry()]
         return s.Scenario(
             tuple(stories),
             tuple(actions),

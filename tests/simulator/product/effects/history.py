@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Iterable, Iterator
 from itertools import combinations
-from math import inf
 from typing import TypeVar
 
 from tests.simulator.product.effects import tree as t
@@ -70,13 +69,13 @@ class History:
 
     def end_of(self, run: Run) -> float:
         """Returns when a run finished or was stopped, at the latest."""
-        successor = self.successor(run)
-        stops = self.requests("kill", "interrupt", at=[run.place])
-        return min(
-            successor.began if successor else self.record(run).completed + 0.001,
-            *(r.answered for r in stops if r.invocation == run.invocation and r.sent > run.began),
-            inf,
-        )
+        id, successor = run.invocation, self.successor(run)
+        listings = [self.records, *(each.detail or {} for each in self.requests("retry"))]
+        times = [listing[id].completed + 0.001 for listing in listings if id in listing]
+        stops = (each for each in self.requests("kill", *RERUNS) if each.invocation == id)
+        times += (each.answered for each in stops if each.sent > run.began)
+        times += [successor.began] if successor else []
+        return min((each for each in times if each > run.began), default=run.began)
 
     def visits(self, kind: type[N]) -> Iterator[tuple[Run, str, N]]:
         """Yields each run, place and node at which a node of some kind began."""
@@ -113,12 +112,12 @@ class History:
         )
 
     def was_duplicated(self, place: str) -> bool:
-        """Returns whether a manual rerun has repeated a call that nobody had asked to stop.
+        """Returns whether a rerun has repeated a call that nobody had asked to stop.
 
         This happens to sends, for example. Both invocations then act on the same items.
         """
         lineage = self.places.lineage(place)
-        reruns = self.requests(*RERUNS, at=lineage)
+        reruns = self.requests(*RERUNS, at=lineage) + self.requests("retry")
         return any(
             older.cancel_reason is None or self.calls[handler].deadline is not None
             for handler in lineage

@@ -53,6 +53,7 @@ class Player:
             if backend.is_on_old_version:  # which doesn't have all the rules
                 await backend.heal()
             self._client = backend.client()
+            await asyncio.sleep(1)  # a new leader holds back keyed calls for this long
             await asyncio.gather(
                 self._perform_all(scenario.actions), *map(self._tell, scenario.stories)
             )
@@ -104,6 +105,8 @@ class Player:
             case s.Approve(call):
                 for place in self._find_places(call):
                     await self._approve(place)
+            case s.Retry():
+                await self._retry()
             case s.Fix():
                 self._world.is_fixed = True
             case Deploy():
@@ -187,7 +190,7 @@ class Player:
 
     async def _retry(self) -> None:
         with self._request("retry") as request:
-            request.detail = {id: each.outcome for id, each in self._world.records.items()}
+            request.detail = await list_invocations(self._backend, self._world.origin_ms)
             request.response = await self._client.list(status="failed").retry()
 
     async def _settle(self, *tasks: asyncio.Task[None]) -> bool:

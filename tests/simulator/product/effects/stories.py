@@ -34,6 +34,10 @@ class Approve(Action):
     call: int
 
 
+class Retry(Action):
+    """Retries all failed invocations in bulk, while others are still running."""
+
+
 class Fix(Action):
     """Fixes the bug in all broken steps."""
 

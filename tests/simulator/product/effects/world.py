@@ -173,7 +173,8 @@ class World:
         for run in self.runs.values():
             rows += ((at, run.invocation, *rest) for at, *rest in run.notes.values())
         for each in self.requests:
-            result = each.detail, each.status, each.response
+            detail = None if each.verb == "retry" else each.detail  # a whole listing
+            result = detail, each.status, each.response
             rows.append((each.sent, each.invocation, f"> {each.verb}", each.place, result))
         for record in self.records.values():
             rows.append((record.completed, record.id, "listed", record.handler, record.reason))
