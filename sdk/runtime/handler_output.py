@@ -24,8 +24,8 @@ def make_output(
         JournalMismatch: The handler ended with this error.
     """
     result: bytes | Failure
-    location = "?"
-    if task.cancelled():
+    location, sagas = "?", attempt.loop.sagas
+    if task.cancelled() or (sagas is not None and sagas.has_taken_cancel):
         if attempt.cancellation.is_delivered:
             result = Failure(409, "cancelled", {})
         elif attempt.loop.refusal is None:
@@ -43,7 +43,7 @@ def make_output(
         raise error
     else:
         return error
-    if (sagas := attempt.loop.sagas) is not None:
+    if sagas is not None:
         sagas.warn_of_open_sagas()
         if isinstance(result, Failure):
             result = sagas.reports.annotate(result)

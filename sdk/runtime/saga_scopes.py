@@ -14,7 +14,7 @@ from contextlib import contextmanager
 import msgspec
 
 from perdure.proto.runs import SAGA_SCOPE
-from perdure.sdk.errors import TerminalError
+from perdure.sdk.errors import JournalMismatch, TerminalError
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol.commands import Command, as_compensation
 from perdure.sdk.runtime.cancel_origins import CancelOrigin
@@ -40,6 +40,7 @@ class SagaScopes:
         self.tree = ScopeTree(attempt)
         self.reports = SagaReports(attempt)
         self.is_delaying_end = False
+        self.has_taken_cancel = False  # a cancellation replaces the handler's retryable error
         self._attempt = attempt
         self._is_recorded = False
         self._blocks: dict[Scope, int] = {}  # with their tasks' cancellation counts on entry
@@ -185,12 +186,13 @@ class SagaScopes:
 
     def _wind_down(self, main: asyncio.Task[bytes]) -> bool:
         """Cancels the tasks of a handler that has failed. Returns whether to wait for any saga."""
-        if not isinstance(main._exception, TerminalError | None):
+        error = main._exception
+        if not (isinstance(error, TerminalError | None) or self._take_cancel(error)):
             return False  # the next attempt continues the sagas
         if self._has_failed is None:
             is_cancelled = self._attempt.cancellation.is_delivered
             is_cancelled &= self._attempt.run.next_declaration is None
-            self._has_failed = is_cancelled or main.cancelled() or main._exception is not None
+            self._has_failed = is_cancelled or main.cancelled() or error is not None
         self._raise_lost_fault()
         while self._awaited and not self._awaited[-1].is_open:
             self._awaited.pop()
@@ -211,6 +213,18 @@ class SagaScopes:
             for block in blocks:
                 self.tree.unshield(block)
         return True
+
+    def _take_cancel(self, error: BaseException) -> bool:
+        """Returns whether the handler was cancelled while it kept failing with a retryable error.
+
+        Such a handler never receives the cancellation, and the server would end the invocation
+        without letting the sagas of its other tasks compensate.
+        """
+        can_take = self._blocks and not isinstance(error, JournalMismatch)
+        if can_take and not self.has_taken_cancel and self._attempt.take_cancel():
+            self.has_taken_cancel = self.applies()
+            self._faults.clear()  # there will be no attempt with a fix
+        return self.has_taken_cancel
 
     def warn_of_open_sagas(self) -> None:
         if self._blocks and self._attempt.runs_steps:

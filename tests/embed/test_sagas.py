@@ -313,3 +313,18 @@ def test_cancellation_does_not_hide_a_failed_compensation(durable, start) -> Non
     durable.advance(seconds=20)
     assert run.describe().status == "failed"
     assert "hotel is broken" in run.describe().reason
+
+
+def test_cancellation_reaches_the_sagas_of_a_handler_that_keeps_failing(durable, start) -> None:
+    async def crash() -> None:
+        await asyncio.sleep(1)
+        raise KeyError("custmer")
+
+    async def main() -> None:
+        await asyncio.gather(book("hotel"), crash())
+
+    run = start(main, 3)
+    assert done == []
+    run.cancel()
+    durable.advance(seconds=20)
+    assert (run.describe().status, done) == ("cancelled", ["hotel"])

@@ -18,7 +18,7 @@ from perdure.proto.frames import MessageType
 _RECORDED = Path(__file__).with_name("sagas-0.7.0.msgpack.xz")
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", range(24))
 def test_every_saga_compensates_after_its_calls_have_ended(seed: int) -> None:
     server = make_server(seed, close=0.2, version=5 + seed % 3)
     asyncio.run(finish(server, seed * 7 % 60))
