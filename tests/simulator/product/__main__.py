@@ -37,7 +37,7 @@ def main() -> int:
     parser.add_argument("--shrink", type=int, metavar="SEED", help="reduce a seed's failures")
     parser.add_argument("--invariant", help="shrink only the violation of this invariant")
     parser.add_argument("--backend", choices=BACKENDS, default="node")
-    parser.add_argument("--family", choices=FAMILIES, help="skip the seeds of the other family")
+    parser.add_argument("--family", choices=FAMILIES, help="skip the seeds of the other families")
     parser.add_argument("--fail-fast", action="store_true", help="stop at the first failing seed")
     arguments = parser.parse_args()
     backend = BACKENDS[arguments.backend]

@@ -21,12 +21,20 @@ class Backend(Protocol):
     After ``disrupt``, requests may be slow or fail with an unknown outcome, and steps may repeat.
     """
 
+    latency_s: float
+    """The longest that a message between a handler and the server takes without faults."""
+
     @property
     def clock(self) -> Clock: ...
 
     @property
     def has_faults(self) -> bool:
         """Whether a fault has occurred without ``disrupt``, such as a change of leader."""
+        ...
+
+    @property
+    def fault_count(self) -> int:
+        """How many faults have made ``has_faults`` true."""
         ...
 
     @property

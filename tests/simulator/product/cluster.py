@@ -81,6 +81,8 @@ class Cluster:
             and if the cluster isn't upgrading.
     """
 
+    latency_s = 0.05
+
     def __init__(
         self, dice: random.Random, retention_s: int, *, is_upgrading: bool | None = None
     ) -> None:
@@ -114,7 +116,11 @@ class Cluster:
 
     @property
     def has_faults(self) -> bool:
-        return bool(self.faults) or self._leaders() != self._known_leaders
+        return self.fault_count > 0
+
+    @property
+    def fault_count(self) -> int:
+        return len(self.faults) + (self._leaders() != self._known_leaders)
 
     @property
     def is_on_old_version(self) -> bool:

@@ -1,4 +1,4 @@
-"""The two families of scenarios. Even seeds combine options, and odd seeds run trees."""
+"""The families of scenarios, which combine options, judge side effects or compare with asyncio."""
 
 from tests.simulator.product import generator, invariants, scenario, simulation
 from tests.simulator.product.backend import BackendFactory
@@ -6,26 +6,35 @@ from tests.simulator.product.effects import generator as tree_generator
 from tests.simulator.product.effects import invariants as tree_invariants
 from tests.simulator.product.effects import simulation as tree_simulation
 from tests.simulator.product.effects import stories
+from tests.simulator.product.oracle import generator as oracle_generator
+from tests.simulator.product.oracle import simulation as oracle_simulation
+from tests.simulator.product.oracle import stories as oracle_stories
 from tests.simulator.product.single_node import SingleNode
 
-AnyScenario = scenario.Scenario | stories.Scenario
+AnyScenario = scenario.Scenario | stories.Scenario | oracle_stories.Scenario
 
-FAMILIES = ("options", "effects")
-INVARIANT_NAMES = (*invariants.INVARIANTS, *tree_invariants.INVARIANTS)
+FAMILIES = {"options": generator, "effects": tree_generator, "asyncio": oracle_generator}
+INVARIANT_NAMES = (*invariants.INVARIANTS, *tree_invariants.INVARIANTS, oracle_simulation.AGREES)
+
+_ROTATION = ("options", "effects", "options", "effects", "asyncio", "effects")
+_SIMULATIONS = {
+    scenario.Scenario: simulation,
+    stories.Scenario: tree_simulation,
+    oracle_stories.Scenario: oracle_simulation,
+}
 
 
 def family_of(seed: int) -> str:
-    return FAMILIES[seed % len(FAMILIES)]
+    return _ROTATION[seed % len(_ROTATION)]
 
 
 def generate(seed: int) -> AnyScenario:
     """Returns the scenario of a seed."""
-    return (generator if family_of(seed) == "options" else tree_generator).generate(seed)
+    return FAMILIES[family_of(seed)].generate(seed)
 
 
 def simulate(
     scenario: AnyScenario, seed: int = 0, make_backend: BackendFactory = SingleNode
 ) -> simulation.Report:
-    """Plays a scenario of either family, and checks that family's invariants."""
-    family = tree_simulation if isinstance(scenario, stories.Scenario) else simulation
-    return family.simulate(scenario, seed, make_backend)
+    """Plays a scenario of any family, and checks that family's invariants."""
+    return _SIMULATIONS[type(scenario)].simulate(scenario, seed, make_backend)

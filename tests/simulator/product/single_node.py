@@ -128,6 +128,8 @@ class SingleNode:
     """Implements ``Backend``. Its fault is a crash of the node, alone or with its workers."""
 
     has_faults = is_on_old_version = False
+    fault_count = 0
+    latency_s = 0.015
 
     def __init__(self, dice: random.Random, retention_s: int) -> None:
         self.clock = _VirtualLoop()

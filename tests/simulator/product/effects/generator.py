@@ -100,6 +100,7 @@ class _Generator:
             suspends_early=dice.random() < 0.3,
             has_lazy_state=dice.random() < 0.3,
             retries_before_fix=dice.random() < 0.15,
+            has_sync_handlers=dice.random() < 0.15,
         )
 
     # --- Choices ----------------------------------------------------------------------------------

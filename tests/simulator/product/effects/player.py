@@ -43,7 +43,9 @@ class Player:
     def __init__(self, scenario: s.Scenario, backend: Backend, world: World) -> None:
         self._scenario, self._backend, self._world = scenario, backend, world
         self._places = Places(scenario)
-        self._services = services_for(scenario.suspends_early, scenario.has_lazy_state)
+        self._services = services_for(
+            scenario.suspends_early, scenario.has_lazy_state, scenario.has_sync_handlers
+        )
         self._number = count(1).__next__
 
     async def play(self) -> None:

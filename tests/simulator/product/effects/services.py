@@ -7,8 +7,9 @@ from functools import cache
 from typing import Any
 
 import msgspec
+from tests.simulator.product.blocking import blocking_if, in_task, make_saga
 from tests.simulator.product.effects import tree as t
-from tests.simulator.product.effects.interpreter import Interpreter, Receipt
+from tests.simulator.product.effects.interpreter import Interpreter, Receipt, Scope
 from tests.simulator.product.effects.world import Note, Run, World
 
 import perdure
@@ -103,8 +104,14 @@ class DurableInterpreter(Interpreter):
         self.note(REFUND_HANDLER, place)
         await self._services.give_back(place, step)
 
-    def open_saga(self, saga: t.Saga) -> perdure.Saga:
-        return perdure.Saga(continue_on_error=True) if saga.continue_on_error else perdure.Saga()
+    def open_saga(self, saga: t.Saga) -> Any:
+        return make_saga(continue_on_error=True) if saga.continue_on_error else make_saga()
+
+    async def group(self, node: t.Group, scope: Scope) -> None:
+        await in_task(super().group(node, scope))
+
+    async def timeout(self, node: t.Timeout, scope: Scope) -> bool:
+        return await in_task(super().timeout(node, scope))
 
     async def call(self, call: t.Call, place: str) -> Receipt:
         target, options, job = self._services.prepare(call, place)
@@ -173,19 +180,22 @@ class DurableInterpreter(Interpreter):
 class Services:
     """A service, an object and a workflow that all run trees."""
 
-    def __init__(self, suspends_early: bool, has_lazy_state: bool) -> None:
+    def __init__(self, suspends_early: bool, has_lazy_state: bool, is_sync: bool) -> None:
         options = {"inactivity_timeout": 0.4 if suspends_early else 5, "retention": RETENTION_S}
         shop = perdure.Service("Shop", **options)
 
         @shop.handler
+        @blocking_if(is_sync)
         async def run(job: Job) -> Receipt:
             return await DurableInterpreter(self, job).handle()
 
         @shop.handler(gather=perdure.Gather(quiet="1s", at_most="3s", by="{header:group}"))
+        @blocking_if(is_sync)
         async def debounced(job: Job) -> Receipt:
             return await DurableInterpreter(self, job).handle()
 
         @shop.handler
+        @blocking_if(is_sync)
         async def give_back(place: str, step: t.Step) -> None:
             await _declare_step("refund", step.backoff)(place, step)
 
@@ -195,7 +205,7 @@ class Services:
             perdure.resolve(awakeable_id, "too late")
 
         self.run, self.debounced, self.give_back, self.answer = run, debounced, give_back, answer
-        self.classes = self._declare_classes(options, has_lazy_state)
+        self.classes = self._declare_classes(options, has_lazy_state, is_sync)
         self._services = shop, *self.classes.values()
         self._discover = cache(perdure.App(*self._services).discover)
 
@@ -218,7 +228,9 @@ class Services:
             return self.run, options, job
         return self.classes[call.target](key).run, options, job
 
-    def _declare_classes(self, options: dict[str, Any], has_lazy_state: bool) -> dict[str, Any]:
+    def _declare_classes(
+        self, options: dict[str, Any], has_lazy_state: bool, is_sync: bool
+    ) -> dict[str, Any]:
         services = self
 
         class Account(perdure.Object, **options):
@@ -227,6 +239,7 @@ class Services:
             mapped = perdure.mapping(str)
 
             @handler(lazy_state=has_lazy_state)
+            @blocking_if(is_sync)
             async def run(self, job: Job) -> Receipt:
                 return await DurableInterpreter(services, job, self).handle()
 
@@ -241,6 +254,7 @@ class Services:
             approval = perdure.promise(int)
 
             @handler(lazy_state=has_lazy_state)
+            @blocking_if(is_sync)
             async def run(self, job: Job) -> Receipt:
                 return await DurableInterpreter(services, job, self).handle()
 
@@ -260,11 +274,11 @@ class Services:
 
 
 @cache
-def services_for(suspends_early: bool, has_lazy_state: bool) -> Services:
+def services_for(suspends_early: bool, has_lazy_state: bool, is_sync: bool) -> Services:
     """Returns the services with these options. Building them is slow, so they are cached."""
     count = len(declared)
     try:
-        return Services(suspends_early, has_lazy_state)
+        return Services(suspends_early, has_lazy_state, is_sync)
     finally:
         del declared[count:]  # otherwise, `App()` in other tests would serve these services
 

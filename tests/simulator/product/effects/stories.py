@@ -58,3 +58,4 @@ class Scenario(Value):
     suspends_early: bool = False  # so that almost every wait is followed by a replay
     has_lazy_state: bool = False
     retries_before_fix: bool = False
+    has_sync_handlers: bool = False

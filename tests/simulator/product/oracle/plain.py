@@ -1,0 +1,254 @@
+"""The oracle: plays a story with plain asyncio, without a journal, a server or a replay.
+
+A call is a task, a step is a function in a retry loop, and signals are a queue. Wherever this
+departs from asyncio, the manual must list it: see "Differences from asyncio" in execution.md.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+from itertools import count
+from typing import Any, cast
+
+from tests.simulator.product.effects import tree as t
+from tests.simulator.product.effects.interpreter import Interpreter, Receipt, Scope
+from tests.simulator.product.effects.world import Note, Run, World
+from tests.simulator.product.oracle import sagas
+from tests.simulator.product.oracle.delivery import LINK, Link, PlainLoop
+from tests.simulator.product.oracle.stories import Story
+
+from perdure import Cancelled, DeadlineExceeded, StepFailed, TerminalError
+
+Outcome = Receipt | TerminalError
+_Body = Callable[["_Handler"], Awaitable[Receipt]]
+_HORIZON_S = 10_000
+
+
+class Prediction:
+    """What happens in a story if each message is delayed by ``draw_latency()`` seconds."""
+
+    def __init__(self, story: Story, draw_latency: Callable[[], float] = float) -> None:
+        self.loop = loop = PlainLoop(draw_latency)
+        self.world = World(cast(Any, loop))
+        self.outcomes: dict[str, tuple[float, Outcome]] = {}  # by place
+        loop.set_task_factory(sagas.Task)
+        root = self.make_invocation(story.call, str(story.call.token))
+        loop.transmit(root.start)
+        for number, at in enumerate(story.signals):
+            loop.transmit(partial(root.signal, number), at)
+        if story.cancel is not None:
+            loop.transmit(root.cancel, story.cancel)
+        try:
+            loop.run_until_complete(asyncio.sleep(_HORIZON_S))
+        finally:
+            loop.discard()
+
+    def make_invocation(self, call: t.Call, place: str) -> "_Invocation":
+        return _Invocation(self, call, place, lambda handler: handler.run(handler.nodes, place))
+
+
+class _Invocation:
+    """A call as the server sees it. Each ``continue_as_new`` gives it a new handler."""
+
+    def __init__(self, prediction: Prediction, call: t.Call, place: str, body: _Body) -> None:
+        self.prediction, self.place, self.body = prediction, place, body
+        self.on_end: Callable[[Outcome], object] = lambda _: None
+        self.handler = _Handler(self, call.body)
+        self._call, self._loop = call, prediction.loop
+        self.cancellation: Cancelled | None = None
+
+    def start(self) -> None:
+        due = self._loop.time() + self._call.delay
+        self._loop.transmit(self.handler.start, due)
+        if self._call.deadline is not None:
+            self._loop.transmit(partial(self.cancel, DeadlineExceeded), due + self._call.deadline)
+
+    def cancel(self, kind: type[Cancelled] = Cancelled) -> None:
+        if self.cancellation is None:
+            self.cancellation = kind()
+            self.handler.link.deliver(lambda: self.handler.cancel())
+
+    def signal(self, number: int) -> None:
+        self.handler.link.deliver(lambda: self.handler.signals.put_nowait(number))
+
+    def end(self, outcome: Outcome) -> None:
+        self.prediction.outcomes[self.place] = self._loop.time(), outcome
+        # The classes of a handler's errors don't reach its caller.
+        is_failure = isinstance(outcome, StepFailed)
+        self.on_end(TerminalError(str(outcome)) if is_failure else outcome)
+
+
+class _Continued(BaseException):
+    """Carries the nodes of the next run."""
+
+
+class _Handler(Interpreter):
+    """One run of an invocation. Once it is over, its remaining tasks can't affect anything."""
+
+    def __init__(self, invocation: _Invocation, nodes: t.Nodes) -> None:
+        super().__init__()
+        self._invocation, self._prediction = invocation, invocation.prediction
+        self._loop, self._world = self._prediction.loop, self._prediction.world
+        self.nodes, self.link, self.signals = nodes, Link(self._loop), asyncio.Queue[int]()
+        self._siblings = sagas.Siblings()
+        self._steps: list[asyncio.Task[None]] = []
+        self._main: asyncio.Task[Receipt] | None = None
+        self._is_over = self._is_cancel_pending = False
+        self._world.runs[self] = Run("", invocation.place, 0, self._world.now())
+
+    # --- The life of a run ------------------------------------------------------------------------
+
+    def start(self) -> None:
+        self._supervisor = self._loop.create_task(self._supervise())
+
+    def cancel(self) -> None:
+        self._is_cancel_pending = True
+        self._cancelling = self._loop.create_task(self._cancel_after_cleanup())
+
+    async def _cancel_after_cleanup(self) -> None:
+        await self._siblings.wait_for_sagas(lambda saga: saga.task.is_cleaning_up)
+        if self._main is not None and self._main.cancel():
+            self._is_cancel_pending = False
+
+    async def _supervise(self) -> None:
+        LINK.set(self.link)
+        sagas.SIBLINGS.set(siblings := self._siblings)
+        self._main = asyncio.ensure_future(self._invocation.body(self))
+        if self._is_cancel_pending:
+            self._loop.when_idle(self.cancel)
+        outcome: Outcome | _Continued
+        try:
+            outcome = await self._main
+        except asyncio.CancelledError:
+            outcome = self._invocation.cancellation or Cancelled()
+        except (TerminalError, ExceptionGroup, _Continued) as error:
+            outcome = error
+        while isinstance(outcome, ExceptionGroup):
+            outcome = outcome.exceptions[0]
+        await self._loop.end_turn()
+        if isinstance(outcome, TerminalError) and siblings.sagas:
+            await siblings.cancel_all()
+        await siblings.wait_for_sagas(lambda saga: saga.is_failing)
+        self._is_over = True
+        if isinstance(outcome, _Continued):
+            self._continue(outcome.args[0])
+        else:
+            self.link.send(partial(self._invocation.end, outcome))
+
+    def _continue(self, nodes: t.Nodes) -> None:
+        for step in self._steps:
+            self.link.stop(step)
+        successor = self._invocation.handler = _Handler(self._invocation, nodes)
+        successor.receipt.update(self.receipt)
+        successor._is_cancel_pending = self._is_cancel_pending
+        while not self.signals.empty():
+            successor.signals.put_nowait(self.signals.get_nowait())
+        self.link.send(successor.start)
+
+    def _send(self, message: Callable[[], object]) -> None:
+        if not self._is_over:
+            self.link.send(message)
+
+    def note(self, event: str, place: str, detail: Any = None) -> None:
+        if not self._is_over:
+            note = Note(self._world.now(), event, place, detail)
+            self._world.runs[self].notes[event, place] = note
+
+    # --- Steps ------------------------------------------------------------------------------------
+
+    async def run_step(self, action: t.Action, place: str, step: t.Step) -> str:
+        result = self._loop.create_future()
+
+        async def execute() -> None:
+            outcome = await self._retry(action, place, step)
+            self._send(partial(self.link.deliver, partial(_resolve, result, outcome)))
+
+        def start() -> None:
+            if not (result.done() or self._is_over):
+                self._steps.append(task := self._loop.create_task(execute()))
+                result.add_done_callback(lambda _: self._is_over or self.link.stop(task))
+
+        self.link.when_free(start)
+        return await result
+
+    async def _retry(self, action: t.Action, place: str, step: t.Step) -> str | StepFailed:
+        for attempt in count(1):
+            try:
+                return await _with_timeout(
+                    self._world.serve(action, place, step, f"-{action} {place}")
+                )
+            except (OSError, TerminalError) as error:
+                failure, is_final = StepFailed(str(error)), isinstance(error, TerminalError)
+            if is_final or attempt == t.TRIES:
+                break
+            await asyncio.sleep(step.backoff + self._loop.latency())
+            if self._is_over:
+                break
+        return failure
+
+    # --- Calls ------------------------------------------------------------------------------------
+
+    async def call(self, call: t.Call, place: str) -> Receipt:
+        return await self._invoke(self._prediction.make_invocation(call, place), call.mode)
+
+    async def _invoke(self, callee: _Invocation, mode: str) -> Receipt:
+        result = self._loop.create_future()
+        callee.on_end = lambda outcome: self.link.deliver(partial(_resolve, result, outcome))
+        self._send(callee.start)
+        if mode == "await":
+            sagas.own(partial(self._send, callee.cancel), result)
+        try:
+            return {} if mode == "send" else await asyncio.shield(result)
+        except asyncio.CancelledError:
+            if mode == "await":
+                self._send(callee.cancel)
+            raise
+
+    # --- Everything else --------------------------------------------------------------------------
+
+    async def group(self, node: t.Group, scope: Scope) -> None:
+        with sagas.awaiting_group():
+            await super().group(node, scope)
+
+    def open_saga(self, saga: t.Saga) -> sagas.Saga:
+        return sagas.Saga(saga.continue_on_error)
+
+    def register_refund(self, saga: Any, node: t.Book, place: str) -> None:
+        def refund(handler: _Handler) -> Awaitable[Any]:
+            return handler.run_step("refund", place, node.refund)
+
+        if node.refunds_by_call:
+            saga.undo(self._invoke, _Invocation(self._prediction, t.Call(0), "", refund), "await")
+        else:
+            saga.undo(refund, self)
+
+    async def perform_special(self, node: t.Node, place: str) -> object:
+        if isinstance(node, t.Continue):
+            raise _Continued(self.nodes[self.nodes.index(node) + 1 :])
+        if isinstance(node, t.Ask):
+            await asyncio.sleep(node.seconds + self._loop.latency())
+            if node.is_rejected:
+                raise TerminalError(place)
+            return place
+        assert isinstance(node, t.Receive), node
+        return await self.signals.get()
+
+
+async def _with_timeout(coroutine: Awaitable[str]) -> str:
+    """Runs an attempt of a step. Unlike ``wait_for``, this cancels it at most once."""
+    attempt = asyncio.ensure_future(coroutine)
+    timer = asyncio.get_running_loop().call_later(t.STEP_TIMEOUT_S, attempt.cancel_once)
+    try:
+        await asyncio.wait([attempt])
+    finally:
+        timer.cancel()
+        attempt.cancel_once()
+        await asyncio.wait([attempt])
+    if attempt.cancelled():
+        raise TimeoutError
+    return attempt.result()
+
+
+def _resolve(future: asyncio.Future[Any], outcome: object) -> None:
+    if not future.done():
+        (future.set_exception if isinstance(outcome, Exception) else future.set_result)(outcome)
