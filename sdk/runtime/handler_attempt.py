@@ -334,7 +334,7 @@ class HandlerAttempt:
             if self.fault is not None:  # the thread has called `abort`
                 self.flush()
         else:
-            self.drive()
+            self.drive(is_mid_turn=True)
         while self._postponed and not self.loop.is_paused:
             self._postponed.popleft()()
 
@@ -532,17 +532,18 @@ class HandlerAttempt:
 
     # --- Running ----------------------------------------------------------------------------------
 
-    def drive(self) -> None:
+    def drive(self, is_mid_turn: bool = False) -> None:
         """Runs the handler until it has to wait for the server.
 
         New steps are then started, and new journal entries are sent. The attempt may complete, fail
-        or suspend as a result.
+        or suspend as a result. While a cancelled step is stopping, the handler may only finish the
+        turn that it has begun.
         """
         if self._is_driving or self._is_writing_paused or self.journal.is_ended:
             return
         if self._task is None and self.runs_steps:
             inherit_steps(self, self._registry)
-        if self.steps.are_stopping:
+        if self.steps.are_stopping and not is_mid_turn:
             self.reporter.queue()
             return
         self._is_driving, self._has_reported_wait = True, False
