@@ -41,27 +41,26 @@ def _signal(gate: Gate, id: str) -> None:
     assert gate.server.ingress.resolve(awakeable, 1).status == 202
 
 
-@pytest.mark.parametrize(
-    ("delay_ms", "is_free"),
-    [
-        (1500, False),
-        pytest.param(
-            2500,
-            True,
-            marks=pytest.mark.differs("backing-off-status"),
-        ),
-    ],
-)
 @pytest.mark.slow
-def test_long_retry_delay_frees_the_place(gate: Gate, delay_ms: int, is_free: bool) -> None:
+def test_short_retry_delay_keeps_the_place(gate: Gate) -> None:
     gate.rule("s", 1)
-    fails = gate.send(target=f"{gate.name}/fail", body=delay_ms)
-    wait_for(lambda: gate.statuses([fails]) == ["backing-off"], what="the attempt has failed")
+    fails = gate.send(target=f"{gate.name}/fail", body=1500)
     other = gate.send()
-    assert gate.started([other]) == [0] * is_free
-    gate.opened.add(other)
+    # The other call holds the only place from now on, so the retry must have come first.
+    gate.server.admin.wait_for_status(other, "running")
     gate.server.admin.wait_for_status(fails, "completed")
-    gate.server.admin.wait_for_status(other, "completed")
+    gate.open(other)
+
+
+@pytest.mark.differs("backing-off-status")
+def test_long_retry_delay_frees_the_place(gate: Gate) -> None:
+    gate.rule("s", 1)
+    fails = gate.send(target=f"{gate.name}/fail", body=3_600_000)
+    other = gate.send()
+    gate.server.admin.wait_for_status(other, "running")
+    gate.open(other)
+    assert gate.statuses([fails]) == ["backing-off"]
+    gate.server.admin.kill(fails)
 
 
 @pytest.mark.differs("backing-off-status")

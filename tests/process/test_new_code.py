@@ -35,6 +35,11 @@ async def charge(order: str, part: int) -> str:
     return VERSION
 
 
+@step
+async def running_version() -> str:
+    return VERSION
+
+
 class Stock(Object):
     sold = state(0)
 
@@ -52,11 +57,13 @@ shop = Service("Shop")
 
 
 @shop.handler
-async def buy(order: str, pause: float = 0.3) -> list[str]:
+async def buy(order: str, awaited_version: str | None = None) -> list[str]:
     charged = []
     for part in range(4):
         charged.append(await charge(order, part))
-        await asyncio.sleep(pause)
+        await asyncio.sleep(0.3)
+        while awaited_version and await running_version() != awaited_version:
+            await asyncio.sleep(2)
     await Stock("tea").sell()
     return charged
 """
@@ -137,7 +144,7 @@ def test_a_waiting_caller_does_not_hold_up_new_code(tmp_path: Path) -> None:
     node.start()
     try:
         with ThreadPoolExecutor(1) as thread:
-            body = {"order": "order-1", "pause": 4}
+            body = {"order": "order-1", "awaited_version": "v1"}
             waiting = thread.submit(_repeat_until_answered, node, "order-1", body)
             wait_for((tmp_path / "ledger").exists, bool)
             assert _seconds_to_stop(node) < STOP_SECONDS_MAX
