@@ -265,6 +265,8 @@ class States:
             field, value = self._fields[name], self._values[name]
             if _has_content(field.codec, value, known):
                 continue
+            if self.invocation.is_failing:
+                return  # a retry that gets past the error wouldn't record the change at this point
             content, _ = encode_state(field.codec, f"{field.owner}.{field.name}", value)
             if content == known:
                 continue

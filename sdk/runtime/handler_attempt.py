@@ -22,6 +22,7 @@ from perdure.sdk.errors import (
     Failure,
     JournalMismatch,
     OutsideHandler,
+    TerminalError,
 )
 from perdure.sdk.protocol import commands, wire
 from perdure.sdk.protocol.commands import CANCEL_SIGNAL
@@ -163,6 +164,13 @@ class HandlerAttempt:
     @property
     def is_over(self) -> bool:
         return self.journal.is_ended
+
+    @property
+    def is_failing(self) -> bool:
+        """True if the handler has raised an error that fails only this attempt."""
+        return self._task is not None and not isinstance(
+            self._task._exception, TerminalError | None
+        )
 
     @property
     def is_closed(self) -> bool:
