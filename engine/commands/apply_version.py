@@ -131,6 +131,8 @@ ATTEMPT_HISTORIES = 7
 
 RERUNS_AWAIT_CLEANUP = 8
 """A rerun starts only after the calls that it discards have finished cleaning up."""
+RERUNS_KEEP_CANCELLATION = 8
+"""A rerun from a saga's first compensation keeps the cancellation that caused it."""
 PROMISE_POSITIONS = 8
 """A promise records how far its workflow had got, so that a rerun from a later step keeps it."""
 CALL_OWNERSHIP = 8

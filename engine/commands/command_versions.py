@@ -22,6 +22,7 @@ from perdure.engine.commands.apply_version import (
     POOL_HOLDS,
     PURGED_PROMISES,
     RATE_LIMITED_RETRIES,
+    RERUNS_KEEP_CANCELLATION,
     REUSABLE_WORKFLOWS,
     RULE_SET,
     RUNS,
@@ -98,6 +99,8 @@ def needed_version(command: Command) -> int:
         return version
     if isinstance(command, Invoke) and command.coalescing is not None:
         return COALESCING
+    if isinstance(command, Rerun) and command.keeps_cancellation:
+        return RERUNS_KEEP_CANCELLATION
     if isinstance(command, Rerun) and command.interrupts:
         return LIFECYCLE
     if isinstance(command, Rerun) and command.input is not None:

@@ -322,6 +322,8 @@ class Rerun(msgspec.Struct, frozen=True, array_like=True, tag=57, gc=False):
     interrupts: bool = False
     # Replaces the original input. Requires apply version 7.
     input: bytes | None = None
+    # True if the first discarded command may depend on a cancel signal. Requires apply version 8.
+    keeps_cancellation: bool = False
 
 
 class DataLoss(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):

@@ -119,10 +119,13 @@ def _drop_deadline(rerun: RerunHandover) -> None:
 
 def _withdraw_cancellation(rerun: RerunHandover) -> None:
     # Kept commands may be the cleanup that an earlier signal caused, so their replay needs it.
-    entries = rerun.entries
-    end = max(index for index, entry in enumerate(entries) if is_command(entry.type))
-    entries[end:] = [entry for entry in entries[end:] if not is_cancel_signal(entry)]
-    count, last = sum(map(is_cancel_signal, rerun.entries)), rerun.last_command
+    entries, last = rerun.entries, rerun.last_command
+    if rerun.command.keeps_cancellation:
+        last += 1
+    else:
+        end = max(index for index, entry in enumerate(entries) if is_command(entry.type))
+        entries[end:] = [entry for entry in entries[end:] if not is_cancel_signal(entry)]
+    count = sum(map(is_cancel_signal, entries))
     limits = (*rerun.run.earlier_cancels, *[last] * count)[:count]
     rerun.set_run(earlier_cancels=tuple(min(limit, last) for limit in limits))
     rerun.cancellation = None

@@ -55,6 +55,13 @@ class Playlist(Object, elsewhere=True):
         await perform("announce")
 
     @handler
+    async def stumble(self) -> None:
+        self.songs.append("a")
+        if broken:
+            raise ConnectionError(broken.pop())
+        await perform("license")
+
+    @handler
     async def play(self) -> None:
         self.songs.append("intro")
         await perform("license")
@@ -112,6 +119,12 @@ def test_change_after_the_chosen_step_is_stored(durable):
     broken.clear()
     run.rerun(from_step="perform")
     assert durable.run(Playlist("p").read).result == ["intro", "outro"]
+
+
+def test_retry_gets_past_an_error_that_followed_a_change(durable):
+    broken.add("network")
+    assert durable.run(Playlist("p").stumble).result is None
+    assert durable.run(Playlist("p").read).result == ["a"]
 
 
 def test_workflow_stores_the_change_again_after_its_rollback(durable):
@@ -235,3 +248,32 @@ def test_compensation_can_be_rerun(durable):
 
 def test_rerun_may_attach_to_a_failure(durable):
     assert "can't book" in str(failed_tour(durable, "workflow", "book").rerun().outcome)
+
+
+@tours.handler
+async def reserve() -> None:
+    try:
+        async with Saga() as saga:
+            saga.undo(perform, "undo")
+            await Room("r").run()
+            await perform("pay")
+            await asyncio.sleep(60)
+    except TerminalError:
+        await signal("reviewed", bool)
+
+
+def test_rerun_from_the_first_compensation_stays_cancelled(durable):
+    run = durable.start(reserve)
+    run.cancel()
+    for _ in range(2):
+        run = run.rerun(from_step="perform#last")
+        assert "cancelled" in str(run.outcome)
+    assert effects == ["book", "pay", "undo", "undo", "undo"]
+
+
+@pytest.mark.parametrize(("point", "advice"), [("perform#1", "Room/run"), ("run", "purge")])
+def test_unfinished_run_cannot_rely_on_undone_work(durable, point, advice):
+    broken.add("pay")
+    run = durable.start(reserve)
+    with pytest.raises(TerminalError, match=advice):
+        run.rerun(from_step=point, interrupt=True)

@@ -16,7 +16,7 @@ from perdure.admin.api.http.requests import (
     parse_invocation,
 )
 from perdure.admin.api.http.routes import Success
-from perdure.admin.api.invocations.rerun_points import find_cut, find_step
+from perdure.admin.api.invocations.rerun_points import find_cut, find_step, keeps_cancellation
 from perdure.admin.api.invocations.undone_calls import check_undone_calls
 from perdure.core.entropy import ulid
 from perdure.core.errors import (
@@ -37,7 +37,7 @@ from perdure.core.ids import (
 )
 from perdure.core.structured_logging import logger
 from perdure.engine.commands.actions import OperatorResult
-from perdure.engine.commands.apply_version import LIFECYCLE, RUNS
+from perdure.engine.commands.apply_version import LIFECYCLE, RERUNS_KEEP_CANCELLATION, RUNS
 from perdure.engine.commands.commands import (
     Cancel,
     Command,
@@ -318,9 +318,12 @@ def _plan_rerun(
         text = format_invocation_id(target)
         raise Gone(f"the journal of {text} is no longer retained, so its input is unavailable")
     spec, key, cut = row.spec, partition_key_of(target), 1
+    stays_cancelled = False
     if point != 0:
         journal = [entry for _, entry in context.gateway.store(key).journal.scan(target)]
         cut = find_cut(journal, find_step(journal, point) if isinstance(point, str) else point)
+        if stays_cancelled := keeps_cancellation(journal, cut):
+            context.gateway.check_version(RERUNS_KEEP_CANCELLATION, "reruns of a cancelled saga")
     pin = _pin_to_restart_with(context, row, cut - 1, deployment)
     if pin is None and cut > 1:
         pin = row.progress.pin
@@ -341,6 +344,7 @@ def _plan_rerun(
         keeps_awakeables=serving.is_perdure_sdk,
         options=_current_options(context, target, spec, route),
         interrupts=interrupts,
+        keeps_cancellation=stays_cancelled,
     )
 
 

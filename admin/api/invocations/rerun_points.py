@@ -1,17 +1,20 @@
 """Resolves a step name to the journal entry from which an invocation is rerun."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from typing import Any
 
 from perdure.core.errors import BadRequest, Unprocessable
-from perdure.engine.invocations.notifications import output_ending
+from perdure.engine.invocations.notifications import is_cancel_signal, output_ending
 from perdure.engine.tables.journal import Entry
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType as T
 from perdure.proto.frames import is_command
+from perdure.proto.journal_commands import decode_entry
+from perdure.proto.runs import SAGA_INCOMPLETE, SAGA_SCOPE
 
 _NAMES_SHOWN_MAX = 20
-# The SDK records this step wherever a cancellation happens to arrive during a compensation.
-_DEFERRED_CANCELLATION = ("defer cancellation",)
+# The SDK records these steps itself, possibly in the middle of a saga's compensations.
+_MARKERS = {("defer cancellation",), ("keep state",), (SAGA_SCOPE,), (SAGA_INCOMPLETE,)}
 
 
 def find_step(journal: Sequence[Entry], selector: str) -> int:
@@ -53,13 +56,7 @@ def find_cut(journal: Sequence[Entry], index: int) -> int:
     if index >= len(journal) or not is_command(journal[index].type):
         raise BadRequest(f"entry {index} of the journal is not a command")
     commands = [at for at, entry in enumerate(journal) if is_command(entry.type)]
-    number = commands.index(index)
-    name = next(iter(_names_of(journal[index])), None)
-    previous = number - 1
-    if _names_of(journal[commands[previous]]) == _DEFERRED_CANCELLATION:
-        previous -= 1
-    if _names_of(journal[commands[previous]]) == (f"{name} begins",):
-        number = previous  # also discard the entry that announces a `once` step
+    number = _with_announcement(journal, commands, commands.index(index))
     for first, compensation in _undone_blocks(journal):
         undone = next((at for at in commands[first:number] if _names_of(journal[at])), None)
         if undone is not None and number < compensation:
@@ -68,6 +65,16 @@ def find_cut(journal: Sequence[Entry], index: int) -> int:
                 f"valid: rerun from {_select(journal, undone)!r}, where the saga starts"
             )
     return commands[number]
+
+
+def keeps_cancellation(journal: Sequence[Entry], cut: int) -> bool:
+    """Returns whether a rerun starts at a first compensation that a cancellation may have caused.
+
+    Without the cancellation, the saga's block would carry on as if nothing had been undone.
+    """
+    number = sum(is_command(entry.type) for entry in journal[:cut])
+    is_compensation = any(number == compensation for _, compensation in _undone_blocks(journal))
+    return is_compensation and any(map(is_cancel_signal, journal[:cut]))
 
 
 def undone_entries(journal: Sequence[Entry]) -> set[int]:
@@ -84,7 +91,33 @@ def _undone_blocks(journal: Sequence[Entry]) -> Sequence[tuple[int, int]]:
     """Returns the command numbers at which each compensated saga started and began to undo."""
     last = next((entry for entry in reversed(journal) if is_command(entry.type)), None)
     ending = output_ending(last.payload) if last and last.type == T.OUTPUT_COMMAND else None
-    return ending.undone if ending is not None else ()
+    return ending.undone if ending is not None else [*_marked_blocks(journal)]
+
+
+def _marked_blocks(journal: Sequence[Entry]) -> Iterator[tuple[int, int]]:
+    """Finds the compensated blocks of an unfinished or killed run, which has no ``Ending``."""
+    commands = [at for at, entry in enumerate(journal) if is_command(entry.type)]
+    # Nested sagas can start at the same command, so any ordinary step ends a series.
+    compensating: set[int] = set()
+    for number, at in enumerate(commands):
+        names = _names_of(entry := journal[at])
+        if not names or names in _MARKERS or names[0].endswith(" begins"):
+            continue
+        message: Any = decode_entry(entry.type, entry.payload)
+        if not message.undoes_from:
+            compensating.clear()
+        elif message.undoes_from not in compensating:
+            compensating.add(message.undoes_from)
+            yield message.undoes_from, _with_announcement(journal, commands, number)
+
+
+def _with_announcement(journal: Sequence[Entry], commands: Sequence[int], number: int) -> int:
+    """Returns the number of the command that announces a ``once`` step, or else ``number``."""
+    name = next(iter(_names_of(journal[commands[number]])), None)
+    previous = number - 1
+    while _names_of(journal[commands[previous]]) in _MARKERS:
+        previous -= 1
+    return previous if _names_of(journal[commands[previous]]) == (f"{name} begins",) else number
 
 
 def _select(journal: Sequence[Entry], index: int) -> str:
