@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from typing import cast
 
 import click
+from click.core import ParameterSource
 
 from perdure.cli.admin_client import Document, rows_of
 from perdure.cli.invocation_selection import Selection, dry_run_option, filters, label_option
@@ -81,6 +82,12 @@ def retry(
             confirm(f"Retry up to {len(chosen)} invocations from the start?", yes)
     if ids or "handler" in query:
         include = (*include, "handled")
+    _retry_and_report(context, chosen, include, dry_run)
+
+
+def _retry_and_report(
+    context: CliContext, chosen: list[str], include: tuple[str, ...], dry_run: bool
+) -> None:
     found: dict[str, list[Document]] = {name: [] for name in _LISTS}
     selected: list[str] = []
     for batch in _batches(_in_order(context, chosen)):
@@ -157,7 +164,8 @@ def _by_reason(rows: list[Document]) -> dict[object, list[Document]]:
 
 def _command_including(kind: str) -> str:
     """Returns a command with the current selection that doesn't skip invocations of ``kind``."""
-    given = click.get_current_context().params
+    command = click.get_current_context()
+    given = command.params
     words = ["perdure", "invocations", "retry", *given["ids"]]
     for name in ("service", "handler", "key", "since"):
         if given[name] is not None:
@@ -167,6 +175,10 @@ def _command_including(kind: str) -> str:
     for name, values in repeated.items():
         for value in values:
             words += (f"--{name}", value)
+    if command.get_parameter_source("admin_url") is ParameterSource.COMMANDLINE:
+        words += ("--admin-url", given["admin_url"])
+    if given["dry_run"]:
+        words.append("--dry-run")
     return shlex.join(words)
 
 

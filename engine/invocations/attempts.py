@@ -109,10 +109,9 @@ def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale |
                     invocation = CommandContext(context, command.id, row.spec, journal, group)
                     apply_command(invocation, effect)
             else:
-                index = journal.complete(
-                    _RUN_COMPLETION, effect.completion_id, effect.payload, effect.failed
-                )
-                if effect.completion_id >= MARK_BASE:
+                id = effect.completion_id
+                index = journal.complete(_RUN_COMPLETION, id, effect.payload, effect.failed)
+                if id >= MARK_BASE:
                     _note_step_mark(context)
             indices.append(index)
             completions.append(journal.length - index - 1)

@@ -178,23 +178,43 @@ class Selection:
                 return Page(items, cursor)
 
     async def pause(self, *, dry_run: bool = False) -> BulkResult:
-        """Pauses the selected invocations after their current step."""
+        """Pauses the selected invocations after their current step.
+
+        Args:
+            dry_run: Whether to only count them. Defaults to False.
+        """
         return await self._run_job("pause", dry_run=dry_run)
 
     async def resume(self, *, dry_run: bool = False) -> BulkResult:
-        """Resumes paused invocations, and immediately retries those that are backing off."""
+        """Resumes paused invocations, and immediately retries those that are backing off.
+
+        Args:
+            dry_run: Whether to only count them. Defaults to False.
+        """
         return await self._run_job("resume", dry_run=dry_run)
 
     async def cancel(self, *, dry_run: bool = False) -> BulkResult:
-        """Cancels the selected invocations. Their handlers can clean up."""
+        """Cancels the selected invocations. Their handlers can clean up.
+
+        Args:
+            dry_run: Whether to only count them. Defaults to False.
+        """
         return await self._run_job("cancel", dry_run=dry_run)
 
     async def kill(self, *, dry_run: bool = False) -> BulkResult:
-        """Stops the selected invocations and their calls immediately, without cleanup."""
+        """Stops the selected invocations and their calls immediately, without cleanup.
+
+        Args:
+            dry_run: Whether to only count them. Defaults to False.
+        """
         return await self._run_job("kill", dry_run=dry_run)
 
     async def purge(self, *, dry_run: bool = False) -> BulkResult:
-        """Deletes the completed invocations, with their results and journals."""
+        """Deletes the completed invocations, with their results and journals.
+
+        Args:
+            dry_run: Whether to only count them. Defaults to False.
+        """
         return await self._run_job("purge", dry_run=dry_run)
 
     async def retry(

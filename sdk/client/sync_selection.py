@@ -36,27 +36,45 @@ class SyncSelection:
         return Page([self._bind(item, self._runner) for item in page.items], page.cursor)
 
     def pause(self, *, dry_run: bool = False) -> BulkResult:
-        """Pauses the selected invocations after their current step."""
+        """Pauses the selected invocations after their current step.
+
+        See ``Selection.pause``.
+        """
         return self._runner.run(self._selection.pause(dry_run=dry_run))
 
     def resume(self, *, dry_run: bool = False) -> BulkResult:
-        """Resumes paused invocations, and immediately retries those that are backing off."""
+        """Resumes paused invocations, and immediately retries those that are backing off.
+
+        See ``Selection.resume``.
+        """
         return self._runner.run(self._selection.resume(dry_run=dry_run))
 
     def cancel(self, *, dry_run: bool = False) -> BulkResult:
-        """Cancels the selected invocations. Their handlers can clean up."""
+        """Cancels the selected invocations. Their handlers can clean up.
+
+        See ``Selection.cancel``.
+        """
         return self._runner.run(self._selection.cancel(dry_run=dry_run))
 
     def kill(self, *, dry_run: bool = False) -> BulkResult:
-        """Stops the selected invocations and their calls immediately, without cleanup."""
+        """Stops the selected invocations and their calls immediately, without cleanup.
+
+        See ``Selection.kill``.
+        """
         return self._runner.run(self._selection.kill(dry_run=dry_run))
 
     def purge(self, *, dry_run: bool = False) -> BulkResult:
-        """Deletes the completed invocations, with their results and journals."""
+        """Deletes the completed invocations, with their results and journals.
+
+        See ``Selection.purge``.
+        """
         return self._runner.run(self._selection.purge(dry_run=dry_run))
 
     def retry(self, *, include: str | Iterable[str] = (), dry_run: bool = False) -> BulkResult:
-        """Reruns the failed invocations whose work is still wanted, oldest first."""
+        """Reruns the failed invocations whose work is still wanted, oldest first.
+
+        See ``Selection.retry``.
+        """
         return self._runner.run(self._selection.retry(include=include, dry_run=dry_run))
 
     def signal(

@@ -17,7 +17,7 @@ from perdure.sdk.api.mappings import MappingField
 from perdure.sdk.api.pools import pool_metadata
 from perdure.sdk.options import to_seconds
 from perdure.sdk.retries import Retry
-from perdure.sdk.steps.step_options import StepOptions
+from perdure.sdk.steps.step_options import DeclaredSteps
 
 CONTENT_TYPE = "application/vnd.restate.endpointmanifest.v{}+json"
 VERSIONS = (1, 2, 3, 4)
@@ -130,7 +130,7 @@ def _declared(handler: Handler[..., Any]) -> dict[str, str]:
         found |= gather_metadata(handler.options.gather)
     if handler.options.unique is not None:
         found[unique.METADATA] = unique.unique_text(handler.options.unique)
-    if StepOptions.any_at_most_once:
+    if DeclaredSteps.any_at_most_once:
         found[AT_MOST_ONCE_METADATA] = "true"
     if handler.options.sticky:
         found[_STICKY] = "true"

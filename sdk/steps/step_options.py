@@ -10,6 +10,12 @@ from perdure.sdk.options import Duration, check_duration, to_exceptions, to_seco
 from perdure.sdk.retries import Retry
 
 
+class DeclaredSteps:
+    """What this process's steps require of the server. Steps don't belong to any one service."""
+
+    any_at_most_once: ClassVar[bool] = False
+
+
 class StepOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Keyword options for ``step``.
 
@@ -52,9 +58,6 @@ class StepOptions(msgspec.Struct, frozen=True, kw_only=True):
     once: Callable[[], Any] | None = None
     at_most_once: bool = False
 
-    # Whether this process has declared an at-most-once step, which bulk retries have to know.
-    any_at_most_once: ClassVar[bool] = False
-
     def __post_init__(self) -> None:
         if not isinstance(self.retry, Retry):
             raise TypeError(f"retry must be a Retry such as Retry(tries=5), not {self.retry!r}")
@@ -62,7 +65,7 @@ class StepOptions(msgspec.Struct, frozen=True, kw_only=True):
         if self.at_most_once not in (True, False):
             raise TypeError(f"at_most_once must be True or False, not {self.at_most_once!r}")
         if self.at_most_once:
-            StepOptions.any_at_most_once = True
+            DeclaredSteps.any_at_most_once = True
         if self.process not in (True, False, "fork"):
             raise TypeError(f'process must be True, False or "fork", not {self.process!r}')
         if self.process and (self.once is not None or not self.thread):

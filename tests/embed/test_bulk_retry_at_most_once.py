@@ -6,7 +6,7 @@ import pytest
 from tests.embed.admin_requests import admin
 
 from perdure import Service, TerminalError, Workflow, continue_as_new, handler, step
-from perdure.sdk.steps.step_options import StepOptions
+from perdure.sdk.steps.step_options import DeclaredSteps
 
 blog = Service("RetriedBlog", elsewhere=True)
 posts = list[str]()
@@ -113,7 +113,7 @@ def test_step_that_no_journal_shows_is_repeated_only_on_request(durable, way):
 
 @pytest.mark.parametrize(("way", "done"), [("late", 1), ("continued", 0)])
 def test_without_a_declared_step_gaps_matter_once_one_has_started(durable, monkeypatch, way, done):
-    monkeypatch.setattr(StepOptions, "any_at_most_once", False)
+    monkeypatch.setattr(DeclaredSteps, "any_at_most_once", False)
     fail(durable, way)
     assert durable.client.list(status="failed").retry().done == done
 

@@ -16,7 +16,7 @@ from perdure import (
     handler,
     step,
 )
-from perdure.sdk.steps.step_options import StepOptions
+from perdure.sdk.steps.step_options import DeclaredSteps
 
 store = Service("RetriedStore", elsewhere=True)
 effects = list[str]()
@@ -25,7 +25,7 @@ broken = set[str]()
 
 @pytest.fixture(autouse=True)
 def _serve(durable, monkeypatch):
-    monkeypatch.setattr(StepOptions, "any_at_most_once", False)  # other test modules declare some
+    monkeypatch.setattr(DeclaredSteps, "any_at_most_once", False)  # other test modules declare some
     effects.clear()
     broken.clear()
     durable.serve(store, Log, Task, Purchase)

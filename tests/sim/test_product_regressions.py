@@ -62,7 +62,9 @@ def test_bulk_retry_repairs_a_caller_whose_child_has_started_a_workflow() -> Non
 def test_bulk_retry_retries_a_call_whose_link_to_a_failed_caller_has_expired() -> None:
     expired = Call(2, "object", (Call(3, body=(Gate(4),)),))
     report = check(Call(1, body=(expired, Gate(5))))
-    assert len(report.ledger.find(Kind.GATE_PASSED, token=4)) == 2
+    assert len(report.ledger.find(Kind.GATE_PASSED, token=4)) == 1
+    # The expired call could have started an at-most-once step, so its caller is skipped.
+    assert "unverified" in report.ledger.skipped.values()
 
 
 @pytest.mark.parametrize("by_key", [False, True])

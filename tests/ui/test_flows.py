@@ -77,6 +77,20 @@ def test_many_invocations_are_resumed_by_one_job(visitor: Visitor, running: Runn
     page.get_by_role("heading", level=1).filter(has_text="invocations done").wait_for()
 
 
+def test_bulk_retry_explains_its_skips(visitor: Visitor) -> None:
+    page = visitor.open("invocations?service=Stock&result=failed")
+    page.get_by_role("button", name="Bulk action").click()
+    dialog = page.get_by_role("dialog")
+    dialog.get_by_role("combobox").select_option("retry")
+    dialog.get_by_text("will be skipped").first.wait_for()
+    assert dialog.get_by_text("0 will be retried.", exact=True).is_visible()
+    dialog.get_by_role("button", name="Retry failed").click()
+    skipped = page.get_by_role("region", name="Skipped")
+    skipped.get_by_text("caller").first.click()
+    skipped.get_by_role("link").first.wait_for()
+    assert "rejected" not in page.get_by_role("heading", level=1).inner_text()
+
+
 def test_one_tap_resumes_a_single_invocation(visitor: Visitor, running: RunningShop) -> None:
     sent = running.shop.send("Mails/confirm/send", {"customer": "lea@bounced.example", "order": ""})
     page = visitor.open("", width=390)

@@ -8,7 +8,7 @@ import pytest
 
 from perdure import Object, Retry, Service, Workflow, handler
 from perdure.sdk.serving.manifest import make_manifest
-from perdure.sdk.steps.step_options import StepOptions
+from perdure.sdk.steps.step_options import DeclaredSteps
 
 
 def describe(service: Any, version: int = 4) -> dict[str, Any]:
@@ -68,7 +68,7 @@ def test_run_inherits_the_retention_of_its_workflow(own: int | None, expected_ms
 
 
 def test_shared_pools_are_metadata(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(StepOptions, "any_at_most_once", False)  # other test modules declare some
+    monkeypatch.setattr(DeclaredSteps, "any_at_most_once", False)  # other test modules declare some
     service = Service("Model", elsewhere=True)
 
     @service.handler(pools="@model/{input:/tenant}")

@@ -707,15 +707,22 @@ def _may_be_refused(history: History, workflow: Site) -> bool:
 
 @invariant(
     "A bulk retry repeats every failed call, either directly or by retrying its caller, unless "
-    "that would repeat an at-most-once step.",
+    "it reports why it skips the call.",
     _after_the_end,
 )
 def retries_repeat_every_failure(history: History) -> Verdicts:
+    # Whether these skips are justified is judged by their side effects, in ``effects``.
+    reported = {
+        site
+        for record, site in _failed_calls(history, history.ledger.before_retry)
+        if history.ledger.skipped.get(record.id) in ("handled", "superseded", "unverified")
+    }
     for record, site in _failed_calls(history, history.ledger.before_retry):
         has_newer_use = history.is_reusable(site) and _has_newer_use(history, site, record)
         is_superseded = site.call.unique == "replace" or has_newer_use or history.is_erased(site)
         is_excused = is_superseded or any(
-            history.is_rerun(each)
+            each in reported
+            or history.is_rerun(each)
             or history.is_brief(each)
             or history.requests(each, "purge-journal")
             for each in site.lineage()

@@ -124,6 +124,8 @@ class Ledger:
     events: list[Event] = field(default_factory=list)
     executions: list[Execution] = field(default_factory=list)
     before_retry: dict[str, Record] = field(default_factory=dict)
+    # The reason for which the final bulk retries first skipped each invocation.
+    skipped: dict[str, str] = field(default_factory=dict)
     at_end: dict[str, Record] = field(default_factory=dict)
 
     def __post_init__(self) -> None:

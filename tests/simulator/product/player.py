@@ -113,6 +113,8 @@ class _Repair:
         """Retries all failed invocations, and returns whether there may be new runs."""
         with self._operator.request():
             result = await self._operator.client.list(status="failed").retry()
+            skipped = {id: skip.code for skip in result.skips for id in skip.ids}
+            self._ledger.skipped = skipped | self._ledger.skipped
             return result.done > 0
         return True
 

@@ -1,0 +1,38 @@
+"""``perdure invocations retry``: its order across batches, its advice, and older nodes."""
+
+import pytest
+from tests.cli.fake_admin_server import FakeAdminServer
+from tests.cli.terminal import Terminal
+
+RETRY = "/internal/invocations_batch_operations/retry"
+
+
+def test_dry_run_sends_no_change_to_an_older_node(
+    terminal: Terminal, admin: FakeAdminServer
+) -> None:
+    admin.documents["GET", "/version"] = (200, {"server_version": "0.7.0"})
+    done = terminal.type("invocations", "retry", "inv_1", "--dry-run", "--admin-url", admin.url)
+    assert done.code != 0 and "0.8 or later" in done.err
+    assert {method for method, _ in admin.requests} == {"GET"}
+
+
+def test_batches_follow_the_order_of_the_node(
+    terminal: Terminal, admin: FakeAdminServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("perdure.cli.invocation_retry.BATCH_INVOCATIONS_MAX", 1)
+    positions = [{"id": "inv_1", "rank": [2, 10]}, {"id": "inv_2", "rank": [2, 9]}]
+    admin.documents["GET", "/version"] = (200, {"server_version": "0.8.0"})
+    admin.documents["POST", "/internal/retries/positions"] = (200, {"positions": positions})
+    admin.documents["POST", RETRY] = (200, {})
+    terminal.type("invocations", "retry", "inv_1", "inv_2", "--admin-url", admin.url)
+    assert admin.bodies[-2:] == [
+        {"invocation_ids": [id], "include": ["handled"]} for id in ("inv_2", "inv_1")
+    ]
+
+
+def test_advice_keeps_the_node_and_the_dry_run(terminal: Terminal, admin: FakeAdminServer) -> None:
+    skip = {"invocation_id": "inv_1", "reason": "it is old", "include": "superseded"}
+    admin.documents["GET", "/version"] = (200, {"server_version": "0.8.0"})
+    admin.documents["POST", f"{RETRY}/preview"] = (200, {"skipped": [skip]})
+    done = terminal.type("invocations", "retry", "inv_1", "--dry-run", "--admin-url", admin.url)
+    assert f"retry inv_1 --include superseded --admin-url {admin.url} --dry-run" in done.err
