@@ -68,9 +68,10 @@ _TRIES = 3
 # The share of the timeout for the first attempt. The retry may reach another node.
 _FIRST_SHARE = 1 / 3
 # Returned by a proxy whose server is down, or by a server that is temporarily unavailable.
-_INCONCLUSIVE = (401, 403, 404, 405, 429, 501)
 _UNAVAILABLE = (502, 503, 504)
 _REFUSED = (401, 403)
+# Rejections that don't reveal whether an earlier attempt was accepted.
+_INCONCLUSIVE = (401, 403, 404, 405, 429, 501)
 _ERROR_SOURCE = b"x-restate-error-source"  # "invocation" if the handler failed
 _ENTROPY = SystemEntropy()
 

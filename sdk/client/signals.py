@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from perdure.sdk.client.async_client import Client
 
 _PUT_UNSUPPORTED = (405, 501)
+_PUT_BLOCKED = (403, 404)  # typical of a proxy that only routes POST
 
 
 async def send_signal(client: "Client", path: str, body: bytes, headers: Mapping[str, str]) -> None:
@@ -23,10 +24,10 @@ async def send_signal(client: "Client", path: str, body: bytes, headers: Mapping
         await client.fetch("PUT", path, body, headers)
         return
     except TerminalError as error:
-        if error.code not in _PUT_UNSUPPORTED:
+        if error.code not in _PUT_UNSUPPORTED + _PUT_BLOCKED:
             raise
-    if has_own_key(headers):
-        warn_unsupported("a signal", "idempotency_key", "0.8.0")
+        if error.code in _PUT_UNSUPPORTED and has_own_key(headers):
+            warn_unsupported("a signal", "idempotency_key", "0.8.0")
     await client.fetch("POST", path, body, headers, may_repeat=False)
 
 

@@ -8,6 +8,7 @@ import pytest
 from perdure import Client, Embedded, Service, SyncClient, TerminalError, Unreachable, signal
 from perdure.core.errors import NotImplementedHere
 from perdure.node.partition.gateway import LocalGateway
+from perdure.web.buffered_response import WholeResponse
 from perdure.web.request_stream import StreamFailure
 
 till = Service("Till", elsewhere=True)
@@ -26,7 +27,7 @@ def client() -> Iterator[SyncClient]:
 
 @pytest.fixture
 def faults(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """What each of the next requests meets: a ``lost`` response, an ``old`` cluster, or both."""
+    """What the next requests meet: a ``lost`` response, an ``old`` cluster or a ``proxy``."""
     planned, exchange = list[str](), Client._exchange
 
     def reject(*_: object) -> None:
@@ -34,6 +35,8 @@ def faults(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
     async def disturb(*arguments: Any) -> Any:
         fault = planned.pop(0) if planned else ""
+        if fault == "proxy":
+            return WholeResponse(403, [], b"only POST is routed")
         with monkeypatch.context() as patches:
             if "old" in fault:
                 patches.setattr(LocalGateway, "check_version", reject)
@@ -57,7 +60,7 @@ def test_key_is_recognized_even_after_completion(client: SyncClient) -> None:
         run.signal("paid", 9, idempotency_key="third")
 
 
-@pytest.mark.parametrize("plan", [["lost"], ["old", "old"]])
+@pytest.mark.parametrize("plan", [["lost"], ["old", "old"], ["proxy"]])
 def test_signal_succeeds_once(client: SyncClient, faults: list[str], plan: list[str]) -> None:
     run = client.send(collect)
     for cents in (5, 7):
