@@ -79,7 +79,6 @@ def newest_write_wins(history: History) -> Verdicts:
         sends = [each for each in history.requests("send") if history.calls[each.place].key == key]
         if all(each.answered < sends[-1].sent for each in sends[:-1]) and sends[-1].status == 200:
             yield bool(history.runs_at(sends[-1].place)), (sends[-1], "never ran")
-    retried_at = min((each.sent for each in history.requests("retry")), default=inf)
     for older, newer in combinations(history.requests("send"), 2):
         call, rival = history.calls[older.place], history.calls[newer.place]
         if call.key != rival.key or newer.place not in written or older.answered > newer.sent:
@@ -89,7 +88,8 @@ def newest_write_wins(history: History) -> Verdicts:
         if call.sharing == "replace" and not history.has_faults:
             yield written.get(older.place, 0) < written[newer.place], (older, newer)
         elif call.sharing == "replace" or call.target == "debounced":  # runs can overlap
-            yield written.get(older.place, 0) < retried_at, (older, newer)
+            retries = (each for each in history.records_at(older.place) if each.is_rerun)
+            yield all(each.created < written[newer.place] for each in retries), (older, newer)
 
 
 CHECKS = (
@@ -132,6 +132,8 @@ def _was_interrupted(history: History, run: Run, saga: str) -> bool:
     if history.was_cut_short(run):
         return True
     failed_at = run.when("undoing", saga)
+    if failed_at == inf and run.when("continued", run.place) < inf:
+        return True  # continuing as new compensates nothing
     for place in history.places.enclosing(saga, t.Timeout):
         due = run.when("began", place) + history.sites[place].node.seconds
         is_cause = run.detail("undoing", saga) == "CancelledError" and 0 <= failed_at - due < 0.05

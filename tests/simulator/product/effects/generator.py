@@ -14,17 +14,17 @@ T = TypeVar("T")
 
 FEATURES = {
     # Programs
-    "saga": 0.75,
-    "gather": 0.55,
+    "saga": 0.5,
+    "gather": 0.4,
     "group": 0.4,
     "wait": 0.25,
     "timeout": 0.35,
     "try": 0.4,
     "loop": 0.15,
-    "call": 0.6,
+    "call": 0.45,
     "detached": 0.4,
-    "continue": 0.3,
-    "signal": 0.3,
+    "continue": 0.2,
+    "signal": 0.15,
     "awakeable": 0.2,
     "cleanup": 0.2,
     "draw": 0.15,
@@ -36,8 +36,8 @@ FEATURES = {
     "failing refunds": 0.3,
     "continue on error": 0.3,
     # Callees
-    "object": 0.3,
-    "workflow": 0.35,
+    "object": 0.2,
+    "workflow": 0.2,
     "idempotency": 0.15,
     "shared": 0.3,
     "queue": 0.3,
@@ -47,14 +47,26 @@ FEATURES = {
     "cancel": 0.5,
     "kill": 0.25,
     "pause": 0.15,
-    "rerun": 0.4,
-    "interrupt": 0.4,
+    "rerun": 0.25,
+    "interrupt": 0.25,
     "repeated signal": 0.5,
     "early retry": 0.15,
     "deploy": 0.1,
     "faults": 0.2,
 }
 """How likely a seed is to enable each feature."""
+
+_THEMES = (
+    (),
+    ("saga", "call", "failing refunds"),
+    ("saga", "call", "interrupt", "cancel"),
+    ("saga", "gather", "timeout", "cancel", "rerun"),
+    ("saga", "call", "workflow", "idempotency", "try"),
+    ("workflow", "signal", "rerun", "interrupt"),
+    ("object", "gather", "rerun"),
+    ("signal", "continue"),
+)
+"""Features that rarely meet by chance. Each seed also enables one of these groups."""
 
 _STORIES = 3
 _BLOCKS_MAX = 4  # in one story
@@ -79,6 +91,7 @@ class _Generator:
     def __init__(self, dice: random.Random) -> None:
         self._dice = dice
         self._features = {name for name, share in FEATURES.items() if dice.random() < share}
+        self._features.update(dice.choice(_THEMES))
         self._token = count(1).__next__
         self._blocks_left = 1
         self._object_key = self._token()

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache
 from typing import Any
+from unittest.mock import patch
 
 import msgspec
 from tests.simulator.product.blocking import blocking_if, in_task, make_saga
@@ -16,6 +17,7 @@ import perdure
 from perdure import TerminalError, handler
 from perdure.sdk.api.handlers import declared
 from perdure.sdk.runtime.handler_attempt import running_invocation
+from perdure.sdk.steps.step_options import DeclaredSteps
 
 RETENTION_S = 3600
 SIGNAL = "news"
@@ -207,7 +209,9 @@ class Services:
         self.run, self.debounced, self.give_back, self.answer = run, debounced, give_back, answer
         self.classes = self._declare_classes(options, has_lazy_state, is_sync)
         self._services = shop, *self.classes.values()
-        self._discover = cache(perdure.App(*self._services).discover)
+        # Other programs in this process have at-most-once steps, which make bulk retries cautious.
+        in_isolation = patch.object(DeclaredSteps, "any_at_most_once", False)
+        self._discover = cache(in_isolation(perdure.App(*self._services).discover))
 
     def make_app(self) -> perdure.App:
         app = perdure.App(*self._services)
