@@ -44,7 +44,7 @@ class Entries(Generic[T]):
         prefix: str,
         codec: Codec,
         is_writable: bool,
-        states: States | StatesOfStep,
+        states: States | StatesOfStep | None = None,
     ) -> None:
         self._states = states
         self._invocation = invocation
@@ -109,8 +109,9 @@ class Entries(Generic[T]):
     def delete_object_state(self) -> None:
         """Deletes all of the object's state: every mapping is emptied, and every field is reset."""
         self._check_writable()
-        assert isinstance(self._states, States), "steps can't use mappings"
-        self._states.remove_all(self._owner.state_fields.values())
+        self._invocation.journal.add(commands.clear_all())
+        if isinstance(self._states, States):
+            self._states.reset(self._owner.state_fields.values())
 
     def clear(self) -> None:
         """Deprecated: use ``delete_entries`` or ``delete_object_state`` instead.

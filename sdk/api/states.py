@@ -227,9 +227,8 @@ class States:
         self.invocation.journal.add(commands.clear_state(field.name))
         self._keep(field, field.make_default())
 
-    def remove_all(self, fields: Iterable[StateField[Any]]) -> None:
-        """Removes all of the object's state, so that ``fields`` have their defaults again."""
-        self.invocation.journal.add(commands.clear_all())
+    def reset(self, fields: Iterable[StateField[Any]]) -> None:
+        """Gives ``fields`` their defaults again, after their stored values have been deleted."""
         for field in fields:
             self._keep(field, field.make_default())
 

@@ -62,6 +62,13 @@ class Playlist(Object, elsewhere=True):
         await perform("license")
 
     @handler
+    async def add_pair(self) -> None:
+        self.songs.append("a")
+        licensed = perform("license")
+        self.songs.append("b")
+        await licensed
+
+    @handler
     async def play(self) -> None:
         self.songs.append("intro")
         await perform("license")
@@ -111,6 +118,13 @@ def test_reruns_do_not_overwrite_the_changes_of_later_calls(durable, kind):
     for number in (1, 1, 2, 3, 1, 3):
         run = run.rerun(from_step=f"perform#{number}")
         assert (run.result, durable.run(kind("p").read).result) == (None, ["a", "b"])
+
+
+def test_change_before_the_step_is_awaited_is_not_stored_again(durable):
+    run = durable.run(Playlist("p").add_pair)
+    durable.run(Playlist("p").add, "c")
+    run.rerun(from_step="perform")
+    assert durable.run(Playlist("p").read).result == ["a", "b", "c"]
 
 
 def test_change_after_the_chosen_step_is_stored(durable):
