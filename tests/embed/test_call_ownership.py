@@ -1,8 +1,9 @@
 """A handler's timeout doesn't stop work that other callers, or its earlier runs, have asked for."""
 
 import asyncio
+from contextlib import suppress
 
-from perdure import Service, continue_as_new
+from perdure import Saga, Service, continue_as_new
 
 reports = Service("SharedReports")
 
@@ -43,3 +44,19 @@ def test_patient_caller_gets_the_result(durable):
 
 def test_call_from_before_continue_as_new_is_not_withdrawn(durable):
     assert durable.run(poll, True).result == "report"
+
+
+@reports.handler
+async def fetch_twice() -> bool:
+    outside = build.using(idempotency_key="monday")()
+    with suppress(TimeoutError):
+        async with Saga() as saga, asyncio.timeout(1):
+            saga.undo(fetch, 1)
+            await build.using(idempotency_key="monday")()
+    has_waited = outside.done()
+    await outside
+    return has_waited
+
+
+def test_saga_does_not_wait_for_a_call_that_its_own_handler_shares(durable):
+    assert durable.run(fetch_twice).result is False
