@@ -15,6 +15,9 @@ ENDING_TAG = b"\xc2\x3e"
 SAGA_SCOPE = "saga scope"
 """The name of the journal entry from which sagas stop their work and outlast their handler."""
 
+SAGA_ERROR_HANDLED = "saga error handled"
+"""The name of the journal entry from which a task group's retryable error cancels its sagas."""
+
 SAGA_INCOMPLETE = "saga incomplete"
 """The name of a journal entry that describes a saga's failed and skipped compensations."""
 

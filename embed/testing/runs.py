@@ -5,12 +5,13 @@ from collections.abc import Callable
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from perdure.proto.runs import SAGA_SCOPE
+from perdure.proto.runs import SAGA_ERROR_HANDLED, SAGA_SCOPE
 
 if TYPE_CHECKING:
     from perdure.embed.testing.durable import Durable
 
 R = TypeVar("R")
+_MARKERS = (SAGA_SCOPE, SAGA_ERROR_HANDLED)  # these aren't operations of the handler
 _UNITS = ((86_400, "d"), (3_600, "h"), (60, "m"), (1, "s"))
 # The SDK's name for each command, by protocol message type.
 _WORDS = {
@@ -97,7 +98,7 @@ class Run(Generic[R]):
     def journal(self) -> list[str]:
         """A summary of the journal so far, such as ``["step charge", "sleep 7d"]``."""
         entries = self._durable.read_journal(self.id)
-        return [describe_entry(entry) for entry in entries if entry.get("name") != SAGA_SCOPE]
+        return [describe_entry(entry) for entry in entries if entry.get("name") not in _MARKERS]
 
     @property
     def published(self) -> list[Any]:

@@ -8,7 +8,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, NamedTuple, ParamSpec, Self, TypeGuard
 
-from perdure.sdk.errors import AttemptOver, TerminalError
+from perdure.sdk.errors import TerminalError
 from perdure.sdk.runtime.causes import find_result
 from perdure.sdk.runtime.handler_attempt import current, is_in_handler, running_invocation
 from perdure.sdk.runtime.runs import find_continuation
@@ -116,7 +116,7 @@ class Saga:
         after the rollback.
         """
         # The garbage collector may close an abandoned handler while another invocation is running.
-        if isinstance(error, GeneratorExit | AttemptOver):
+        if isinstance(error, GeneratorExit) or (is_in_handler() and running_invocation().is_over):
             self._drop_block()
             yield None
             return
@@ -181,7 +181,7 @@ class _Rollback:
 
     def stop_work(self) -> Awaitable[None] | None:
         """Returns an awaitable that stops the block's unfinished work, or None if there is none."""
-        if (block := self._block) is not None and block.scope.work and block.sagas.applies():
+        if (block := self._block) is not None and block.sagas.needs_stop(block.scope):
             return block.sagas.stop(block.scope)
         return None
 

@@ -18,9 +18,21 @@ class CancelOrigin(NamedTuple):
     is_timeout: bool = False
     # The task's own timeout or task group is only ending a block, after which the task continues.
     is_local: bool = False
-    # The task's own group, and the child whose failure it is reacting to.
-    group: Any = None
-    failed_child: Any = None
+    group: Any = None  # the task group that is cancelling its children or its own task
+    failed_child: Any = None  # set only in the latter case
+    error: BaseException | None = None  # what the group is reacting to
+    # From Python 3.13 on, a failed group renews any cancellation that its own task has received.
+    is_renewal: bool = False
+
+    def is_obsolete(self, task: asyncio.Task[Any]) -> bool:
+        """Returns whether the task has left the block that this cancellation was meant to end."""
+        if self.is_renewal:
+            return not task.cancelling()
+        return self.failed_child is not None and bool(self.group._exiting)
+
+    def spares(self, task: object) -> bool:
+        """Returns whether a task is only waiting for the group, and will receive its error."""
+        return task is self.group._parent_task and bool(self.group._exiting)
 
 
 def find_origin(task: asyncio.Task[Any], frame: FrameType) -> CancelOrigin:
@@ -37,10 +49,18 @@ def find_origin(task: asyncio.Task[Any], frame: FrameType) -> CancelOrigin:
         return CancelOrigin()
     if name == "_on_task_done" and is_direct:
         names = frame.f_locals
-        return CancelOrigin(is_local=True, group=names["self"], failed_child=names["task"])
+        return CancelOrigin(
+            is_local=True, group=names["self"], failed_child=names["task"], error=names["exc"]
+        )
+    running = asyncio.current_task(task.get_loop())
+    if running is task:
+        return CancelOrigin(is_local=True, is_renewal=True)
     if name == "_cancel_and_wait" and frame.f_back is not None:  # ``wait_for``, before Python 3.12
         waiter = frame.f_back.f_locals.get("waiter")
         if waiter is None or not waiter.cancelled():
             return CancelOrigin(is_timeout=True)
     # A task group or ``wait_for`` may be passing on the timeout of the task that it runs in.
-    return CancelOrigin(getattr(asyncio.current_task(task.get_loop()), "is_timed_out", False))
+    origin = CancelOrigin(is_timeout=getattr(running, "is_timed_out", False))
+    if name == "_abort" and frame.f_back is not None:
+        return origin._replace(group=frame.f_locals["self"], error=frame.f_back.f_locals["exc"])
+    return origin

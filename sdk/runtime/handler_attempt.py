@@ -633,6 +633,9 @@ class HandlerAttempt:
             loop.run_until_idle()
             if loop.is_paused or loop.is_held:
                 return
+            if loop.sagas is not None and loop.sagas.group_faults.is_dry_run:
+                loop.sagas.group_faults.conclude(self._task)
+                return
             if self.fault is not None:
                 raise AttemptOver
             # The handler may have caught the mismatch, but the attempt must still fail.
@@ -721,8 +724,18 @@ class HandlerAttempt:
         self.journal.end(MessageType.END)
         self._unwind()
 
-    def _suspend(self) -> None:
-        condition = self._find_condition()
+    def replay_after(self, completion: int) -> None:
+        """Ends the attempt, so that the next one starts as soon as a result has been recorded."""
+        if self.steps.are_running:  # the server doesn't track the steps of a suspended invocation
+            message = "the handler is being replayed to handle an error from a task group"
+            self._fail(encode_fault(FAILED, message, delay_ms=0))
+        else:
+            condition = Condition()
+            condition.completions.add(completion)
+            self._suspend(condition)
+
+    def _suspend(self, condition: Condition | None = None) -> None:
+        condition = condition or self._find_condition()
         payload = encode_suspension(condition, self.journal.version)
         queue_attempt_history(self)
         self.journal.end(MessageType.SUSPENSION, payload)

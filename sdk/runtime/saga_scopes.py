@@ -9,7 +9,7 @@ Releases before 0.8.0 did none of this, so every departure from their behaviour 
 
 import asyncio
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import msgspec
 
@@ -18,6 +18,7 @@ from perdure.sdk.errors import JournalMismatch, TerminalError
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol.commands import Command, as_compensation
 from perdure.sdk.runtime.cancel_origins import CancelOrigin
+from perdure.sdk.runtime.group_faults import GroupFaults
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.saga_reports import SagaReports
 from perdure.sdk.runtime.scopes import Scope, ScopeTree, Task
@@ -39,6 +40,7 @@ class SagaScopes:
     def __init__(self, attempt: HandlerAttempt) -> None:
         self.tree = ScopeTree(attempt)
         self.reports = SagaReports(attempt)
+        self.group_faults = GroupFaults(attempt)
         self.is_delaying_end = False
         self.has_taken_cancel = False  # a cancellation replaces the handler's retryable error
         self._attempt = attempt
@@ -74,9 +76,19 @@ class SagaScopes:
         self._blocks.pop(block, None)
         self.tree.close(block)
 
+    def needs_stop(self, block: Scope) -> bool:
+        """Returns whether a saga has to await ``stop`` before it compensates."""
+        return bool(block.work or getattr(block.task, "_must_cancel", False)) and self.applies()
+
     async def stop(self, block: Scope) -> None:
         """Cancels the work of a block, and waits for it to end."""
         self.tree.stop(block)
+        if block.task is not None and getattr(block.task, "_must_cancel", False):
+            # asyncio would raise this pending cancellation in the first compensation.
+            with suppress(asyncio.CancelledError):
+                await asyncio.sleep(0)
+            renewal = CancelOrigin(is_local=True, is_renewal=True)
+            self._deferred.setdefault(block.task, []).append(renewal)
         if block.work:
             block.emptied = self._attempt.loop.create_future()
             await block.emptied
@@ -127,6 +139,9 @@ class SagaScopes:
 
     def defer_cancel(self, task: Task, origin: CancelOrigin) -> bool:
         """Holds back a task's cancellation if it is compensating, and returns whether it did."""
+        tasks = (block.task for block in self._blocks)
+        if isinstance(origin.error, Exception) and not all(map(origin.spares, tasks)):
+            self.group_faults.on_abort(origin.error)
         if (cleanup := self._find_cleanup(task)) is None:
             if not origin.is_local:
                 self._deferred.pop(task, None)  # this cancellation takes their place
@@ -135,7 +150,9 @@ class SagaScopes:
             del self._interrupted[cleanup.scope]
             return False
         # A compensation may use a task group of its own, which has to work as usual.
-        is_internal = origin.group is not None and hash(origin.failed_child) in cleanup.children
+        is_internal = (
+            origin.failed_child is not None and hash(origin.failed_child) in cleanup.children
+        )
         if origin.is_timeout or is_internal or not self.applies():
             return False
         if not cleanup.is_task_ending:
@@ -179,9 +196,10 @@ class SagaScopes:
             self.is_delaying_end = self._wind_down(main)
 
     def _deliver_deferred(self, task: Task) -> None:
-        origins = self._deferred.pop(task, ())
-        # A task group cancels its own task only to get it out of the group's block.
-        if any(each.group is None or not each.group._exiting for each in origins):
+        origins = [each for each in self._deferred.pop(task, ()) if not each.is_obsolete(task)]
+        if origins:
+            if all(each.is_renewal for each in origins):
+                asyncio.Task.uncancel(task)  # it has been counted already
             task.cancel_now(CancelOrigin(is_local=all(each.is_local for each in origins)))
 
     def _wind_down(self, main: asyncio.Task[bytes]) -> bool:

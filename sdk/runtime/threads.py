@@ -51,6 +51,7 @@ class HandlerThread:
 
         This coroutine awaits whatever the thread passes to the ``wait`` method.
         """
+        self._invocation.check_open()
         self._invocation.threads += 1
         try:
             self._hand_over(self._start, copy_context())

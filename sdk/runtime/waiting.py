@@ -35,7 +35,7 @@ class Condition:
     operand is enough or all are required.
     """
 
-    def __init__(self, kind: int) -> None:
+    def __init__(self, kind: int = _ANY) -> None:
         self.kind = kind
         self.completions: set[int] = set()
         self.signals: set[int | str] = set()

@@ -37,6 +37,14 @@ async def note(text: str) -> None:
     done.append(text)
 
 
+@step
+async def hang() -> None:
+    try:
+        await asyncio.Event().wait()
+    finally:
+        done.append("stopped")
+
+
 @trips.handler
 async def reserve() -> None:
     try:
@@ -107,17 +115,10 @@ def test_saga_stops_only_its_own_work_before_compensating(start, work, expected)
 
 @pytest.mark.parametrize("start", ["once"], indirect=True)  # "each" would wait for the step
 def test_running_step_stops_before_its_compensation(start) -> None:
-    @step
-    async def charge() -> None:
-        try:
-            await asyncio.Event().wait()
-        finally:
-            done.append("stopped")
-
     async def main() -> None:
         async with Saga() as saga:
             saga.undo(note, "undo")
-            await asyncio.gather(charge(), note("hotel"))
+            await asyncio.gather(hang(), note("hotel"))
 
     broken.add("hotel")
     start(main)
@@ -328,3 +329,63 @@ def test_cancellation_reaches_the_sagas_of_a_handler_that_keeps_failing(durable,
     run.cancel()
     durable.advance(seconds=20)
     assert (run.describe().status, done) == ("cancelled", ["hotel"])
+
+
+@pytest.mark.parametrize("is_caught", [False, True])
+def test_retryable_error_in_a_task_group_compensates_only_if_caught(
+    durable, start, is_caught
+) -> None:
+    async def crash() -> None:
+        await asyncio.sleep(1)
+        if "code" in broken:
+            raise KeyError("custmer")
+
+    async def travel() -> None:
+        async with Saga() as saga:
+            saga.undo(note, "undo")
+            await reserve()
+
+    async def main() -> None:
+        with suppress(ExceptionGroup if is_caught else TerminalError):
+            await grouped(travel(), crash())
+
+    broken.add("code")
+    run = start(main, 2)
+    if not is_caught:
+        broken.clear()
+        run.resume()
+    durable.advance(seconds=100)
+    assert run.describe().status == "succeeded"
+    assert done == (["released", "undo"] if is_caught else ["reserved"])
+
+
+@pytest.mark.parametrize("start", ["once"], indirect=True)  # "each" would wait for the step
+def test_caught_error_in_a_task_group_does_not_repeat_a_running_step(start) -> None:
+    async def crash() -> None:
+        await note("crash")
+        raise KeyError("custmer")
+
+    async def travel() -> None:
+        async with Saga() as saga:
+            saga.undo(note, "undo")
+            await hang()
+
+    async def main() -> None:
+        with suppress(ExceptionGroup):
+            await grouped(travel(), crash())
+
+    assert start(main).describe().status == "succeeded"
+    assert done == ["crash", "stopped", "undo"]
+
+
+def test_pending_cancellation_does_not_interrupt_a_compensation(start) -> None:
+    async def main() -> None:
+        with suppress(TerminalError):
+            async with Saga() as saga:
+                saga.undo(note, "undo")
+                asyncio.current_task().cancel()  # as a failing task group does from Python 3.13 on
+                raise TerminalError("sold out")
+        await note("carried on")
+
+    start(main)
+    assert done == ["undo"]
