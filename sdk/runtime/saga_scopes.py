@@ -2,7 +2,7 @@
 
 - A saga stops the work of its block before it compensates.
 - From then on, only a timeout or a second cancel signal can cancel its task.
-- A handler that fails or is cancelled ends only once its sagas have compensated.
+- When a handler ends, its open sagas are cancelled, and the invocation waits for them.
 
 Releases before 0.8.0 did none of this, so every departure from their behaviour checks ``applies``.
 """
@@ -51,7 +51,6 @@ class SagaScopes:
         self._released: list[Task] = []  # their deferred cancellations may be due
         self._interrupted: dict[Scope, None] = {}  # a second signal has yet to reach them
         self._faults: list[tuple[Task, Exception]] = []
-        self._has_failed: bool | None = None  # None until the handler has ended
         self._awaited: list[Scope] = []  # the blocks that delay the handler's end
 
     def applies(self) -> bool:
@@ -203,29 +202,29 @@ class SagaScopes:
             task.cancel_now(CancelOrigin(is_local=all(each.is_local for each in origins)))
 
     def _wind_down(self, main: asyncio.Task[bytes]) -> bool:
-        """Cancels the tasks of a handler that has failed. Returns whether to wait for any saga."""
+        """Cancels the tasks of a handler that has ended. Returns whether to wait for any saga."""
         error = main._exception
         if not (isinstance(error, TerminalError | None) or self._take_cancel(error)):
             return False  # the next attempt continues the sagas
-        if self._has_failed is None:
-            is_cancelled = self._attempt.cancellation.is_delivered
-            is_cancelled &= self._attempt.run.next_declaration is None
-            self._has_failed = is_cancelled or main.cancelled() or error is not None
         self._raise_lost_fault()
         while self._awaited and not self._awaited[-1].is_open:
             self._awaited.pop()
         if self._awaited:
             return True
+        is_ending = self._attempt.run.next_declaration is None  # it doesn't continue as new
         compensating = {cleanup.block for cleanup in self._cleanups.values()}
         blocks = [
             block
             for block in self._blocks
-            if self._has_failed or block in compensating or self._is_cancelled(block)
+            if is_ending or block in compensating or self._is_cancelled(block)
         ]
         if not blocks or not self.applies():
             return False
         self._awaited = blocks
-        if self._has_failed:
+        # A successful handler's other work is left alone if no saga needs to be cancelled.
+        if is_ending and (
+            error is not None or main.cancelled() or not compensating.issuperset(blocks)
+        ):
             # If only the sagas were cancelled, a task group around one would seem to succeed.
             self.tree.stop(self.tree.root)
             for block in blocks:
@@ -247,7 +246,7 @@ class SagaScopes:
     def warn_of_open_sagas(self) -> None:
         if self._blocks and self._attempt.runs_steps:
             _log.warning(
-                "%s has ended while one of its tasks was in a saga, which will neither finish nor "
+                "a run of %s has ended while a task was in a saga, which will neither finish nor "
                 "compensate. Await the task, or cancel it",
                 self._attempt.description,
             )

@@ -213,8 +213,10 @@ def test_concurrent_sagas_survive_one_cancellation(durable, start, join, cancels
 @pytest.mark.parametrize("fails_after", [1, 1_000])
 def test_failure_of_a_sibling_lets_a_saga_compensate(start, join, wrap, fails_after) -> None:
     async def travel() -> None:
-        with suppress(TerminalError):
+        try:
             await wrap(book("hotel", fails_after))
+        except TerminalError:
+            await note("fallback")
         await note("carried on")
 
     async def main() -> None:
@@ -266,19 +268,22 @@ def test_enclosing_timeout_interrupts_a_compensation(durable, start, limit, wrap
 
 
 @pytest.mark.parametrize("continues", [False, True])
-def test_successful_handler_waits_only_for_cancelled_sagas(start, caplog, continues) -> None:
+def test_open_sagas_compensate_unless_the_handler_continues(start, caplog, continues) -> None:
     async def main(is_last: bool = False) -> None:
         if is_last:
             return
-        tasks = [asyncio.create_task(book(name)) for name in ("cancelled", "open")]
+        tasks = [
+            asyncio.create_task(book("cancelled", 1_000, 5)),
+            asyncio.create_task(book("open")),
+        ]
         await asyncio.wait(tasks, timeout=1)
         tasks[0].cancel()
         if continues:
             continue_as_new(True)
 
     assert start(main).describe().status == "succeeded"
-    assert done == ["cancelled"]
-    assert "neither finish nor compensate" in caplog.text
+    assert done == (["cancelled"] if continues else ["cancelled", "open"])
+    assert ("neither finish nor compensate" in caplog.text) == continues
 
 
 @pytest.mark.parametrize("is_sync", [False, True])
