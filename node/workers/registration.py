@@ -27,6 +27,7 @@ from perdure.node.workers.ownership import (
     describe_owner,
     is_other_project,
 )
+from perdure.proto.step_marks import AT_MOST_ONCE_METADATA
 from perdure.web.request_stream import CONNECTED_DOMAIN
 
 _NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
@@ -170,13 +171,24 @@ def _rejoin(
     """Reuses a known deployment, filling in any missing project name or service digests."""
     metadata = {PROJECT: project, **known.metadata} if project else known.metadata
     services = {
-        name: replace(service, digest=declared[name].digest)
+        name: replace(_with_at_most_once(service, declared[name]), digest=declared[name].digest)
         for name, service in known.services.items()
     }
     updated = replace(known, metadata=metadata, services=services)
     if updated != known:
         registry = replace(registry, deployments={**registry.deployments, known.id: updated})
     return Registered(registry, updated, Change.UNCHANGED)
+
+
+def _with_at_most_once(known: Service, declared: Service) -> Service:
+    """Notes that a deployment has at-most-once steps as soon as any of its workers declares one."""
+    if not any(AT_MOST_ONCE_METADATA in each.metadata for each in declared.handlers.values()):
+        return known
+    handlers = {
+        name: replace(handler, metadata={**handler.metadata, AT_MOST_ONCE_METADATA: "true"})
+        for name, handler in known.handlers.items()
+    }
+    return replace(known, handlers=handlers)
 
 
 def _latest(registry: Registry, names: set[str]) -> dict[str, Deployment]:

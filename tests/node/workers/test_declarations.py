@@ -13,6 +13,8 @@ from perdure.node.registry.edits import SettingsPatch, make_latest, patch_servic
 from perdure.node.registry.model import Deployment, InputRules
 from perdure.node.registry.versions import Presence, find_successor, find_version, host_of
 from perdure.node.workers.stand_ins import follow_workers
+from perdure.proto.step_marks import AT_MOST_ONCE_METADATA
+from perdure.sdk.steps.step_options import DeclaredSteps
 from perdure.server.setup.latest_revisions import LatestRevisions
 
 
@@ -58,6 +60,16 @@ def test_restart_preserves_an_operators_override(has_digest: bool) -> None:
     assert again.id == first.id and not again.services["Mail"].public
     assert again.services["Mail"].digest == first.services["Mail"].digest
     assert connect(server, 2).id != first.id
+
+
+def test_workers_may_differ_in_their_at_most_once_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    server, deployments = Server(), []
+    for is_declared in (False, True, False):
+        monkeypatch.setattr(DeclaredSteps, "any_at_most_once", is_declared)
+        deployments.append(server.connect(LOCAL, "1"))
+    assert len({each.id for each in deployments}) == 1
+    handlers = (each.services["Mail"].handlers["who"] for each in deployments)
+    assert [AT_MOST_ONCE_METADATA in each.metadata for each in handlers] == [False, True, True]
 
 
 def test_defaults_in_schemas_are_not_compared() -> None:
