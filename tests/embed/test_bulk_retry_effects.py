@@ -141,6 +141,15 @@ async def book() -> None:
         await do("ship")
 
 
+@store.handler
+async def travel(flies: bool, way: str) -> None:
+    async with Saga() as saga:
+        saga.undo(do, "unbook")
+        if flies:
+            await Task("flight").run("flight")
+        await perform(way, "hotel")
+
+
 def fail(durable, names, called, *args):
     broken.update(names.split())
     durable.start(called, *args)
@@ -248,6 +257,29 @@ def test_handled_failure_is_still_compensated(durable, way, in_workflow):
     for _ in range(2):
         retry(durable)
         assert effects == ["charge", "refund"]
+
+
+@pytest.mark.parametrize("way", ["workflow", "keyed", "relay_to_workflow"])
+def test_child_is_not_retried_if_its_caller_is_refused(durable, way):
+    fail(durable, "hotel", travel, True, way)
+    assert "caller_skipped" in codes(retry(durable).skips) and effects == ["flight", "unbook"]
+
+
+@pytest.mark.parametrize("way", ["workflow", "keyed", "relay_to_workflow"])
+def test_child_is_retried_after_its_callers_compensation(durable, way):
+    fail(durable, "hotel unbook", travel, False, way)
+    result = retry(durable)
+    assert (result.done, result.failures, effects) == (2, [], ["unbook", "hotel"])
+
+
+def test_interrupted_compensation_does_not_prevent_a_retry(durable):
+    broken.add("ship")
+    run = durable.client.send(buy, "slow")
+    durable.advance(seconds=1)
+    run.rerun(from_step="slow", interrupt=True)
+    durable.advance(minutes=2)
+    broken.clear()
+    assert retry(durable).done == 1
 
 
 def test_compensation_can_be_selected_without_its_caller(durable):

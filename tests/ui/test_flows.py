@@ -78,15 +78,16 @@ def test_many_invocations_are_resumed_by_one_job(visitor: Visitor, running: Runn
 
 
 def test_bulk_retry_explains_its_skips(visitor: Visitor) -> None:
-    page = visitor.open("invocations?service=Stock&result=failed")
+    page = visitor.open("invocations?service=Stock&result=succeeded")
     page.get_by_role("button", name="Bulk action").click()
     dialog = page.get_by_role("dialog")
     dialog.get_by_role("combobox").select_option("retry")
     dialog.get_by_text("will be skipped").first.wait_for()
-    assert dialog.get_by_text("0 will be retried.", exact=True).is_visible()
+    if (label := dialog.get_by_text(re.compile(r"Type \d+ to confirm"))).count():
+        label.get_by_role("textbox").fill(re.sub(r"\D", "", label.inner_text()))
     dialog.get_by_role("button", name="Retry failed").click()
     skipped = page.get_by_role("region", name="Skipped")
-    skipped.get_by_text("caller").first.click()
+    skipped.get_by_text("it has succeeded").first.click()
     skipped.get_by_role("link").first.wait_for()
     assert "rejected" not in page.get_by_role("heading", level=1).inner_text()
 

@@ -8,15 +8,21 @@ again. Nothing here is stored: after a crash, another bulk retry picks up the re
 import asyncio
 from collections.abc import Collection, Sequence
 
+import msgspec
 from msgspec.structs import replace
 
 from perdure.admin.api.http.context import Context
 from perdure.admin.api.http.requests import parse_invocation
 from perdure.admin.api.invocations.compensations import Cleanup
+from perdure.admin.api.invocations.invocation_json import Invocation
 from perdure.admin.api.invocations.listing import read_by_id
 from perdure.admin.api.invocations.retries import RetryOptions, RetryVerdict, submit
 from perdure.admin.api.invocations.retry_decision import Includable
-from perdure.admin.api.invocations.retry_order import read_positions, split_into_rounds
+from perdure.admin.api.invocations.retry_order import (
+    RetryPosition,
+    read_positions,
+    split_into_rounds,
+)
 from perdure.admin.api.invocations.started_steps import uses_at_most_once
 from perdure.core.retry import Backoff
 from perdure.node.access.caller import Caller
@@ -25,12 +31,14 @@ from perdure.node.access.caller import Caller
 _CLEANUP_WAIT_S = 30
 # The test fixture skips only those waits that are shorter than half a second.
 _POLL_MS_MIN, _POLL_MS_MAX = 20, 400
+# A caller that is skipped for one of these reasons doesn't hold back the retries of its children.
+_HARMLESS_SKIPS = (None, "unfinished", "succeeded", "retried", "left_to_caller", "repeated")
 
 
 class BulkRetry:
     """One bulk retry, which may consist of several batches.
 
-    ``viewer`` limits which invocations may be selected (see ``acting_viewer``).
+    ``viewer`` limits which invocations may be rerun (see ``acting_viewer``).
     """
 
     def __init__(
@@ -52,6 +60,9 @@ class BulkRetry:
         self._resumed: dict[str, str] = {}
         # The invocations that were found to be worth retrying once they have been compensated.
         self._wanted: set[str] = set()
+        # For each caller that has been checked, the invocations on which its retry depends, or None
+        # if it will be skipped.
+        self._callers: dict[str, list[str] | None] = {}
         # The objects with a call that is still compensating, which later calls must not overtake.
         self._held_locks: set[str] = set()
 
@@ -74,16 +85,53 @@ class BulkRetry:
                     verdicts.append(RetryVerdict(each.id, skip="compensating"))
                 else:
                     locks[each.id] = each.lock
-            for verdict in await self._retry([*locks], self._options):
+            options = replace(self._options, orphan_ids=await self._find_orphans(positions))
+            for verdict in await self._retry([*locks], options):
                 verdicts.append(verdict)
                 if verdict.skip == "compensating" and locks[verdict.id]:
                     self._held_locks.add(locks[verdict.id])
         return verdicts
 
+    async def _find_orphans(self, positions: list[RetryPosition]) -> tuple[str, ...]:
+        """Returns the children whose callers will be skipped.
+
+        It first finishes the callers' compensations, which could undo the children's new work.
+        """
+        callers = {each.id: each.caller_id for each in positions if each.needs_caller}
+        pending = [*callers.values()]
+        while pending := [id for id in dict.fromkeys(pending) if id not in self._callers]:
+            await self._check_callers(pending)
+            pending = [above for id in pending for above in self._callers[id] or ()]
+        return tuple(id for id, caller in callers.items() if self._is_skipped(caller))
+
+    async def _check_callers(self, ids: list[str]) -> None:
+        positions = {each.id: each for each in await read_positions(self._context, ids)}
+        verdicts = await self._retry(ids, replace(self._options, dry_run=True))
+        rows, missing = await read_by_id(self._context, [*map(parse_invocation, ids)], None)
+        for verdict in verdicts:
+            id, position = verdict.id, positions[verdict.id]
+            if id not in rows:  # It has expired, unless its partition is unavailable.
+                self._callers[id] = None if missing else []
+            elif verdict.error or verdict.skip not in _HARMLESS_SKIPS:
+                self._callers[id] = None
+            else:
+                rerun_id = msgspec.convert(rows[id], Invocation).rerun_as or ""
+                caller_id = position.caller_id if position.needs_caller else ""
+                self._callers[id] = [*filter(None, (rerun_id, caller_id, *verdict.caller_ids))]
+
+    def _is_skipped(self, caller_id: str) -> bool:
+        pending, seen = [caller_id], {caller_id}
+        while pending:
+            if (above := self._callers[pending.pop()]) is None:
+                return True
+            pending += (id for id in above if id not in seen)
+            seen.update(above)
+        return False
+
     async def _retry(self, ids: list[str], options: RetryOptions) -> list[RetryVerdict]:
         """Retries invocations that don't depend on each other, each after its compensations."""
         latest = await self._submit(ids, options)
-        if options.dry_run:
+        if self._options.dry_run:
             return latest
         verdicts = {each.id: each for each in latest}
         backoff = Backoff(_POLL_MS_MIN, _POLL_MS_MAX)
@@ -95,6 +143,9 @@ class BulkRetry:
                 if not self._was_tried(each)
             }
             for verdict in latest:
+                if verdict.due and verdict.skip is None:  # A check assumes that they will succeed.
+                    verdict.skip = "compensating"
+                    self._wanted.add(verdict.id)
                 if verdict.skip == "compensating" and any(map(self._was_tried, verdict.due)):
                     verdict.skip = "compensation_failed"
             started = (verdict for verdict in latest if verdict.run_id)
@@ -113,6 +164,10 @@ class BulkRetry:
     async def _compensate(self, due: list[Cleanup]) -> None:
         """Starts compensations. One that can't be started stays due, which blocks its caller."""
         self._tried.update((each.origin_id, each.is_saga) for each in due)
+        if self._viewer is not None:
+            ids = [parse_invocation(each.id) for each in due]
+            permitted, _ = await read_by_id(self._context, ids, self._viewer)
+            due = [each for each in due if each.id in permitted]
         sagas = [each.id for each in due if each.is_saga]
         for verdict in await submit(self._context, sagas, replace(self._options, resumes=True)):
             if verdict.run_id:

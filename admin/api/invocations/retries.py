@@ -42,7 +42,13 @@ from perdure.core.limits import BATCH_INVOCATIONS_MAX
 from perdure.engine.invocations import workflow_uses
 from perdure.engine.invocations.shared_calls import find_summary, is_superseded
 from perdure.engine.tables.calls import HandlerCall
-from perdure.engine.tables.invocations import Completed, HandlerKind, Invocation, origin_of
+from perdure.engine.tables.invocations import (
+    Completed,
+    HandlerKind,
+    Invocation,
+    SourceKind,
+    origin_of,
+)
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.access.permissions import Permission
@@ -56,7 +62,8 @@ class RetryOptions(msgspec.Struct, frozen=True, kw_only=True):
     """How to retry invocations.
 
     With `resumes`, each one is rerun from its failed compensation instead of from the start.
-    `wanted_ids` lists such reruns that are known to need a retry afterwards.
+    `wanted_ids` lists such reruns that are known to need a retry afterwards, and `orphan_ids` the
+    invocations whose callers will be skipped.
     """
 
     deployment: str = LATEST
@@ -64,6 +71,7 @@ class RetryOptions(msgspec.Struct, frozen=True, kw_only=True):
     dry_run: bool = False
     resumes: bool = False
     wanted_ids: tuple[str, ...] = ()
+    orphan_ids: tuple[str, ...] = ()
     uses_at_most_once: bool = True
 
 
@@ -155,6 +163,7 @@ async def _retry(context: Context, id: str, options: RetryOptions) -> RetryVerdi
             has_started_step=found.has_started_step,
             may_hide_step=found.has_gaps and options.uses_at_most_once,
             cleanup=found.cleanup,
+            is_caller_skipped=id in options.orphan_ids,
         )
     elif read_saga(store, target, row).state == "resumable":
         verdict.due = [Cleanup(id, origin_id, is_saga=True)]  # It is owed even without a retry.
@@ -253,6 +262,8 @@ async def _read_facts(
 
 async def _is_cleanup_only(context: Context, id: InvocationId, row: Invocation) -> bool:
     """Returns whether ``row`` is a resumed saga that may no longer be needed by anyone."""
+    if row.spec.source.kind != SourceKind.RESTART:
+        return False  # An interrupting rerun keeps its callers.
     if not is_cleanup_run(context.gateway.store(partition_key_of(id)), id, row):
         return False
     if row.spec.target.kind != HandlerKind.WORKFLOW_RUN:

@@ -26,6 +26,7 @@ SkipCode = Literal[
     "unverified",
     "compensating",
     "compensation_failed",
+    "caller_skipped",
 ]
 WarningCode = Literal["handled", "newer_calls", "compensates", "unselected_caller"]
 
@@ -46,6 +47,7 @@ SKIP_REASONS: dict[SkipCode, str] = {
     "compensating": "it has to wait for compensations that are still running: retry it later",
     "compensation_failed": "a compensation failed again, or can't be repeated safely: undo the "
     "remaining work, then rerun it",
+    "caller_skipped": "its caller can't be retried, so nothing would use or undo its work",
 }
 WARNINGS: dict[WarningCode, str] = {
     "handled": "its caller received the failure and carried on, so the work may be done twice",
@@ -57,9 +59,17 @@ INCLUDED_BY: dict[SkipCode, Includable] = {
     "cleanup_only": "handled",
     "superseded": "superseded",
     "unverified": "unverified",
+    "caller_skipped": "handled",
 }
 NEEDS_REVIEW = frozenset[SkipCode](
-    ("unselected_caller", "at_most_once", "unverified", "compensating", "compensation_failed")
+    (
+        "unselected_caller",
+        "at_most_once",
+        "unverified",
+        "compensating",
+        "compensation_failed",
+        "caller_skipped",
+    )
 )
 """The skips that leave work undone, and which a person should therefore look at."""
 
@@ -76,6 +86,8 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     is_cleanup_only: bool = False
     is_key_reused: bool = False
     is_superseded: bool = False
+    # It has to be retried before the caller that awaits it, but that caller will be skipped.
+    is_caller_skipped: bool = False
     has_newer_calls: bool = False
     # The remaining fields also cover the descendants that a retry would repeat.
     has_started_step: bool = False
@@ -107,6 +119,7 @@ def decide(facts: Facts, include: Collection[Includable] = ()) -> Decision:
         (facts.cleanup == "stuck", "compensation_failed"),
         (facts.cleanup != "done", "compensating"),
         (facts.may_hide_step, "unverified"),
+        (facts.is_caller_skipped, "caller_skipped"),
     )
     for applies, code in rules:
         if applies and INCLUDED_BY.get(code) not in include:

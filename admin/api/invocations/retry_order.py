@@ -29,6 +29,7 @@ from perdure.engine.invocations.shared_calls import call_in
 from perdure.engine.tables.invocations import (
     Completed,
     HandlerKind,
+    SourceKind,
     Spec,
     lock_of,
     origin_of,
@@ -50,13 +51,15 @@ class RetryPosition(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """An invocation's place in a bulk retry, which processes lower values of `rank` first.
 
     Invocations with the same `lock` run one at a time. `caller_id` is set if the caller has to be
-    retried after this invocation. `error` is set if the position couldn't be determined.
+    retried after this invocation, and `needs_caller` if the work is of no use otherwise.
+    `error` is set if the position couldn't be determined.
     """
 
     id: str
     rank: tuple[int, ...]
     lock: str = ""
     caller_id: str = ""
+    needs_caller: bool = False
     error: str = ""
 
 
@@ -164,7 +167,11 @@ def _position_of(context: Context, text: str) -> RetryPosition:
         # A child that makes its parent fail completes first, even if both are reruns.
         tiebreak = age if spec.target.kind == HandlerKind.EXCLUSIVE else (-spec.created_at_ms,)
         caller_id = format_invocation_id(spec.sink.caller if spec.sink else caller.origin)
-        return RetryPosition(text, (_CHILDREN, row.completed_at_ms, *tiebreak), lock, caller_id)
+        # A workflow's rerun doesn't know whether the original was awaited.
+        may_be_awaited = spec.sink is not None or spec.source.kind == SourceKind.RESTART
+        needs_caller = may_be_awaited and not spec.source.is_cleanup
+        rank = (_CHILDREN, row.completed_at_ms, *tiebreak)
+        return RetryPosition(text, rank, lock, caller_id, needs_caller)
     if has_been_stopped(store, id) and any(call_in(entry) for _, entry in store.journal.scan(id)):
         return RetryPosition(text, (_STOPPED, *age), lock)
     return RetryPosition(text, (_OTHERS, *age), lock)

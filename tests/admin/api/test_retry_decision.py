@@ -36,6 +36,7 @@ ALL = ("handled", "superseded", "unverified")
         (Facts(cleanup="due"), ALL, Decision("compensating")),
         (Facts(cleanup="running", may_hide_step=True), (), Decision("compensating")),
         (Facts(cleanup="stuck"), ALL, Decision("compensation_failed")),
+        (Facts(is_caller_skipped=True), (), Decision("caller_skipped")),
         (Facts(has_newer_calls=True), (), Decision(None, ("newer_calls",))),
     ],
 )
