@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from itertools import count
 from typing import NamedTuple, TypeVar, get_args
 
+from msgspec.structs import replace
 from tests.simulator.product import scenario as s
 
 T = TypeVar("T")
@@ -85,6 +86,7 @@ FEATURES = {
 }
 
 _STORIES = 3
+_SYNC_SHARE = 0.1
 _DEPTH_MAX = 2
 _OPERATIONS_MAX = 6  # in one story, after which nothing is nested any more
 _SECONDS = (0, 1, 3, 8)
@@ -128,7 +130,8 @@ class _Generator:
             awaits_expiry=self._has("expiry"),
         )
         stories = tuple(self._story() for _ in range(_STORIES))
-        return s.Scenario(stories, self._system_actions(), setup)
+        actions, is_sync = self._system_actions(), self._dice.random() < _SYNC_SHARE
+        return s.Scenario(stories, actions, replace(setup, has_sync_handlers=is_sync))
 
     # --- Choices ----------------------------------------------------------------------------------
 

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple, assert_never
 import msgspec
 from tests.simulator.product import scenario as s
 from tests.simulator.product.backend import HOST
+from tests.simulator.product.blocking import blocking_if, in_task, make_saga
 from tests.simulator.product.ledger import Execution, Kind, Ledger
 
 import perdure
@@ -288,10 +289,8 @@ class _Interpreter:
             case s.Publish(token):
                 await perdure.stream(message := f"{token} {job.secret}")
                 self._remember(published=(*job.published, message))
-            case s.Timeout(seconds, body):
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(seconds):
-                        await self._perform_all(body)
+            case s.Timeout():
+                await in_task(self._limit_time(operation))
             case s.Compensated():
                 await self._run_saga(operation)
             case s.Call():
@@ -300,6 +299,11 @@ class _Interpreter:
                 raise AssertionError("a handler continues only at its top level")
             case _:
                 assert_never(operation)
+
+    async def _limit_time(self, operation: s.Timeout) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(operation.seconds):
+                await self._perform_all(operation.body)
 
     async def _work(self, operation: s.Work) -> None:
         await work(operation, self._job.secret)
@@ -315,7 +319,7 @@ class _Interpreter:
         race, reached_at = perdure.uuid4().hex[:8], ledger.now()
         polling = asyncio.ensure_future(poll(token, race))
         try:
-            if await self._await_rival(operation, race, polling):
+            if await in_task(self._await_rival(operation, race, polling)):
                 _record(Kind.RIVAL_RECEIVED, token, (race, operation.rival))
             if operation.awaits_retry:
                 await polling
@@ -398,7 +402,7 @@ class _Interpreter:
 
     async def _run_saga(self, operation: s.Compensated) -> None:
         token = operation.token
-        async with perdure.Saga() as saga:
+        async with make_saga() as saga:
             saga.undo(_record, Kind.SAGA_ENDED, token)
             saga.undo(
                 self._program.handlers["undo"] if operation.calls_handler else compensate, token
@@ -469,6 +473,7 @@ class Program:
 
     def __init__(self, setup: s.Setup, release: Release) -> None:
         self.release = release
+        self._blocking = blocking_if(setup.has_sync_handlers)
         self.codec = CODEC if setup.has_codec else None
         options = handler_options(setup, release)
         self._jobs = Service("Jobs", **SERVICE_OPTIONS)
@@ -508,6 +513,7 @@ class Program:
         return self.handlers[call.target], options, [job] if call.target == "batch" else job
 
     def _interpreter(self) -> Any:
+        @self._blocking
         async def interpret(job: Job) -> str:
             return await _Interpreter(self, job).run()
 
@@ -552,6 +558,7 @@ class Program:
             value = perdure.state("")
 
             @handler(**options["object"])
+            @program._blocking
             async def run(self, job: Job) -> str:
                 return await _Interpreter(program, job, self).run()
 
@@ -560,6 +567,7 @@ class Program:
             approval = perdure.promise(str)
 
             @handler(**options["workflow"])
+            @program._blocking
             async def run(self, job: Job) -> str:
                 return await _Interpreter(program, job, self).run()
 

@@ -286,6 +286,7 @@ class Setup(Value):
     has_pooled_workflows: bool = False
     has_reusable_workflows: bool = False
     has_brief_journals: bool = False  # for objects only
+    has_sync_handlers: bool = False
     awaits_expiry: bool = False  # the run goes on until all retention periods have ended
 
 

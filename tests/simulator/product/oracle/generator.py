@@ -59,7 +59,7 @@ class _Generator:
 
     def _story(self) -> Story:
         self._blocks_left = self._dice.randint(3, _BLOCKS_MAX)
-        call = replace(self._call(), mode="await")
+        call = replace(self._call(), mode="await", delay=0)
         receivers = sum(isinstance(node, t.Receive) for node in t.walk(call.body))
         signals = sorted(self._seconds(20) for _ in range(receivers))
         is_cancelled = call.deadline is None and self._maybe("cancel")

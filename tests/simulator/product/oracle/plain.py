@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import count
+from math import inf
 from typing import Any, cast
 
 from tests.simulator.product.effects import tree as t
@@ -55,13 +56,15 @@ class _Invocation:
         self.on_end: Callable[[Outcome], object] = lambda _: None
         self.handler = _Handler(self, call.body)
         self._call, self._loop = call, prediction.loop
+        self.deadline = inf
         self.cancellation: Cancelled | None = None
 
     def start(self) -> None:
         due = self._loop.time() + self._call.delay
         self._loop.transmit(self.handler.start, due)
         if self._call.deadline is not None:
-            self._loop.transmit(partial(self.cancel, DeadlineExceeded), due + self._call.deadline)
+            self.deadline = due + self._call.deadline
+            self._loop.transmit(partial(self.cancel, DeadlineExceeded), self.deadline)
 
     def cancel(self, kind: type[Cancelled] = Cancelled) -> None:
         if self.cancellation is None:
@@ -102,7 +105,7 @@ class _Handler(Interpreter):
         self._supervisor = self._loop.create_task(self._supervise())
 
     def cancel(self) -> None:
-        self._is_cancel_pending = True
+        self._is_cancel_pending = self._siblings.is_cancelled = True
         self._cancelling = self._loop.create_task(self._cancel_after_cleanup())
 
     async def _cancel_after_cleanup(self) -> None:
@@ -120,15 +123,19 @@ class _Handler(Interpreter):
         try:
             outcome = await self._main
         except asyncio.CancelledError:
-            outcome = self._invocation.cancellation or Cancelled()
+            outcome = self._invocation.cancellation or TerminalError("cancelled by its own code")
         except (TerminalError, ExceptionGroup, _Continued) as error:
             outcome = error
         while isinstance(outcome, ExceptionGroup):
             outcome = outcome.exceptions[0]
         await self._loop.end_turn()
-        if isinstance(outcome, TerminalError) and siblings.sagas:
+        has_failed = isinstance(outcome, TerminalError)
+        has_open_saga = any(has_failed or not saga.task.is_cleaning_up for saga in siblings.sagas)
+        if has_open_saga and not isinstance(outcome, _Continued):
             await siblings.cancel_all()
         await siblings.wait_for_sagas(lambda saga: saga.is_failing)
+        if isinstance(outcome, Cancelled) and siblings.has_cancellation_failed:
+            outcome = TerminalError("a compensation has failed")
         self._is_over = True
         if isinstance(outcome, _Continued):
             self._continue(outcome.args[0])
@@ -182,9 +189,17 @@ class _Handler(Interpreter):
             if is_final or attempt == t.TRIES:
                 break
             await asyncio.sleep(step.backoff + self._loop.latency())
+            while self._awaits_deadline:  # noqa: ASYNC110
+                await asyncio.sleep(1)
             if self._is_over:
                 break
         return failure
+
+    @property
+    def _awaits_deadline(self) -> bool:
+        """Whether the deadline has passed, but its cancellation has yet to arrive."""
+        is_overdue = self._loop.time() >= self._invocation.deadline
+        return is_overdue and not (self._siblings.is_cancelled or self._is_over)
 
     # --- Calls ------------------------------------------------------------------------------------
 

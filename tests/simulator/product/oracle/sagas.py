@@ -30,6 +30,7 @@ class Siblings:
     def __init__(self) -> None:
         self.tasks: list[_Work] = []
         self.sagas: list[Saga] = []
+        self.is_cancelled = self.has_cancellation_failed = False
 
     async def wait_for_sagas(self, matches: Callable[["Saga"], bool]) -> None:
         while saga := next(filter(matches, self.sagas), None):
@@ -132,11 +133,14 @@ class Saga:
 
     async def _compensate(self) -> None:
         failures: list[TerminalError] = []
-        while self._compensations and (self._continue_on_error or not failures):
-            try:
-                await self._compensations.pop()()
-            except TerminalError as failure:
-                failures.append(failure)
+        try:
+            while self._compensations and (self._continue_on_error or not failures):
+                try:
+                    await self._compensations.pop()()
+                except TerminalError as failure:
+                    failures.append(failure)
+        finally:
+            self._siblings.has_cancellation_failed |= bool(failures) and self._siblings.is_cancelled
         if failures:
             raise failures[0]
 

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from tests.simulator.product.effects.world import World
 from tests.simulator.product.oracle.plain import Outcome
 
-from perdure import Cancelled, TerminalError
+from perdure import TerminalError
 
 _NODE_EVENTS = ("began", "ended", "raised", "undoing")
 _PLACE = re.compile(r"\d+(\.\d+(x\d+)?)+")
@@ -38,8 +38,8 @@ def make_trace(world: World, outcomes: Mapping[str, tuple[float, Outcome]], root
         if isinstance(value, dict):
             return {place: describe(each) for place, each in value.items()}
         if isinstance(value, TerminalError):
-            origin = None if isinstance(value, Cancelled) else _PLACE.search(str(value))
-            return f"failed in {origin[0]}" if origin else "cancelled"
+            origin = _PLACE.search(str(value).partition(" [")[0])  # without a saga's report
+            return f"failed in {origin[0]}" if origin else type(value).__name__
         return names.get(value, value)
 
     trace: Trace = {}
