@@ -3,6 +3,7 @@
 import re
 from typing import NamedTuple
 
+from tests.simulator.product.families import INVARIANT_NAMES
 from tests.simulator.product.invariants import INVARIANTS
 from tools.repository import ROOT
 
@@ -56,4 +57,4 @@ def test_every_guarantee_names_a_check_that_exists() -> None:
     for text, checks in _guarantees():
         assert checks, f"no comment names the invariant or test that checks this: {text}"
         for check in checks:
-            assert check in INVARIANTS or _is_test(check), f"{check} is no invariant or test"
+            assert check in INVARIANT_NAMES or _is_test(check), f"{check} is no invariant or test"

@@ -3,9 +3,12 @@
 import os
 import subprocess
 import sys
+from collections import Counter
+from functools import cache
 
 import pytest
-from tests.simulator.product import coverage, scenario
+from tests.simulator.product import coverage, families, scenario
+from tests.simulator.product.effects import stories, tree
 from tests.simulator.product.generator import generate
 from tests.simulator.product.scenario import Call, Deploy, Gate, Scenario, Start, Story, Work
 from tests.simulator.product.shrinker import shrink
@@ -15,6 +18,8 @@ from tools.repository import ROOT
 
 _SMOKE_SEEDS = 20
 _BATCH_SEEDS = 10
+_COVERED_SEEDS = range(300)
+_CASES_MIN = 10
 
 
 def _batches() -> list[object]:
@@ -26,12 +31,28 @@ def _batches() -> list[object]:
     ]
 
 
+@cache
+def _check(seed: int) -> Counter[str]:
+    """Asserts that a seed violates no invariant, and returns the number of cases of each."""
+    with repeatable(seed):
+        report = families.simulate(families.generate(seed), seed)
+        assert not report.violations
+    return report.cases
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("seeds", _batches(), ids=str)
 def test_the_invariants_hold(seeds: range) -> None:
     for seed in seeds:
-        with repeatable(seed):
-            assert not simulate(generate(seed), seed).violations
+        _check(seed)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)  # by itself, it has to run all the seeds
+def test_every_invariant_has_enough_cases() -> None:
+    cases = sum(map(_check, _COVERED_SEEDS), Counter[str]())
+    rare = {name: cases[name] for name in families.INVARIANT_NAMES if cases[name] < _CASES_MIN}
+    assert not rare, "the generators rarely reach the preconditions of these invariants"
 
 
 def test_the_repair_phase_retries_a_failure() -> None:
@@ -50,10 +71,12 @@ def test_a_draining_worker_waits_for_an_attempt_in_transit(seed: int) -> None:
 
 
 @pytest.mark.slow
-def test_a_run_depends_only_on_its_seed() -> None:
-    seed = next(each for each in range(1000) if len(generate(each).actions) > 2)
-    simulate(generate(seed + 1), seed + 1)
-    ledger = simulate(generate(seed), seed).ledger.format()
+@pytest.mark.parametrize("family", ["options", "effects"])
+def test_a_run_depends_only_on_its_seed(family: str) -> None:
+    seeds = (each for each in range(1000) if families.family_of(each) == family)
+    seed = next(each for each in seeds if len(families.generate(each).actions) > 2)
+    _check(next(seeds))
+    ledger = families.simulate(families.generate(seed), seed).ledger.format()
     command = [sys.executable, "-m", "tests.simulator.product", "--only", str(seed)]
     environment = {**os.environ, "PYTHONHASHSEED": "12345", "PYTHONPATH": str(ROOT / "src")}
     other = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, check=False)
@@ -63,6 +86,8 @@ def test_a_run_depends_only_on_its_seed() -> None:
 def test_a_printed_scenario_can_be_pasted() -> None:
     for seed in range(50):
         assert eval(repr(generate(seed)), dict(vars(scenario))) == generate(seed)
+        trees = families.FAMILIES["effects"].generate(seed)
+        assert eval(repr(trees), vars(scenario) | vars(tree) | vars(stories)) == trees
 
 
 def test_shrinking_keeps_only_what_the_failure_needs() -> None:

@@ -1,17 +1,20 @@
 """Every invariant of the whole-product simulator notices a rule that the product has lost."""
 
 import pytest
+from tests.simulator.product.effects.invariants import INVARIANTS as TREE_INVARIANTS
+from tests.simulator.product.effects.mutations import MUTATIONS as TREE_MUTATIONS
+from tests.simulator.product.families import simulate
 from tests.simulator.product.invariants import INVARIANTS
 from tests.simulator.product.mutations import MUTATIONS, Mutation
-from tests.simulator.product.simulation import simulate
 
 
 def test_every_invariant_has_a_mutation() -> None:
     assert {mutation.invariant for mutation in MUTATIONS} == INVARIANTS.keys()
+    assert {mutation.invariant for mutation in TREE_MUTATIONS} == TREE_INVARIANTS.keys()
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("mutation", MUTATIONS, ids=lambda mutation: mutation.rule)
+@pytest.mark.parametrize("mutation", MUTATIONS + TREE_MUTATIONS, ids=lambda mutation: mutation.rule)
 def test_mutation_is_noticed(mutation: Mutation) -> None:
     intact = simulate(mutation.scenario)
     assert not intact.violations, intact.ledger.format()

@@ -9,7 +9,7 @@ To add a feature, name it in ``FEATURES`` and add a row to the table of the thin
 import random
 from collections.abc import Callable, Iterator
 from itertools import count
-from typing import NamedTuple, TypeVar, get_args
+from typing import Any, NamedTuple, TypeVar, get_args
 
 from msgspec.structs import replace
 from tests.simulator.product import scenario as s
@@ -76,7 +76,7 @@ FEATURES = {
     "interrupt": Feature(0.2, needs=("rerun",)),
     "erase": Feature(),
     "deploy": Feature(0.2),
-    "backfill": Feature(0.03),
+    "backfill": Feature(0.2),
     "faults": Feature(),
     # Setup
     "codec": Feature(),
@@ -129,7 +129,7 @@ class _Generator:
             has_brief_journals=self._has("brief journals"),
             awaits_expiry=self._has("expiry"),
         )
-        stories = tuple(self._story() for _ in range(_STORIES))
+        stories = (*(self._story() for _ in range(_STORIES)), self._rare_story())
         actions, is_sync = self._system_actions(), self._dice.random() < _SYNC_SHARE
         return s.Scenario(stories, actions, replace(setup, has_sync_handlers=is_sync))
 
@@ -268,6 +268,29 @@ class _Generator:
             actions.append(s.Erase(by_key, after=self._pause()))
         return s.Story(call, tuple(actions))
 
+    def _rare_story(self) -> s.Story:
+        """Returns a story with a precondition that independent choices would rarely meet."""
+        token, work, root = self._token, self._work, self._token()
+
+        def tell(body: s.Operations, *actions: s.Action, **options: Any) -> s.Story:
+            return s.Story(s.Call(root, body=body, **options), (s.Start(), *actions))
+
+        def child(target: s.Target) -> s.Call:
+            return s.Call(token(), target, (work(), work()), is_awaited=True)
+
+        again, cancel = s.Start(after=1 + self._pause()), s.Manage("cancel", root, after=2)
+        rerun = s.Rerun(root, "gate", after_fix=True, after=10)
+        stores = s.Store(token()), s.Continue(), s.Store(token())
+        stories = (
+            tell((work(),), again, is_idempotent=True, delay=2),
+            tell((child("plain"),), again, again, unique="replace"),
+            tell((s.Work(token()), work(), s.Gate(token())), rerun),
+            tell((*stores, child("workflow"), s.Gate(token())), target="workflow"),
+            tell((s.Race(token(), self._dice.choice(get_args(s.Rival)), awaits_retry=True),)),
+            tell((work(), work(), work()), cancel),
+        )
+        return self._dice.choice(stories)
+
     def _pause(self) -> float:
         """Returns the time between two actions, which is often too short for anything to settle."""
         return round(self._dice.uniform(0, self._dice.choice((0.3, 3, 8))), 2)
@@ -333,7 +356,7 @@ class _Generator:
         for _ in range(dice.randint(1, 3) * self._has("faults")):
             actions.append(s.Disrupt(after=self._pause()))
         if self._has("backfill"):
-            actions.append(s.Backfill(dice.randint(1, 5), after=self._pause()))
+            actions.append(s.Backfill(dice.randint(1, 3), after=self._pause()))
         dice.shuffle(actions)
         return tuple(actions)
 

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 from unittest.mock import patch
 
 from tests.simulator.product import scenario as s
+from tests.simulator.product.families import AnyScenario
 
 from perdure.admin.api.invocations import actions, descendants, repeated_calls, retries
 from perdure.core import hashing
@@ -60,7 +61,7 @@ class Mutation(NamedTuple):
     invariant: str
     rule: str
     patch: Patch
-    scenario: s.Scenario
+    scenario: AnyScenario
 
 
 # --- Patches --------------------------------------------------------------------------------------

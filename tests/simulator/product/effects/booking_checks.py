@@ -4,7 +4,7 @@ from itertools import combinations, pairwise
 from math import inf
 
 from tests.simulator.product.effects import tree as t
-from tests.simulator.product.effects.history import RERUNS, History, Verdicts
+from tests.simulator.product.effects.history import CANCELLED, RERUNS, History, Verdicts
 from tests.simulator.product.effects.services import REFUND_HANDLER
 from tests.simulator.product.effects.world import Effect, Run
 
@@ -134,13 +134,16 @@ def _was_interrupted(history: History, run: Run, saga: str) -> bool:
     failed_at = run.when("undoing", saga)
     if failed_at == inf and run.when("continued", run.place) < inf:
         return True  # continuing as new compensates nothing
-    for place in history.places.enclosing(saga, t.Timeout):
-        due = run.when("began", place) + history.sites[place].node.seconds
-        is_cause = run.detail("undoing", saga) == "CancelledError" and 0 <= failed_at - due < 0.05
-        if not is_cause and due < min(run.when("raised", saga), history.end_of(run)) + 0.01:
-            return True
+    left_at = min(run.when("raised", saga), history.end_of(run))
+    timeouts = history.places.enclosing(saga, t.Timeout)
+    dues = (run.when("began", each) + history.sites[each].node.seconds for each in timeouts)
+    expired = [due for due in dues if due < left_at + 0.01 or not history.is_original(run)]
+    is_cancelled = run.detail("undoing", saga) == CANCELLED
+    causes = is_cancelled and any(0 <= failed_at - due < 0.02 for due in expired)
+    if len(expired) > causes:  # a timeout that made the saga fail doesn't also interrupt it
+        return True
     cancels = [r for r in history.requests("cancel") if r.invocation == run.invocation]
-    return len(cancels) + (history.record(run).cancel_reason not in (None, "requested")) > 1
+    return len(cancels) + history.may_be_cancelled_indirectly(run.place) > 1
 
 
 def _has_failed_refund(history: History, booking: Effect) -> bool:

@@ -27,7 +27,9 @@ def calls_happen_once(history: History) -> Verdicts:
         lineage = history.places.lineage(place)
         is_certain = call.mode != "await" or place in history.places.roots
         is_dropped = call.deadline or call.sharing == "replace" or call.target == "debounced"
-        is_stopped = history.requests("kill", "interrupt", at=lineage)
+        is_stopped = history.requests("kill", "interrupt", at=lineage) + history.requests(
+            "cancel all"
+        )
         if is_certain and not (is_dropped or is_stopped or history.requests("cancel", at=[place])):
             yield bool(records), (place, "never ran")
 
@@ -54,7 +56,7 @@ def callers_get_the_result(history: History) -> Verdicts:
 def only_owners_stop_a_call(history: History) -> Verdicts:
     """A call is cancelled or killed only on request, or once all its callers have withdrawn."""
     for place, call in history.calls.items():
-        if call.deadline or call.sharing == "replace":
+        if call.deadline or call.sharing == "replace" or history.requests("cancel all"):
             continue
         if history.requests("cancel", "kill", *RERUNS, at=[place]):
             continue
@@ -80,7 +82,7 @@ def stops_reach_callees(history: History) -> Verdicts:
         is_cancelled = call.mode == "await" and run.detail("raised", place) == CANCELLED
         if is_cancelled and history.is_unhindered(run) and not history.was_cut_short(run):
             has_ended = callee.completed < run.when("raised", place) + SLACK_S
-            yield has_ended or callee.cancel_reason is not None, (place, callee)
+            yield has_ended or history.has_seen_cancellation(callee), (place, callee)
 
 
 def objects_keep_the_order(history: History) -> Verdicts:
@@ -94,7 +96,11 @@ def objects_keep_the_order(history: History) -> Verdicts:
         if first.invocation == second.invocation:
             continue
         yield history.record(first).completed <= second.began + 0.01, (first, second, "overlap")
-        if history.is_original(second) and not any(each.delay for each in calls):
+        if (
+            history.is_original(first)
+            and history.is_original(second)
+            and not any(each.delay for each in calls)
+        ):
             for caller, _ in _find_callers(history, first.place):
                 is_in_order = caller.when("began", first.place) < caller.when("began", second.place)
                 yield is_in_order, (first, second, "order of a handler's calls")
@@ -120,12 +126,18 @@ def retries_repeat_what_is_wanted(history: History) -> Verdicts:
             before = [run for run in runs if run.began < retry.sent]
             if not before or outcomes.get(before[-1].invocation) != "failed":
                 continue
-            requests = history.requests(*RERUNS, "cancel", "kill", at=[place])
-            if any(each.answered > before[-1].began for each in requests):
+            is_rerun = any(
+                r.answered > before[-1].began for r in history.requests(*RERUNS, at=[place])
+            )
+            if is_rerun or history.requests("cancel", "kill", at=[place]):
                 continue
+            if call.target == "workflow" and call.is_shared and place in history.places.roots:
+                continue  # the client's call counts only if it came first
             if place in history.places.roots:
-                may_be_superseded = call.sharing == "replace" or call.target == "debounced"
-                if retry.status == 200 and not (may_be_superseded or _may_have_dependencies(call)):
+                may_be_unwanted = call.target == "debounced" or history.may_be_cancelled_indirectly(
+                    place
+                )
+                if retry.status == 200 and not (may_be_unwanted or _may_have_dependencies(call)):
                     yield runs != before, (place, "not retried", retry.response)
             elif all(
                 history.sites[at].node.mode == "await"

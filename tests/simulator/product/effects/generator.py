@@ -20,6 +20,7 @@ FEATURES = {
     "wait": 0.25,
     "timeout": 0.35,
     "try": 0.4,
+    "shield": 0.15,
     "loop": 0.15,
     "call": 0.45,
     "detached": 0.4,
@@ -65,12 +66,14 @@ _THEMES = (
     ("workflow", "signal", "rerun", "interrupt"),
     ("object", "gather", "rerun"),
     ("signal", "continue"),
+    ("call", "detached", "kill", "timeout"),
 )
 """Features that rarely meet by chance. Each seed also enables one of these groups."""
 
 _STORIES = 3
 _BLOCKS_MAX = 4  # in one story
 _SECONDS = (0, 0, 0.5, 1, 2, 3, 6)
+_TIMEOUTS = (0.9, 2.4, 4.9)  # in a tie, it would be unclear what has cancelled a saga
 
 
 class _Position(NamedTuple):
@@ -238,6 +241,7 @@ class _Generator:
 
     def _block(self, position: _Position) -> t.Node:
         dice, has, token, body = self._dice, self._has, self._token, self._body
+        shielded = position._replace(in_saga=False, is_concurrent=True)
         return self._pick(
             (0.1, self._book),
             (has("saga") * (0.7 if position.in_saga else 2.5), lambda: self._saga(position)),
@@ -245,10 +249,11 @@ class _Generator:
             (has("gather"), lambda: t.Gather(token(), self._fork(position), dice.random() < 0.3)),
             (has("group"), lambda: t.Group(token(), self._fork(position))),
             (has("wait"), lambda: t.Wait(token(), self._fork(position), dice.random() < 0.5)),
-            (has("timeout"), lambda: t.Timeout(token(), body(position), dice.choice((1, 2.5, 5)))),
+            (has("timeout"), lambda: t.Timeout(token(), body(position), dice.choice(_TIMEOUTS))),
             (has("try"), lambda: t.Try(token(), body(position), body(position, 1))),
             (has("cleanup"), lambda: t.OnCancel(token(), body(position), (self._check(),))),
             (has("object") * has("detached"), self._sends),
+            (has("shield"), lambda: t.Shield(token(), body(shielded))),
             (has("loop"), lambda: t.Loop(token(), body(position, 1))),
         )
 
@@ -333,6 +338,8 @@ class _Generator:
     def _episode(self, root: t.Call, call: t.Call) -> list[Action]:
         dice, has, pause = self._dice, self._has, self._pause
         step = dice.randrange(12) if dice.random() < 0.7 else None
+        is_owned = call.mode == "await" and not call.is_shared
+        interrupted = call if is_owned else root
         fix = [s.Fix()] * (dice.random() < 0.5)
 
         def apply(*verbs: str) -> list[Action]:
@@ -341,8 +348,12 @@ class _Generator:
         return self._pick(
             (0.1, list),
             (has("cancel"), lambda: apply("cancel")),
+            (has("cancel") / 5, lambda: [s.CancelAll(call.target, after=pause())]),
             (has("kill"), lambda: apply("kill")),
             (has("pause"), lambda: apply("pause", dice.choice(("resume", "cancel")))),
             (has("rerun"), lambda: [s.Rerun(root.token, step, after=pause()), *fix]),
-            (has("interrupt"), lambda: [s.Rerun(root.token, step, True, after=pause()), *fix]),
+            (
+                has("interrupt"),
+                lambda: [s.Rerun(interrupted.token, step, True, after=pause()), *fix],
+            ),
         )

@@ -156,7 +156,7 @@ def operators_are_obeyed(history: History) -> Verdicts:
                     and not _may_swallow(history, run)
                 ):
                     yield not since < run.when("returned", run.place) < until, (request, run)
-        elif request.verb == "kill" or history.records[id].cancel_reason is None:
+        elif request.verb == "kill" or not history.has_seen_cancellation(history.records[id]):
             steps = (each for each in history.world.work if each.invocation == id)
             yield not any(since < each.began < until for each in steps), request
 

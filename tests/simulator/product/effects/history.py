@@ -86,7 +86,25 @@ class History:
 
     def is_original(self, run: Run) -> bool:
         """Returns whether a run can't have inherited a part of another run's journal."""
-        return all(each.sent > run.began for each in self.requests(*RERUNS, "retry"))
+        reruns = self.requests(*RERUNS, at=self.places.lineage(run.place))
+        return all(each.sent > run.began for each in reruns + self.requests("retry"))
+
+    def may_be_cancelled_indirectly(self, place: str) -> bool:
+        """Returns whether a call may have been cancelled other than by its id."""
+        call, callers = self.calls[place], self.places.callers[place]
+        return bool(
+            call.deadline
+            or call.sharing == "replace"
+            or self.requests("cancel all")
+            or self.requests("interrupt", at=[self.sites[each].handler for each in callers])
+            or any(run.detail("raised", at) == CANCELLED for at in callers for run in self.runs)
+        )
+
+    def has_seen_cancellation(self, record: Record) -> bool:
+        """A record has no reason for its cancellation if the cleanup has changed the outcome."""
+        runs = (run for run in self.runs if run.invocation == record.id)
+        details = (note.detail for run in runs for note in run.notes.values())
+        return record.cancel_reason is not None or CANCELLED in details
 
     def was_cut_short(self, run: Run) -> bool:
         """Returns whether an operator has stopped a run without cleanup."""

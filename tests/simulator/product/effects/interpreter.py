@@ -87,6 +87,8 @@ class Interpreter(ABC):
                 return await self.group(node, scope)
             case t.Wait():
                 return await self.wait(node, scope)
+            case t.Shield():
+                return await self.shield(node, scope)
             case t.Timeout():
                 return await self.timeout(node, scope)
             case t.Try():
@@ -138,6 +140,9 @@ class Interpreter(ABC):
         if node.awaits_losers:
             await asyncio.wait(tasks)
         winner.result()
+
+    async def shield(self, node: t.Shield, scope: Scope) -> None:
+        await asyncio.shield(self.perform_all(node.body, Scope(scope.place, self.receipt)))
 
     async def timeout(self, node: t.Timeout, scope: Scope) -> bool:
         """Returns whether the timeout expired."""

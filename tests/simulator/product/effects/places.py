@@ -58,17 +58,18 @@ class Places:
                 children = node.body + getattr(node, "fallback", ())
                 self._add(children, place, handler, (*blocks, place))
 
-    def enclosing(self, place: str, kind: type[t.Block]) -> list[str]:
-        """Returns the blocks of a kind around a place in its handler, outermost first."""
+    def enclosing(self, place: str, *kinds: type[t.Block]) -> list[str]:
+        """Returns the blocks of some kinds around a place in its handler, outermost first."""
         blocks = self.sites[place].blocks
-        return [each for each in blocks if isinstance(self.sites[each].node, kind)]
+        return [each for each in blocks if isinstance(self.sites[each].node, kinds)]
 
     def saga_of(self, item: str) -> str | None:
         """Returns the saga that is responsible for refunding an item."""
         site = self.sites[item]
         is_delegated = not site.blocks and self.calls[site.handler].is_undone_by_caller
         place = site.handler if is_delegated and site.handler in self.sites else item
-        return next(reversed(self.enclosing(place, t.Saga)), None)
+        innermost = self.enclosing(place, t.Saga, t.Shield)[-1:]
+        return next((each for each in innermost if type(self.sites[each].node) is t.Saga), None)
 
     def lineage(self, handler: str) -> set[str]:
         """Returns a handler's place, and the places of its direct and indirect callers."""

@@ -107,6 +107,9 @@ class Player:
             case s.Approve(call):
                 for place in self._find_places(call):
                     await self._approve(place)
+            case s.CancelAll(target):
+                with self._request("cancel all"):
+                    await self._client.list(handler=self._services.handler_of(target)).cancel()
             case s.Retry():
                 await self._retry()
             case s.Fix():
@@ -144,6 +147,8 @@ class Player:
     async def _rerun(self, action: s.Rerun, place: str, id: str) -> None:
         if not action.interrupt:
             await self._await_result(place, id)
+        elif place not in self._places.roots and not self._is_awaited(place, id):
+            return  # nobody would receive the new result
         runs = [run for run in self._world.runs.values() if run.invocation == id]
         notes = runs[-1].notes.values() if runs else ()
         steps, name = [note for note in notes if note.event in _STEP_NAMES], None
@@ -154,6 +159,23 @@ class Player:
                 request.detail = RerunPoint(runs[-1], chosen)
             started = await self._handle(id).rerun(from_step=name, interrupt=action.interrupt)
             request.response = started.id
+
+    def _is_awaited(self, place: str, id: str) -> bool:
+        """Returns whether an invocation is at work, and its caller is still waiting for it."""
+        latest = {run.place: run for run in self._world.runs.values()}
+        run, caller = latest[place], latest[self._places.sites[place].handler]
+        endings = (
+            run.when("returned", place),
+            run.when("failed", place),
+            caller.when("raised", place),
+        )
+        lineage = self._places.lineage(place)
+        stops = (r for r in self._world.requests if r.verb in ("kill", "interrupt", "cancel"))
+        return (
+            run.invocation == id
+            and min(endings) == inf
+            and not any(r.place in lineage for r in stops)
+        )
 
     async def _await_result(self, place: str, id: str) -> None:
         with self._request("result", place, id) as request:
@@ -238,11 +260,11 @@ class Player:
         ]
 
     async def _inspect(self) -> None:
-        """Reads the result of each story, and the state of each object and workflow."""
-        for story in self._scenario.stories:
-            if story.call.target != "debounced" and (latest := self._find_latest(story.call.token)):
-                await self._await_result(*latest)
+        """Reads the results of stories and failed sagas, and the state of each key."""
         places = self._places
+        for id, run in {run.invocation: run for run in self._world.runs.values()}.items():
+            if run.place in places.roots or any(event == "undoing" for event, _ in run.notes):
+                await self._await_result(run.place, id)
         writers = (each.handler for each in places.sites.values() if type(each.node) is t.Change)
         for key, place in {key_of(places.calls[each], each): each for each in writers}.items():
             instance = self._services.classes[places.calls[place].target](key)

@@ -218,6 +218,9 @@ class Services:
         app.discover = self._discover  # building the manifest takes as long as half a run
         return app
 
+    def handler_of(self, target: t.Target) -> Any:
+        return self.classes[target].run if target in self.classes else self.run
+
     def prepare(self, call: t.Call, place: str) -> tuple[Any, dict[str, Any], Job]:
         """Returns the handler, the options for ``using`` and the input of a call."""
         key, job = key_of(call, place), Job(t.place_of_callee(call, place), _encode(call.body))

@@ -2,7 +2,7 @@
 
 from typing import Literal
 
-from tests.simulator.product.effects.tree import Call
+from tests.simulator.product.effects.tree import Call, Target
 from tests.simulator.product.scenario import Action, Value
 
 
@@ -11,6 +11,12 @@ class Manage(Action):
 
     verb: Literal["cancel", "kill", "pause", "resume"]
     call: int
+
+
+class CancelAll(Action):
+    """Cancels all invocations of a handler in bulk, even those of other stories."""
+
+    target: Target = "service"
 
 
 class Rerun(Action):

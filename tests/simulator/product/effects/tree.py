@@ -146,6 +146,10 @@ class Wait(Block):
     awaits_losers: bool = False
 
 
+class Shield(Block):
+    """Runs its body under ``asyncio.shield``, and so outside any enclosing saga."""
+
+
 class Timeout(Block):
     """Runs its body under ``asyncio.timeout``, and carries on if it expires."""
 
@@ -194,7 +198,8 @@ class Call(Block):
 
 Nodes = tuple[
     Book | Write | Check | Sleep | Raise | Stumble | Receive | Approval | Change | Continue
-    | Draw | Ask | OnCancel | Sequence | Loop | Gather | Group | Wait | Timeout | Try | Saga | Call,
+    | Draw | Ask | OnCancel | Sequence | Loop | Gather | Group | Wait | Shield | Timeout
+    | Try | Saga | Call,
     ...,
 ]  # fmt: skip
 

@@ -1,0 +1,51 @@
+"""Trees in which the product simulator has found bugs."""
+
+import pytest
+from tests.simulator.product.effects import stories as s
+from tests.simulator.product.effects import tree as t
+from tests.simulator.product.effects.simulation import simulate
+from tests.simulator.product.scenario import Action
+
+pytestmark = pytest.mark.slow
+
+BROKEN = t.Step(failure="broken")
+BUG = t.Check(20, t.Step(1, "broken"))
+HOTEL = t.Saga(21, (t.Book(22), t.Sleep(23, 6)))
+
+
+def play(call: t.Call, *actions: Action) -> list[str]:
+    """Asserts that all invariants hold, and returns the bookings and refunds in order."""
+    report = simulate(s.Scenario((s.Story(call, actions),)))
+    assert not report.violations, report.ledger.format()
+    effects = (each.work.action for each in report.ledger.effects.values())
+    return [each for each in effects if each != "check"]
+
+
+def test_a_retryable_error_after_an_in_place_change_is_retried() -> None:
+    call = t.Call(1, (t.Change(2, "appended"), t.Stumble(3), t.Book(4)), "object")
+    assert play(call) == ["book"]
+
+
+def test_a_rerun_from_the_first_compensation_stays_cancelled() -> None:
+    actions = s.Manage("cancel", 1, after=2), s.Rerun(1, from_step=1)
+    assert play(t.Call(1, (HOTEL,)), *actions) == ["book", "refund", "refund"]
+
+
+def test_a_retryable_error_in_a_task_group_compensates_nothing() -> None:
+    stumbling = t.Sequence(3, (t.Sleep(4, 1), t.Stumble(5)))
+    assert play(t.Call(1, (t.Group(2, (stumbling, HOTEL)),))) == ["book"]
+
+
+def test_a_saga_compensates_if_its_handler_returns_without_it() -> None:
+    assert play(t.Call(1, (t.Try(2, (t.Gather(3, (BUG, HOTEL)),)),))) == ["book", "refund"]
+
+
+def test_a_child_is_not_retried_without_its_caller() -> None:
+    child = t.Call(4, (t.Book(5), BUG), "workflow", is_undone_by_caller=True)
+    saga = t.Saga(2, (t.Call(3, target="workflow"), child))
+    assert play(t.Call(1, (saga,))) == ["book", "refund"]
+
+
+def test_a_call_is_retried_after_its_compensation_was_interrupted() -> None:
+    call = t.Call(1, (t.Saga(2, (t.Book(3, refund=t.Step(3)), BUG)),))
+    assert play(call, s.Rerun(1, 2, interrupt=True, after=2)) == ["book", "refund", "book"]
