@@ -105,6 +105,8 @@ class _Generator:
         if self._has("queue"):
             stories += self._queue()
         stories += [self._story(self._root()) for _ in range(_STORIES - len(stories) // 2)]
+        if dice.random() < 0.5:
+            stories[-1] = self._rare_story()
         actions: list[Action] = [Deploy(after=self._pause())] * self._has("deploy")
         for _ in range(dice.randint(1, 3) * self._has("faults")):
             actions.append(Disrupt(after=self._pause()))
@@ -323,6 +325,32 @@ class _Generator:
         for _ in range(dice.choice((0, 1, 1, 2, 2))):
             actions += self._episode(root, dice.choice(calls) if dice.random() < 0.3 else root)
         return s.Story(root, tuple(actions), self._pause())
+
+    def _rare_story(self) -> s.Story:
+        """Returns a story with a precondition that independent choices would rarely meet."""
+        dice, token, root = self._dice, self._token, self._token()
+        self._blocks_left = 1
+        saga = self._saga(_Position("service"))
+
+        def tell(body: t.Nodes, *actions: Action, target: t.Target = "service") -> s.Story:
+            return s.Story(t.Call(root, body, target), actions)
+
+        def rerun(step: int | None) -> s.Rerun:
+            return s.Rerun(root, step, dice.random() < 0.5, after=2 + self._pause())
+
+        early = s.Signal(root), s.Approve(root), s.Signal(root)
+        waits = [t.Receive(token()), t.Receive(token()), t.Approval(token()), self._book()]
+        waits += [t.Continue(token())] * (dice.random() < 0.3)
+        dice.shuffle(waits)
+        unrefundable = replace(self._book(), refund=t.Step(failure="declined"))
+        child = t.Call(token(), (replace(saga, body=(*saga.body, t.Sleep(token(), 6))),))
+        stop = s.Manage(dice.choice(("cancel", "kill")), root, after=self._pause())
+        stories = (
+            tell((t.Sleep(token(), 1), *waits), *early, rerun(0), target="workflow"),
+            tell((replace(saga, body=(self._book(), unrefundable, *saga.body, self._failure())),)),
+            tell((child,), *[stop] * (dice.random() < 0.6), rerun(None)),
+        )
+        return dice.choice(stories)
 
     def _messages(self, call: t.Call) -> list[Action]:
         """Returns signals and approvals, which mostly arrive before the handler waits for them."""
