@@ -67,6 +67,7 @@ class Mutation(NamedTuple):
 # --- Patches --------------------------------------------------------------------------------------
 
 _set_timer = ApplyContext.set_timer
+_make_child = journal_commands.make_child
 _on_ended = hooks.on_ended
 _complete = StepTable.complete
 _back_off = RetryDelays.back_off
@@ -101,6 +102,10 @@ def _remove_if_waiting(*args: Any, **kwargs: Any) -> Termination:
     if end.status is Status.INBOXED:
         end.is_removed, end.is_retained = True, False
     return end
+
+
+def _make_unmarked_child(*args: Any) -> Any:
+    return journal_commands.without_cleanup_mark(_make_child(*args))
 
 
 def _own_id(invocation: InvocationId, _: object) -> InvocationId:
@@ -340,7 +345,7 @@ _CANCELLATION = [
     Mutation(
         "compensations-finish",
         "a bulk cancellation spares the calls of a cleanup",
-        patch.object(journal_commands, "_as_cleanup", lambda _, call: call),
+        patch.object(journal_commands, "make_child", _make_unmarked_child),
         _scenario(
             _handler(s.Compensated(2, (s.Gate(3),), calls_handler=True)), s.Bulk("cancel", after=1)
         ),

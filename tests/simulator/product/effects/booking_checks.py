@@ -114,17 +114,26 @@ def _find_debtor(history: History, booking: Effect) -> Run | None:
     saga, booker = history.places.saga_of(item), history.sites[item].handler
     if saga is None or history.was_duplicated(booker):
         return None
-    handler = history.sites[saga].handler
-    # If the saga is in the caller, the booking belongs to the run that made the call.
-    made_at = booking.work.began
-    if handler != booker:
-        callees = (r for r in history.runs_at(booker) if r.invocation == booking.work.invocation)
-        made_at = max(each.began for each in callees if each.began < made_at and not each.part)
-    runs = [run for run in history.runs_at(handler) if run.when("registered", item) < made_at]
-    run = [each for each in runs if handler != booker or each.invocation == booking.work.invocation]
-    if run[-1].when("ended", saga) < inf or _was_interrupted(history, run[-1], saga):
-        return None
-    return run[-1]
+    runs = [
+        run
+        for run in history.runs_at(booker)
+        if run.invocation == booking.work.invocation and run.when("book", item) < booking.work.began
+    ]
+    run = runs[-1] if history.sites[saga].handler == booker else _find_caller(history, runs[-1])
+    return None if run.when("ended", saga) < inf or _was_interrupted(history, run, saga) else run
+
+
+def _find_caller(history: History, callee: Run) -> Run:
+    """Returns the run that made a call. A bulk retry starts some callees before their caller."""
+    place = callee.place
+    firsts = (r for r in history.runs_at(place) if r.invocation == callee.invocation and not r.part)
+    began = max((each.began for each in firsts if each.began <= callee.began), default=callee.began)
+    callers = [run for run in history.runs if ("began", place) in run.notes]
+    latest = [run for run in callers if run.when("began", place) < began][-1]
+    if any(latest.began < each.sent < began for each in history.requests("retry")):
+        has_left = min(latest.when("raised", place), history.end_of(latest)) < began
+        return next((run for run in callers if has_left and run.began > latest.began), latest)
+    return latest
 
 
 def _was_interrupted(history: History, run: Run, saga: str) -> bool:

@@ -85,7 +85,7 @@ def timers_are_punctual(history: History) -> Verdicts:
         if ended < inf and (is_sleep or run.detail("ended", place)):
             yield ended > began + node.seconds - 0.01, (run, place, "early")
         if history.is_unhindered(run) and (is_sleep or run.detail("ended", place) is False):
-            left = min(ended, run.when("raised", place), history.end_of(run))
+            left = history.end_of_wait(run, place)
             yield left < run.when("began", place) + node.seconds + SLACK_S, (run, place, "late")
 
 
@@ -135,7 +135,7 @@ def answers_wake_the_handler(history: History) -> Verdicts:
         waits += ((run, place, each.answered) for each in signals)
     for run, place, due in waits:
         if history.is_unhindered(run):
-            left = min(run.when("ended", place), run.when("raised", place), history.end_of(run))
+            left = history.end_of_wait(run, place)
             yield left < max(due, run.when("began", place)) + SLACK_S, (run, place)
 
 

@@ -77,6 +77,11 @@ class History:
         times += [successor.began] if successor else []
         return min((each for each in times if each > run.began), default=run.began)
 
+    def end_of_wait(self, run: Run, place: str) -> float:
+        """Returns when a node ended, or when its handler stopped waiting for it."""
+        endings = (run.when(event, run.place) for event in ("returned", "failed", "continued"))
+        return min(run.when("ended", place), run.when("raised", place), self.end_of(run), *endings)
+
     def visits(self, kind: type[N]) -> Iterator[tuple[Run, str, N]]:
         """Yields each run, place and node at which a node of some kind began."""
         for run in self.runs:
