@@ -72,7 +72,8 @@ def only_owners_stop_a_call(history: History) -> Verdicts:
 def stops_reach_callees(history: History) -> Verdicts:
     """A cancellation reaches the calls that a handler awaits, and a kill reaches all its calls."""
     for run, place, call in history.visits(t.Call):
-        callees = history.runs_at(place)
+        runs = history.runs_at(place)
+        callees = [each for each in runs if each.invocation == runs[0].invocation]
         if not callees or not history.is_original(callees[-1]) or not history.is_original(run):
             continue
         callee = history.record(callees[0])
