@@ -6,6 +6,7 @@ from typing import cast
 from perdure.cli.admin_client import Document, rows_of
 from perdure.cli.output import plain
 from perdure.core.durations import format_duration
+from perdure.core.errors import UnreadSignal
 from perdure.core.limits import RUN_HOLD_MS
 from perdure.core.status_words import STATUS_WORDS
 
@@ -32,6 +33,8 @@ def status_word(invocation: Document) -> str:
 
 def event_word(event: Document) -> str:
     """Returns the display name of an invocation event, such as ``attempt failed``."""
+    if cast(Document, event.get("failure", {})).get("error_code") == UnreadSignal.code:
+        return "warning"  # It is stored like a failure, but the attempt continues.
     kind = str(event.get("event"))
     return _EVENT_WORDS.get(kind, kind.replace("_", " "))
 

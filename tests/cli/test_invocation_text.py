@@ -8,12 +8,17 @@ import pytest
 from perdure.admin.invocation_status import STATUSES
 from perdure.cli import invocation_selection
 from perdure.cli.admin_client import Document
-from perdure.cli.invocation_text import awaited_text, status_word
+from perdure.cli.invocation_text import awaited_text, event_word, status_word
 from perdure.cli.invocations import _show
 from perdure.core.status_words import STATUS_WORDS
 from perdure.engine.outcomes import OUTCOME_NAMES
 
 STATUSES_JS = Path(__file__).parents[2] / "admin/ui/static/lib/statuses.js"
+
+
+@pytest.mark.parametrize(("code", "word"), [("CALL0002", "warning"), ("RT0007", "attempt failed")])
+def test_warning_is_not_listed_as_a_failed_attempt(code: str, word: str) -> None:
+    assert event_word({"event": "transient_error", "failure": {"error_code": code}}) == word
 
 
 def test_web_ui_and_command_line_use_the_same_words() -> None:

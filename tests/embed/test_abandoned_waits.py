@@ -43,6 +43,13 @@ async def abandon(kind: str) -> int:
 
 
 @tower.handler
+async def move_on() -> int:
+    await lose_race("future")
+    await bell()
+    return await signal("go", int)
+
+
+@tower.handler
 async def abandon_iterator(kind: str) -> int:
     await next(asyncio.as_completed([WAITS[kind](), asyncio.sleep(1)]))
     return await next(asyncio.as_completed([bell()]))
@@ -129,6 +136,15 @@ def test_diagnosis_reports_an_unread_signal(durable):
             durable.advance(minutes=5)
         run.signal("bell", 2)
         assert "CALL0002" not in str(admin(durable, "GET", path))
+
+
+def test_diagnosis_drops_the_warning_once_the_handler_has_moved_on(durable):
+    with guard.paused():
+        run = durable.run(move_on)
+        run.signal("bell", 1)
+        run.signal("bell", 2)
+        why = admin(durable, "GET", f"/perdure/invocations/{run.id}/why")
+    assert why["sentence"] == "waiting for signal 'go'; it has received signal 'bell'"
 
 
 @pytest.mark.parametrize("how", ["await", "wait", "result", "done"])

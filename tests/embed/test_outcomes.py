@@ -130,7 +130,7 @@ def test_replaced_invocation_waits_for_cleanup_after_its_output(
         "waiting for its unique key, held by Outcomes/call_linger: being cancelled by a newer call "
         "with the same unique key; its handler has ended, but calls that it cancelled are cleaning "
         "up; waiting for Outcomes/linger: being cancelled by its caller; waiting for signal "
-        "'cleaned', which has not been sent"
+        "'cleaned'"
     )
     if ending == "cleanup":
         child.signal("cleaned", True)

@@ -101,7 +101,7 @@ async def explain_invocation(context: Context, request: Request) -> Why:
     lacks_host = summary.reason is not msgspec.UNSET and summary.reason.code == "host_missing"
     start = link_of(summary)
     remark = describe_other_signals(store, target, start.reason) if start.reason else ""
-    remark += describe_unread_signal(store, target, row)
+    remark += describe_unread_signal(store, target, row, start.reason) if start.reason else ""
     actions = actions_on(row, reader.session(target, row), lacks_host)
     chain, is_partial = Chain([start], [], False), False
     if request.get(LINKS) > _ALONE:

@@ -44,15 +44,20 @@ def describe_other_signals(store: PartitionStore, id: InvocationId, reason: Reas
     return f"; it has received signal{'s' if len(names) > 1 else ''} {', '.join(names)}{more}"
 
 
-def describe_unread_signal(store: PartitionStore, id: InvocationId, row: Invocation) -> str:
+def describe_unread_signal(
+    store: PartitionStore, id: InvocationId, row: Invocation, reason: Reason
+) -> str:
     """Returns a clause with the SDK's warning about an unread signal, or an empty string.
 
     Every attempt repeats the warning while it applies, so only the event that ended the attempt can
-    follow a current one.
+    follow a current one. Within an attempt, it lapses once the handler stops awaiting that signal.
     """
+    names = [each.name for each in reason.waits_for or () if each.kind == "signal"]
     count = row.progress.event_count if isinstance(row, Started) else 0
     for index in reversed(range(max(count - 2, 0), count)):
         event = store.events.get(id, index_suffix(index))
         if event and event.failure and event.failure.error_code == UnreadSignal.code:
-            return f"; warning {UnreadSignal.code}: {event.failure.message.removesuffix('.')}"
+            message = event.failure.message.removesuffix(".")
+            if reason.waits_for_more or any(f"signal {name!r}" in message for name in names):
+                return f"; warning {UnreadSignal.code}: {message}"
     return ""

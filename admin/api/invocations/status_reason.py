@@ -802,8 +802,6 @@ def _alone(awaited: AwaitedStep) -> tuple[str, str]:
             return "waiting for an awakeable", f"waiting for {name}, which has not been resolved"
         case "promise":
             return f"waiting for {name}", f"waiting for {name}, which has not been resolved"
-        case "signal":
-            return f"waiting for {name}", f"waiting for {name}, which has not been sent"
         case _:
             return f"waiting for {name}", f"waiting for {name}"
 

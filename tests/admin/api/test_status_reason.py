@@ -159,7 +159,7 @@ def facts(row: Invocation, **changes: object) -> ReasonInputs:
         (
             suspended(AwaitedStep(kind="signal", name="go")),
             "signal",
-            "waiting for signal 'go', which has not been sent",
+            "waiting for signal 'go'",
         ),
         (
             suspended(AwaitedStep(kind="call", target="Bank/pay", invocation=OTHER_TEXT)),
