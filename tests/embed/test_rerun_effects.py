@@ -182,8 +182,9 @@ def test_rerun_starts_after_its_old_calls_have_cleaned_up(durable, depth, interr
         durable.advance(seconds=1)
     path = f"/invocations/{run.id}/restart-as-new?from_entry=0&interrupt=true"
     id = admin(durable, "PATCH", path)["new_invocation_id"]
-    reason = admin(durable, "GET", f"/perdure/invocations/{id}")["reason"]
-    assert "clean up" in reason["short"]
+    shown = admin(durable, "GET", f"/perdure/invocations/{id}")
+    reason = shown["reason"]
+    assert "clean up" in reason["short"] and "awaiting" not in shown
     assert [each["target"] for each in reason["waits_for"]] == ["Tours/hold"]
     durable.advance(hours=2)
     assert effects == ["hold", "release", "hold"]
@@ -245,7 +246,7 @@ def test_rerun_is_refused_until_undone_work_can_be_redone(durable, how, remedy):
         admin(durable, "PATCH", f"/invocations/{run.id}/restart-as-new")
     with pytest.raises(TerminalError, match="has compensated") as refusal:
         run.rerun()
-    (callee,) = re.findall(r"inv_\w+", str(refusal.value))
+    (callee,) = re.findall(r"`perdure invocations purge (inv_\w+)`", str(refusal.value))
     admin(durable, "PATCH", f"/invocations/{callee}/{remedy}")
     assert (run.rerun().result, effects) == (None, ["book", "pay"])
 

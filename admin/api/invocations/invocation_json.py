@@ -296,7 +296,8 @@ def detail(
     )
     if row.spec.run is not None:
         invocation.run_number = row.spec.run.number + 1
-    if isinstance(row, Suspended):
+    # A rerun that is waiting for earlier calls to clean up has no result of its own to await.
+    if isinstance(row, Suspended) and not (row.spec.prefix and row.spec.prefix.cleanups):
         invocation.awaiting = _awaited(row.awaiting)
     if isinstance(row, Invoked) and row.is_pausing:
         invocation.is_pausing = True

@@ -67,13 +67,13 @@ async def check_undone_calls(context: Context, target: InvocationId, cut: int) -
         PerdureError: A descendant's partition can't be read.
     """
     if undone := await _find_undone(context, target, cut):
-        ids = ", ".join(undone[:_IDS_SHOWN_MAX])
-        if len(undone) > _IDS_SHOWN_MAX:
-            ids += f" and {len(undone) - _IDS_SHOWN_MAX} more"
+        calls = "a call" if len(undone) == 1 else f"{len(undone)} calls"
+        ids = " ".join(undone[:_IDS_SHOWN_MAX])
+        rest = " to list the rest" if len(undone) > _IDS_SHOWN_MAX else ""
         raise Unprocessable(
-            f"a saga has compensated the work of {ids}. A workflow or a call with an idempotency "
+            f"a saga has compensated the work of {calls}. A workflow or a call with an idempotency "
             "key runs only once, so the rerun would get the old result without redoing that work. "
-            "Allow it to run again with `perdure invocations purge ID`, and then rerun"
+            f"Run `perdure invocations purge {ids}`, and then rerun{rest}"
         )
 
 
