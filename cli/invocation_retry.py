@@ -21,6 +21,8 @@ from perdure.engine.commands.apply_version import RETRY_FACTS
 
 _PATH = "/internal/invocations_batch_operations/retry"
 _LISTS = ("succeeded", "skipped", "failed", "warnings", "pending_callers")
+# Longer lists would push the counts off the screen.
+_SHOWN_MAX = 20
 
 
 @click.command()
@@ -42,10 +44,11 @@ _LISTS = ("succeeded", "skipped", "failed", "warnings", "pending_callers")
 @label_option
 @click.option(
     "--include",
-    type=click.Choice(("handled", "superseded", "unverified")),
+    type=click.Choice(("handled", "superseded", "cancelled", "unverified")),
     multiple=True,
-    help="Also retry calls whose callers carried on, calls that newer ones have replaced, or "
-    "invocations that can't be checked for at-most-once steps. May be repeated.",
+    help="Also retry calls whose callers carried on, calls that newer ones have replaced, "
+    "invocations that failed after a cancellation, or invocations that can't be checked for "
+    "at-most-once steps. May be repeated.",
 )
 @dry_run_option
 @confirm_option
@@ -82,6 +85,8 @@ def retry(
             confirm(f"Retry up to {len(chosen)} invocations from the start?", yes)
     if ids or "handler" in query:
         include = (*include, "handled")
+    if ids or "cancelled" in status:
+        include = (*include, "cancelled")
     _retry_and_report(context, chosen, include, dry_run)
 
 
@@ -144,15 +149,23 @@ def _in_order(context: CliContext, ids: list[str]) -> list[str]:
 def _show_notes(skipped: list[Document], warnings: list[Document]) -> None:
     for reason, rows in _by_reason(skipped).items():
         print_message(f"{len(rows)} skipped: {reason}")
-        for row in rows:
-            if row.get("needs_review"):
-                print_message(f"  {row['invocation_id']}")
+        _show_list([row["invocation_id"] for row in rows if row.get("needs_review")])
         if kind := rows[0].get("include"):
             print_message(f"  To include them: {_command_including(str(kind))}")
     for reason, rows in _by_reason(warnings).items():
         print_message(f"{len(rows)} with a warning: {reason}")
-        for target in dict.fromkeys(row["target"] for row in rows):
-            print_message(f"  {target}")
+        if rows[0]["code"] == "newer_calls":  # Once retried, these keys can't be listed again.
+            for target in dict.fromkeys(row["target"] for row in rows):
+                print_message(f"  {target}")
+        else:
+            _show_list([f"{row['invocation_id']}  {row['target']}" for row in rows])
+
+
+def _show_list(items: list[object]) -> None:
+    for item in items[:_SHOWN_MAX]:
+        print_message(f"  {item}")
+    if len(items) > _SHOWN_MAX:
+        print_message(f"  and {len(items) - _SHOWN_MAX} more (--json lists them all)")
 
 
 def _by_reason(rows: list[Document]) -> dict[object, list[Document]]:

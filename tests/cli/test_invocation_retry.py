@@ -26,8 +26,17 @@ def test_batches_follow_the_order_of_the_node(
     admin.documents["POST", RETRY] = (200, {})
     terminal.type("invocations", "retry", "inv_1", "inv_2", "--admin-url", admin.url)
     assert admin.bodies[-2:] == [
-        {"invocation_ids": [id], "include": ["handled"]} for id in ("inv_2", "inv_1")
+        {"invocation_ids": [id], "include": ["handled", "cancelled"]} for id in ("inv_2", "inv_1")
     ]
+
+
+def test_long_lists_are_cut_short(terminal: Terminal, admin: FakeAdminServer) -> None:
+    note = {"reason": "undo it", "code": "uncompensated", "target": "A/b", "needs_review": True}
+    notes = [{"invocation_id": f"inv_{number}", **note} for number in range(50)]
+    admin.documents["GET", "/version"] = (200, {"server_version": "0.8.0"})
+    admin.documents["POST", RETRY] = (200, {"skipped": notes, "warnings": notes})
+    done = terminal.type("invocations", "retry", "inv_1", "--admin-url", admin.url)
+    assert (done.err.count("inv_"), done.err.count("and 30 more")) == (40, 2)
 
 
 def test_advice_keeps_the_node_and_the_dry_run(terminal: Terminal, admin: FakeAdminServer) -> None:

@@ -4,6 +4,7 @@ import asyncio
 from contextlib import suppress
 
 import pytest
+from tests.embed.admin_requests import admin
 
 from perdure import (
     Gather,
@@ -14,8 +15,10 @@ from perdure import (
     Workflow,
     continue_as_new,
     handler,
+    state,
     step,
 )
+from perdure.engine.invocations import children
 from perdure.sdk.steps.step_options import DeclaredSteps
 
 store = Service("RetriedStore", elsewhere=True)
@@ -60,9 +63,19 @@ async def debounced(name: str) -> None:
 
 
 class Log(Object, elsewhere=True):
+    refusals = state(factory=list[str])
+
     @handler
     async def add(self, name: str) -> None:
         await do(name)
+
+    @handler
+    async def refuse(self) -> None:
+        async with Saga() as saga:
+            saga.undo(do, "refund")
+            await do("charge")
+            self.refusals.append("sold out")
+            raise TerminalError("sold out")
 
 
 class Task(Workflow, elsewhere=True):
@@ -103,6 +116,7 @@ async def purchase(way: str, reserves: bool = False, goes_on: bool = False) -> N
             saga.undo(do, "release")
         saga.undo(perform, way, "refund")
         await do("charge")
+        await asyncio.sleep(1)
         await do("ship")
 
 
@@ -148,6 +162,20 @@ async def travel(flies: bool, way: str) -> None:
         if flies:
             await Task("flight").run("flight")
         await perform(way, "hotel")
+
+
+@store.handler
+async def try_lenient_order() -> None:
+    with suppress(TerminalError):
+        await buy("step", True, True)
+
+
+@store.handler
+async def refund_all(count: int) -> None:
+    async with Saga(continue_on_error=True) as saga:
+        for _ in range(count):
+            saga.undo(call, "refund")
+        await do("ship")
 
 
 def fail(durable, names, called, *args):
@@ -280,6 +308,80 @@ def test_interrupted_compensation_does_not_prevent_a_retry(durable):
     durable.advance(minutes=2)
     broken.clear()
     assert retry(durable).done == 1
+
+
+def test_compensation_that_a_skipped_call_owes_is_reported(durable):
+    fail(durable, "ship refund", try_order, "step", False)
+    assert codes(retry(durable).warnings) == {"only_compensates"}
+    fail(durable, "ship refund", try_lenient_order)
+    (warning,) = retry(durable).warnings
+    assert (warning.code, warning.needs_review) == ("uncompensated", True)
+
+
+def cancel_without_refund(durable, caller, way):
+    broken.add("refund")
+    run = durable.start(caller, way)
+    durable.advance(seconds=0.1)
+    run.cancel()
+    durable.advance(minutes=1)
+
+
+@pytest.mark.parametrize("caller", [buy, order, Purchase("p").run])
+@pytest.mark.parametrize("way", ["step", "call", "keyed"])
+def test_cancelled_order_is_refunded_but_not_placed_again(durable, caller, way):
+    cancel_without_refund(durable, caller, way)
+    assert "compensation_failed" in codes(retry(durable).skips)
+    broken.clear()
+    assert ("cancelled" if way == "keyed" else "cleaned_up") in codes(retry(durable).skips)
+    retry(durable)
+    assert effects == ["charge", "refund"]
+
+
+@pytest.mark.parametrize("way", ["step", "keyed"])
+def test_cancelled_order_is_placed_again_if_selected_by_id(durable, way):
+    cancel_without_refund(durable, buy, way)
+    broken.clear()
+    retry(durable)
+    assert effects == ["charge", "refund"]
+    latest, *_ = durable.client.list(handler="buy")
+    admin(durable, "POST", "/perdure/jobs", {"verb": "retry", "ids": [latest.id]})
+    durable.advance(minutes=1)
+    assert effects == ["charge", "refund", "charge", "ship"]
+
+
+def test_deadline_that_passed_during_the_compensations_does_not_prevent_a_retry(durable):
+    broken.add("ship")
+    durable.client.using(deadline=10).send(buy, "slow")
+    durable.advance(minutes=2)
+    broken.clear()
+    assert retry(durable).done == 1
+
+
+def test_compensation_after_an_in_place_change_can_be_repeated_twice(durable):
+    fail(durable, "refund", Log("k").refuse)
+    broken.add("refund")
+    retry(durable)
+    broken.clear()
+    retry(durable)
+    assert effects[:2] == ["charge", "refund"]
+
+
+def test_dry_run_does_not_count_a_compensation_that_its_saga_repeats(durable):
+    fail(durable, "ship refund", buy, "call")
+    assert retry(durable, dry_run=True).done == retry(durable).done == 1
+
+
+def test_journal_is_not_read_again_for_each_failed_compensation(durable, monkeypatch):
+    fail(durable, "ship refund", refund_all, 10)
+    reads = []
+
+    def callees(journal):
+        reads.append(len(journal))
+        return children.callees(journal)
+
+    monkeypatch.setattr("perdure.admin.api.invocations.compensations.callees", callees)
+    assert retry(durable, dry_run=True).done == 11
+    assert reads.count(max(reads)) <= 3
 
 
 def test_compensation_can_be_selected_without_its_caller(durable):

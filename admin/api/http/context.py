@@ -16,6 +16,7 @@ from perdure.admin.maintenance.cluster_access import ClusterAccess
 from perdure.admin.maintenance.node_components import NodeComponents
 from perdure.admin.sql.query_service import QueryService
 from perdure.core.clock import Clock
+from perdure.core.ids import InvocationId
 from perdure.engine.commands.actions import Outcome
 from perdure.engine.commands.commands import Command
 from perdure.node.ingress.streams import StreamEndpoint
@@ -34,6 +35,10 @@ class Context(NodeComponents, frozen=True, kw_only=True):
     scans: BackgroundScans = msgspec.field(default_factory=BackgroundScans)
     totals: TotalsHistory = msgspec.field(default_factory=TotalsHistory)
     jobs: JobRegistry = msgspec.field(default_factory=JobRegistry)
+    # For recently examined runs, by ID and LSN, the call from which a bulk retry resumes the saga.
+    resumable_calls: dict[tuple[InvocationId, int], InvocationId | None] = msgspec.field(
+        default_factory=dict
+    )
 
     @property
     def gateway(self) -> Gateway:

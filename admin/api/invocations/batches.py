@@ -97,10 +97,10 @@ class RetryBatch(InvocationBatch):
     """The invocations to retry, and the deployment to retry them on.
 
     `include` lists the kinds of invocations to retry that would otherwise be skipped. It defaults
-    to `handled`, because the invocations were chosen by ID.
+    to `handled` and `cancelled`, because the invocations were chosen by ID.
     """
 
-    include: tuple[Includable, ...] = ("handled",)
+    include: tuple[Includable, ...] = ("handled", "cancelled")
 
 
 class SkippedInvocation(msgspec.Struct, omit_defaults=True):

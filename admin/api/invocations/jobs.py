@@ -102,7 +102,7 @@ class JobRequest(msgspec.Struct, kw_only=True):
     - `deployment` is `keep`, `latest` or an ID. It applies to resume, retry and restart-as-new.
     - `dry_run` returns a preview instead of starting the job.
     - `include` lists the kinds of invocations that a retry shouldn't skip. Selecting by `ids` or by
-      handler implies `handled`.
+      handler implies `handled`, and selecting by `ids` or by that outcome implies `cancelled`.
     - `signal` is the signal to send if `verb` is `signal`. That operation requires a `filter` and
       the `complete` permission.
     """
@@ -425,6 +425,8 @@ def _make_retry(
     if ids or HANDLER.name in body.filter:
         include.append("handled")
     criteria = filter_of(_list_request({RESULT.name: "failed", **body.filter}), 0)
+    if ids or "cancelled" in (criteria.outcomes or ()):
+        include.append("cancelled")
 
     def selects(invocation: Invocation) -> bool:
         return invocation.id in ids if ids else criteria.selects(invocation)

@@ -49,6 +49,8 @@ from perdure.proto.journal_commands import decode_entry
 # and the depth of ancestors. If a limit is exceeded, the invocation itself is retried.
 _CALLS_MAX = 1_000
 _DEPTH_MAX = 32
+# Enough for the callers of several batches, at a cost of about a megabyte.
+_CACHED_CALLERS_MAX = 4_096
 _PATH = "/internal/invocations/{id}/repeats/{call}"
 _CALL_COMMANDS = (MessageType.CALL_COMMAND, MessageType.ONE_WAY_CALL_COMMAND)
 
@@ -251,7 +253,7 @@ async def _examine_caller(context: Context, query: _Query) -> Repetition:
     row = store.invocations.get(caller)
     if row is None:
         return NEVER
-    if query.call.is_cleanup and (found := _as_compensation(store, row, query)) is not None:
+    if query.call.is_cleanup and (found := _as_compensation(context, row, query)) is not None:
         return found
     # A rerun attaches to the workflow that it has started. Only a new call starts it again.
     own = NEVER if query.is_workflow or query.has_fixed_id else _by_own_retry(store, row, query)
@@ -280,13 +282,14 @@ async def _examine_caller(context: Context, query: _Query) -> Repetition:
     return replace(own if combined == NEVER else combined, is_handled=is_handled)
 
 
-def _as_compensation(store: PartitionStore, row: Invocation, query: _Query) -> Repetition | None:
+def _as_compensation(context: Context, row: Invocation, query: _Query) -> Repetition | None:
     """Determines whether a compensation is repeated by a rerun from that compensation.
 
     A retry from the start never repeats it. Returns None for an ordinary call that a compensation
     has made.
     """
     caller = query.call.caller
+    store = context.gateway.store(partition_key_of(caller))
     if row.spec.source.is_cleanup and not has_compensated(store, caller, row):
         return None
     if query.has_fixed_id:
@@ -297,10 +300,25 @@ def _as_compensation(store: PartitionStore, row: Invocation, query: _Query) -> R
         kept = kept_commands(rerun[1])
         number = _command_number(store, row, query, needs_number=True) if kept else None
         return DONE if number is not None and number > kept else NEVER
-    if read_saga(store, caller, row).call == query.call.id:
+    if _resumable_call(context, caller, row) == query.call.id:
         id, origin_id = map(format_invocation_id, (caller, origin_of(caller, row.spec)))
         return Repetition("never", saga=Cleanup(id, origin_id, is_saga=True))
     return NEVER
+
+
+def _resumable_call(context: Context, id: InvocationId, row: Invocation) -> InvocationId | None:
+    """Returns the failed compensation from which an invocation's saga can be resumed, if any.
+
+    The result is cached, because thousands of compensations may ask about the same long journal.
+    """
+    if not isinstance(row, Completed) or not row.progress.journal_length:
+        return None
+    cache, run = context.resumable_calls, (id, row.spec.accepted_lsn)
+    if run not in cache:
+        if len(cache) == _CACHED_CALLERS_MAX:
+            cache.clear()
+        cache[run] = read_saga(context.gateway.store(partition_key_of(id)), id, row).call
+    return cache[run]
 
 
 def _has_carried_on(store: PartitionStore, row: Invocation, query: _Query) -> bool:

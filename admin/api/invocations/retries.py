@@ -17,7 +17,12 @@ from msgspec.structs import replace
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.requests import Request, parse_invocation
 from perdure.admin.api.invocations.actions import LATEST, check_retry, choose, rerun
-from perdure.admin.api.invocations.compensations import Cleanup, is_cleanup_run, read_saga
+from perdure.admin.api.invocations.compensations import (
+    Cleanup,
+    SagaState,
+    is_cleanup_run,
+    read_saga,
+)
 from perdure.admin.api.invocations.descendants import read_work, survey
 from perdure.admin.api.invocations.repeated_calls import (
     Repetition,
@@ -43,9 +48,11 @@ from perdure.engine.invocations import workflow_uses
 from perdure.engine.invocations.shared_calls import find_summary, is_superseded
 from perdure.engine.tables.calls import HandlerCall
 from perdure.engine.tables.invocations import (
+    CancelReason,
     Completed,
     HandlerKind,
     Invocation,
+    InvocationOutcome,
     SourceKind,
     origin_of,
 )
@@ -151,28 +158,37 @@ async def _retry(context: Context, id: str, options: RetryOptions) -> RetryVerdi
         return replace(verdict, skip=decide(Facts(state=state)).skip)
     if options.resumes:
         return await _resume(context, target, row, verdict, options)
-    facts, repeated, sagas = await _read_facts(context, target, row)
+    facts, repeated, sagas = await _read_facts(context, target, row, options)
     if id in options.wanted_ids:
         facts = replace(facts, is_cleanup_only=False)
     verdict.caller_ids = combine([*repeated.values()]).caller_ids
-    if decide(facts, options.include).skip is None:  # The survey is expensive, so it comes last.
-        found = await survey(context, id)
-        verdict.due = found.due = found.due or sagas
-        facts = replace(
-            facts,
-            has_started_step=found.has_started_step,
-            may_hide_step=found.has_gaps and options.uses_at_most_once,
-            cleanup=found.cleanup,
-            is_caller_skipped=id in options.orphan_ids,
-        )
-    elif read_saga(store, target, row).state == "resumable":
-        verdict.due = [Cleanup(id, origin_id, is_saga=True)]  # It is owed even without a retry.
+    if (skip := decide(facts, options.include).skip) not in (None, "cancelled"):
+        return _with_owed_cleanup(replace(verdict, skip=skip), read_saga(store, target, row).state)
+    # These facts are expensive, so they come last.
+    found = await survey(context, id)
+    verdict.due = found.due = found.due or sagas
+    facts = replace(
+        facts,
+        has_newer_calls=has_newer_success(store, target, row.spec),
+        has_started_step=found.has_started_step,
+        may_hide_step=found.has_gaps and options.uses_at_most_once,
+        cleanup=found.cleanup,
+        is_caller_skipped=id in options.orphan_ids,
+    )
     decision = decide(facts, options.include)
     if options.dry_run and decision.skip == "compensating" and verdict.due:
+        if verdict.due == sagas:
+            return replace(verdict, skip="repeated")
         decision = decide(replace(facts, cleanup="done"), options.include)
     if options.dry_run and verdict.due:
         decision = replace(decision, warnings=(*decision.warnings, "compensates"))
     verdict.skip, verdict.warnings = decision.skip, decision.warnings
+    if (
+        decision.skip == "cancelled"
+        and id in options.wanted_ids
+        and has_been_stopped(store, target)
+    ):
+        verdict.skip = "cleaned_up"  # It no longer counts as failed, so no option would include it.
     if decision.skip is not None:
         return verdict
     if options.dry_run:
@@ -207,6 +223,16 @@ async def _resume(
     return _with_run(verdict, run)
 
 
+def _with_owed_cleanup(verdict: RetryVerdict, saga: SagaState) -> RetryVerdict:
+    """Adds the compensations that a skipped invocation owes, even though it isn't retried."""
+    if saga == "resumable":
+        verdict.due = [Cleanup(verdict.id, verdict.origin_id, is_saga=True)]
+    # If it is left to its caller, that caller's verdict covers the compensations.
+    if saga != "done" and verdict.skip != "left_to_caller":
+        verdict.warnings = ("only_compensates",) if verdict.due else ("uncompensated",)
+    return verdict
+
+
 def _with_run(verdict: RetryVerdict, run: InvocationId | None) -> RetryVerdict:
     if run is None:  # Another request was faster.
         return replace(verdict, skip="retried", warnings=())
@@ -222,7 +248,7 @@ def _state_of(row: Invocation) -> Literal["failed", "unfinished", "succeeded", "
 
 
 async def _read_facts(
-    context: Context, target: InvocationId, row: Completed
+    context: Context, target: InvocationId, row: Completed, options: RetryOptions
 ) -> tuple[Facts, dict[HandlerCall, Repetition], list[Cleanup]]:
     """Examines an invocation and its callers, and returns ``(facts, repeated, sagas)``.
 
@@ -234,6 +260,9 @@ async def _read_facts(
     id, original = find_original(store, target, row)
     calls, is_complete = calls_of(context, id, original)
     summary, is_stopped = find_summary(store, id), has_been_stopped(store, target)
+    is_cancelled = _is_cancelled(row)
+    if is_cancelled and "cancelled" not in options.include:
+        is_stopped = False  # It was selected as a failure, so its cancelled callers weren't.
     # Calls can be separated only while each has its own part of the input.
     is_divisible = (
         summary is not None
@@ -254,10 +283,19 @@ async def _read_facts(
         is_cleanup_only=await _is_cleanup_only(context, id, original),
         is_key_reused=is_workflow and workflow_uses.is_superseded(store, target, spec),
         is_superseded=is_superseded(store, target, spec),
-        has_newer_calls=has_newer_success(store, target, spec),
+        is_cancelled=is_cancelled,
     )
     sagas = [each.saga for each in found.values() if each.saga is not None]
     return facts, repeated if is_repeated or is_divisible else {}, sagas
+
+
+def _is_cancelled(row: Completed) -> bool:
+    """Returns whether a run received a cancellation, or retained one, and wasn't then killed."""
+    if row.outcome == InvocationOutcome.KILLED:
+        return False
+    if (cancellation := row.progress.cancellation) is not None:
+        return cancellation.reason != CancelReason.DEADLINE  # Nobody has called the work off.
+    return row.spec.run is not None and bool(row.spec.run.earlier_cancels)
 
 
 async def _is_cleanup_only(context: Context, id: InvocationId, row: Invocation) -> bool:

@@ -8,7 +8,7 @@ from typing import Literal
 
 import msgspec
 
-Includable = Literal["handled", "superseded", "unverified"]
+Includable = Literal["handled", "superseded", "cancelled", "unverified"]
 """The reasons for skipping an invocation that an operator can override."""
 
 SkipCode = Literal[
@@ -22,24 +22,35 @@ SkipCode = Literal[
     "superseded",
     "handled",
     "cleanup_only",
+    "cancelled",
+    "cleaned_up",
     "at_most_once",
     "unverified",
     "compensating",
     "compensation_failed",
     "caller_skipped",
 ]
-WarningCode = Literal["handled", "newer_calls", "compensates", "unselected_caller"]
+WarningCode = Literal[
+    "handled",
+    "newer_calls",
+    "compensates",
+    "only_compensates",
+    "uncompensated",
+    "unselected_caller",
+]
 
 SKIP_REASONS: dict[SkipCode, str] = {
     "unfinished": "it has not completed",
     "succeeded": "it has succeeded",
     "retried": "it has been retried before",
-    "left_to_caller": "retrying its caller repeats the call, so the caller has to be retried",
-    "repeated": "a rerun of its caller has repeated the call",
+    "left_to_caller": "it is left to its caller, whose retry makes the call again",
+    "repeated": "a rerun of its caller repeats the call",
     "key_reused": "its key has been used again",
     "superseded": "a newer call with its unique or debounce key has replaced it",
     "handled": "its caller received the failure and carried on",
     "cleanup_only": "it only finished the compensations of a call that may no longer be needed",
+    "cancelled": "it was cancelled before it failed",
+    "cleaned_up": "it was cancelled, and has now finished its compensations",
     "at_most_once": "it, or a call that it would repeat, has started an at-most-once step: check "
     "the outcome, then rerun it",
     "unverified": "a call that it would repeat can't be checked for at-most-once steps, because "
@@ -53,15 +64,18 @@ WARNINGS: dict[WarningCode, str] = {
     "handled": "its caller received the failure and carried on, so the work may be done twice",
     "newer_calls": "its key has newer successful calls, whose changes the retry may overwrite",
     "compensates": "a failed compensation is repeated first",
+    "only_compensates": "only its failed compensation is repeated: check that it succeeds",
+    "uncompensated": "its failed compensation can't be repeated safely: undo the remaining work",
 }
 INCLUDED_BY: dict[SkipCode, Includable] = {
     "handled": "handled",
     "cleanup_only": "handled",
     "superseded": "superseded",
+    "cancelled": "cancelled",
     "unverified": "unverified",
     "caller_skipped": "handled",
 }
-NEEDS_REVIEW = frozenset[SkipCode](
+NEEDS_REVIEW = frozenset[SkipCode | WarningCode](
     (
         "unselected_caller",
         "at_most_once",
@@ -69,9 +83,10 @@ NEEDS_REVIEW = frozenset[SkipCode](
         "compensating",
         "compensation_failed",
         "caller_skipped",
+        "uncompensated",
     )
 )
-"""The skips that leave work undone, and which a person should therefore look at."""
+"""The skips and warnings that leave work undone, which a person should therefore look at."""
 
 
 class Facts(msgspec.Struct, frozen=True, kw_only=True):
@@ -84,6 +99,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     handled: Literal["none", "some", "all"] = "none"
     # It is a rerun from a compensation, and it isn't known whether any caller still needs it.
     is_cleanup_only: bool = False
+    is_cancelled: bool = False
     is_key_reused: bool = False
     is_superseded: bool = False
     # It has to be retried before the caller that awaits it, but that caller will be skipped.
@@ -118,6 +134,8 @@ def decide(facts: Facts, include: Collection[Includable] = ()) -> Decision:
         (facts.has_started_step, "at_most_once"),
         (facts.cleanup == "stuck", "compensation_failed"),
         (facts.cleanup != "done", "compensating"),
+        # This follows the compensations, because a cancelled invocation needs only those.
+        (facts.is_cancelled, "cancelled"),
         (facts.may_hide_step, "unverified"),
         (facts.is_caller_skipped, "caller_skipped"),
     )

@@ -77,7 +77,10 @@ class RetryJob:
                 notes.append(Note(id, "skipped", reason, code, code in NEEDS_REVIEW, include))
             elif id in advice:  # The batch was retried without this caller's input.
                 notes.append(Note(id, "warning", advice[id], "unselected_caller", True))
-            notes += (Note(id, "warning", WARNINGS[risk], risk) for risk in each.warnings)
+            notes += (
+                Note(id, "warning", WARNINGS[risk], risk, risk in NEEDS_REVIEW)
+                for risk in each.warnings
+            )
         return notes
 
     async def _read_pages(self) -> AsyncIterator[list[str]]:
