@@ -168,16 +168,16 @@ class _Rollback:
     def provide(self) -> Iterator[Self]:
         """Yields once, protected from cancellation. Then raises the first failure, if any."""
         block, first = self._block, self._saga._first_command
-        try:
-            with block.sagas.protect(block.scope, first, self._cause) if block else nullcontext():
+        with block.sagas.protect(block.scope, first, self._cause) if block else nullcontext():
+            try:
                 yield self
-            if self._failures:
-                raise self._failures[0].error
-        except (Exception, asyncio.CancelledError) as error:  # bulkhead: reported and re-raised
-            self._report(error)
-            raise
-        finally:
-            self._failures.clear()  # their tracebacks refer to this object
+                if self._failures:
+                    raise self._failures[0].error
+            except (Exception, asyncio.CancelledError) as error:  # bulkhead: it is re-raised
+                self._report(error)
+                raise
+            finally:
+                self._failures.clear()  # their tracebacks refer to this object
 
     def stop_work(self) -> Awaitable[None] | None:
         """Returns an awaitable that stops the block's unfinished work, or None if there is none."""

@@ -309,9 +309,10 @@ def test_failed_compensation_is_reported(durable, start, is_sync: bool, continue
     assert done == (["flight"] if continues else [])
 
 
-def test_cancellation_does_not_hide_a_failed_compensation(durable, start) -> None:
+@pytest.mark.parametrize("fails_after", [0, 1_000])
+def test_cancellation_does_not_hide_a_failed_compensation(durable, start, fails_after) -> None:
     async def main() -> None:
-        await asyncio.gather(book("flight", refund_takes=1), book("hotel"))
+        await asyncio.gather(fail(1_000), book("hotel", fails_after), return_exceptions=True)
 
     broken.add("hotel")
     run = start(main, 1)
