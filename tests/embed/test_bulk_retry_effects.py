@@ -384,6 +384,29 @@ def test_journal_is_not_read_again_for_each_failed_compensation(durable, monkeyp
     assert reads.count(max(reads)) <= 3
 
 
+@pytest.mark.parametrize(
+    ("caller", "way", "fails_twice"),
+    [(buy, "call", False), (buy, "send", True), (order, "call", False), (order, "step", True)],
+)
+def test_old_compensation_does_not_undo_a_newer_run(durable, caller, way, fails_twice):
+    broken.update(("ship", "refund"))
+    run = durable.run(caller, way)
+    if fails_twice:
+        retry(durable)
+    broken.clear()
+    run.rerun()
+    assert "overtaken" in codes(retry(durable).skips)
+    assert effects == ["charge", "charge", "ship"]
+
+
+def test_compensation_is_not_repeated_after_its_caller_is_purged(durable):
+    fail(durable, "ship refund", buy, "call")
+    retry(durable)
+    durable.client.list(handler="buy").purge()
+    assert codes(retry(durable).skips) == {"overtaken"}
+    assert effects == ["charge", "refund", "charge", "ship"]
+
+
 def test_compensation_can_be_selected_without_its_caller(durable):
     fail(durable, "ship refund", buy, "call", True)
     retry(durable, handler="call")

@@ -79,12 +79,14 @@ class Repetition(msgspec.Struct, frozen=True):
 
     `is_handled` is true if the call was awaited, and a caller has carried on after its failure.
     `saga` is set if the call is a compensation that has to be repeated by resuming that saga.
+    `is_overtaken` is true if it is a compensation whose caller may have started over.
     """
 
     state: Literal["never", "pending", "done"]
     caller_ids: tuple[str, ...] = ()
     is_handled: bool = False
     saga: Cleanup | None = None
+    is_overtaken: bool = False
 
 
 NEVER, DONE = Repetition("never"), Repetition("done")
@@ -251,9 +253,11 @@ async def _examine_caller(context: Context, query: _Query) -> Repetition:
     caller = query.call.caller
     store = context.gateway.store(partition_key_of(caller))
     row = store.invocations.get(caller)
-    if row is None:
-        return NEVER
+    if row is None:  # A resumed saga may already have repeated the compensation.
+        return Repetition("never", is_overtaken=query.call.is_cleanup and query.call.is_awaited)
     if query.call.is_cleanup and (found := _as_compensation(context, row, query)) is not None:
+        if found != DONE and await _has_started_over(context, row, query):
+            return Repetition("never", is_overtaken=True)
         return found
     # A rerun attaches to the workflow that it has started. Only a new call starts it again.
     own = NEVER if query.is_workflow or query.has_fixed_id else _by_own_retry(store, row, query)
@@ -280,6 +284,20 @@ async def _examine_caller(context: Context, query: _Query) -> Repetition:
     # If the caller is itself called again, it starts from its first input and repeats everything.
     combined = NEVER if query.has_fixed_id else combine(repetitions)
     return replace(own if combined == NEVER else combined, is_handled=is_handled)
+
+
+async def _has_started_over(context: Context, row: Invocation, query: _Query) -> bool:
+    """Returns whether a caller has been rerun from the start, or called again by such a rerun."""
+    store = context.gateway.store(partition_key_of(query.call.caller))
+    is_restarted = any(not kept_commands(each) for _, each in _reruns(store, row))
+    if is_restarted or _is_discarded_in_place(store, row, query):
+        return True
+    id, original = find_original(store, query.call.caller, row)
+    for call in calls_of(context, id, original)[0] if query.depth < _DEPTH_MAX else ():
+        above = await find_repetition(context, call, original, query.is_stopped, query.depth + 1)
+        if above.state == "done":
+            return True
+    return False
 
 
 def _as_compensation(context: Context, row: Invocation, query: _Query) -> Repetition | None:

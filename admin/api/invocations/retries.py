@@ -225,6 +225,8 @@ async def _resume(
 
 def _with_owed_cleanup(verdict: RetryVerdict, saga: SagaState) -> RetryVerdict:
     """Adds the compensations that a skipped invocation owes, even though it isn't retried."""
+    if saga != "done" and verdict.skip in ("repeated", "overtaken"):
+        return replace(verdict, skip="overtaken")
     if saga == "resumable":
         verdict.due = [Cleanup(verdict.id, verdict.origin_id, is_saga=True)]
     # If it is left to its caller, that caller's verdict covers the compensations.
@@ -284,6 +286,7 @@ async def _read_facts(
         is_key_reused=is_workflow and workflow_uses.is_superseded(store, target, spec),
         is_superseded=is_superseded(store, target, spec),
         is_cancelled=is_cancelled,
+        is_overtaken=await _is_overtaken(context, target, row),
     )
     sagas = [each.saga for each in found.values() if each.saga is not None]
     return facts, repeated if is_repeated or is_divisible else {}, sagas
@@ -296,6 +299,17 @@ def _is_cancelled(row: Completed) -> bool:
     if (cancellation := row.progress.cancellation) is not None:
         return cancellation.reason != CancelReason.DEADLINE  # Nobody has called the work off.
     return row.spec.run is not None and bool(row.spec.run.earlier_cancels)
+
+
+async def _is_overtaken(context: Context, target: InvocationId, row: Completed) -> bool:
+    """Returns whether a compensation, or a rerun of one, could undo its caller's newer work."""
+    id = origin_of(target, row.spec)
+    if (origin := context.gateway.store(partition_key_of(id)).invocations.get(id)) is None:
+        return False
+    for call in calls_of(context, id, origin)[0]:
+        if call.is_cleanup and (await find_repetition(context, call, origin, False)).is_overtaken:
+            return True
+    return False
 
 
 async def _is_cleanup_only(context: Context, id: InvocationId, row: Invocation) -> bool:

@@ -29,6 +29,7 @@ SkipCode = Literal[
     "compensating",
     "compensation_failed",
     "caller_skipped",
+    "overtaken",
 ]
 WarningCode = Literal[
     "handled",
@@ -58,6 +59,8 @@ SKIP_REASONS: dict[SkipCode, str] = {
     "compensating": "it has to wait for compensations that are still running: retry it later",
     "compensation_failed": "a compensation failed again, or can't be repeated safely: undo the "
     "remaining work, then rerun it",
+    "overtaken": "a compensation failed, but its caller may have started over, so repeating it "
+    "could undo the new work: rerun it only if it is still owed",
     "caller_skipped": "its caller can't be retried, so nothing would use or undo its work",
 }
 WARNINGS: dict[WarningCode, str] = {
@@ -83,6 +86,7 @@ NEEDS_REVIEW = frozenset[SkipCode | WarningCode](
         "compensating",
         "compensation_failed",
         "caller_skipped",
+        "overtaken",
         "uncompensated",
     )
 )
@@ -100,6 +104,8 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     # It is a rerun from a compensation, and it isn't known whether any caller still needs it.
     is_cleanup_only: bool = False
     is_cancelled: bool = False
+    # It is a compensation whose caller may have started over.
+    is_overtaken: bool = False
     is_key_reused: bool = False
     is_superseded: bool = False
     # It has to be retried before the caller that awaits it, but that caller will be skipped.
@@ -126,6 +132,7 @@ def decide(facts: Facts, include: Collection[Includable] = ()) -> Decision:
         # Is the work still wanted?
         (facts.repetition == "pending", "left_to_caller"),
         (facts.repetition == "done", "repeated"),
+        (facts.is_overtaken, "overtaken"),
         (facts.is_key_reused, "key_reused"),
         (facts.is_superseded, "superseded"),
         (facts.handled == "all", "handled"),

@@ -37,6 +37,7 @@ ALL = ("handled", "superseded", "unverified")
         (Facts(cleanup="running", may_hide_step=True), (), Decision("compensating")),
         (Facts(cleanup="stuck"), ALL, Decision("compensation_failed")),
         (Facts(is_caller_skipped=True), (), Decision("caller_skipped")),
+        (Facts(is_overtaken=True), ALL, Decision("overtaken")),
         (Facts(has_newer_calls=True), (), Decision(None, ("newer_calls",))),
     ],
 )
