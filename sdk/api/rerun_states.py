@@ -1,4 +1,4 @@
-"""Keeps a rerun from storing an object's earlier in-place changes for a second time.
+"""Keeps a rerun from overwriting an object's state with values from before its step.
 
 An in-place change is detected when the handler waits, so it is recorded after the step that follows
 it in the code. A rerun from that step discards the entry, but replays the code that made the
@@ -6,12 +6,17 @@ change. Storing the value again would overwrite whatever other calls have stored
 
 Looking for changes before each command would avoid this, but would serialize the state once for
 every step of a ``gather``, and wouldn't help with existing journals.
+
+Lazy state is prefetched when the handler starts, so a rerun fetches the unused fields again.
 """
 
+from functools import partial
 from typing import Any
 
 from perdure.proto.runs import Run
-from perdure.sdk.api.states import StateField, States
+from perdure.sdk.api.states import StateField, States, read_state
+from perdure.sdk.protocol import commands
+from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 
 
@@ -31,11 +36,30 @@ class RerunStates(States):
         self._kept_at[field.name] = self.invocation.journal.last_command
 
     def _find_changes(self) -> None:
+        cut = 0
         while self._cuts and self._cuts[0] < self.invocation.journal.last_command:
             cut = self._cuts.pop(0)
             self._already_stored = {name for name, at in self._kept_at.items() if at <= cut}
         super()._find_changes()
         self._already_stored.clear()
+        # No new command may be recorded before the step that the latest rerun starts from.
+        if cut and (not self._cuts or self.invocation.journal.peek() is not None):
+            self._reload()
+
+    def _reload(self) -> None:
+        """Fetches the unused lazy fields again. Their values arrive before the step's result."""
+        invocation = self.invocation
+        names = [name for name in self._loaded if name not in self._values]
+        if not names or invocation.is_failing:
+            return
+        if invocation.record_if_new("reload state", lambda: b"true"):
+            for name in names:
+                completion = invocation.journal.next_completion()
+                invocation.listen(completion, partial(self._on_reloaded, name))
+                invocation.journal.add(commands.lazy_get(completion, name))
+
+    def _on_reloaded(self, name: str, notification: Notification) -> None:
+        self._loaded[name] = read_state(notification)
 
     def _send(self, field: StateField[Any], content: bytes) -> None:
         # Earlier releases stored the value again, so the journal records the decision.

@@ -30,7 +30,7 @@ broken: set[str] = set()
 def _serve(durable):
     effects.clear()
     broken.clear()
-    durable.serve(tours, Playlist, SyncPlaylist, Room, Diary)
+    durable.serve(tours, Playlist, SyncPlaylist, Room, Diary, Wallet)
 
 
 @step
@@ -69,6 +69,10 @@ class Playlist(Object, elsewhere=True):
         await licensed
 
     @handler
+    async def idle(self) -> None:
+        await asyncio.sleep(60)
+
+    @handler
     async def play(self) -> None:
         self.songs.append("intro")
         await perform("license")
@@ -98,6 +102,17 @@ class SyncPlaylist(sync.Object, elsewhere=True):
         return self.songs
 
 
+class Wallet(Object, elsewhere=True, lazy_state=True):
+    balance = state(0)
+
+    @handler
+    async def deposit(self, amount: int) -> int:
+        await perform("check")
+        await perform("charge")
+        self.balance += amount
+        return self.balance
+
+
 class Diary(Workflow, elsewhere=True):
     lines = state(factory=list[str])
 
@@ -125,6 +140,29 @@ def test_change_before_the_step_is_awaited_is_not_stored_again(durable):
     durable.run(Playlist("p").add, "c")
     run.rerun(from_step="perform")
     assert durable.run(Playlist("p").read).result == ["a", "b", "c"]
+
+
+def test_rerun_reads_the_current_value_of_prefetched_state(durable):
+    broken.add("charge")
+    run = durable.run(Wallet("w").deposit, 10).rerun(from_step="perform#1")
+    broken.clear()
+    durable.run(Wallet("w").deposit, 500)
+    assert run.rerun(from_step="perform#2").result == 510
+
+
+def test_rerun_that_would_repeat_a_write_over_a_newer_value_is_refused(durable):
+    run = durable.run(Playlist("p").play).rerun(from_step="perform")
+    durable.run(Playlist("p").add, "b")
+    with pytest.raises(TerminalError, match="has changed since"):
+        run.rerun(from_step="perform")
+    assert durable.run(Playlist("p").read).result == ["intro", "outro", "b"]
+
+
+def test_rerun_that_would_repeat_a_write_is_refused_while_the_object_is_busy(durable):
+    run = durable.run(Playlist("p").play)
+    durable.start(Playlist("p").idle)
+    with pytest.raises(TerminalError, match="in progress"):
+        run.rerun(from_step="perform")
 
 
 def test_change_after_the_chosen_step_is_stored(durable):

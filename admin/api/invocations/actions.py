@@ -17,6 +17,7 @@ from perdure.admin.api.http.requests import (
 )
 from perdure.admin.api.http.routes import Success
 from perdure.admin.api.invocations.rerun_points import find_cut, find_step, keeps_cancellation
+from perdure.admin.api.invocations.stale_state import check_state
 from perdure.admin.api.invocations.undone_calls import check_undone_calls
 from perdure.core.entropy import ulid
 from perdure.core.errors import (
@@ -322,6 +323,7 @@ def _plan_rerun(
     if point != 0:
         journal = [entry for _, entry in context.gateway.store(key).journal.scan(target)]
         cut = find_cut(journal, find_step(journal, point) if isinstance(point, str) else point)
+        check_state(context.gateway.store(key), row, journal, cut)
         if stays_cancelled := keeps_cancellation(journal, cut):
             context.gateway.check_version(RERUNS_KEEP_CANCELLATION, "reruns of a cancelled saga")
     pin = _pin_to_restart_with(context, row, cut - 1, deployment)

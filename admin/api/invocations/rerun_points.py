@@ -14,7 +14,13 @@ from perdure.proto.runs import SAGA_INCOMPLETE, SAGA_SCOPE
 
 _NAMES_SHOWN_MAX = 20
 # The SDK records these steps itself, possibly in the middle of a saga's compensations.
-_MARKERS = {("defer cancellation",), ("keep state",), (SAGA_SCOPE,), (SAGA_INCOMPLETE,)}
+_MARKERS = {
+    ("defer cancellation",),
+    ("keep state",),
+    ("reload state",),
+    (SAGA_SCOPE,),
+    (SAGA_INCOMPLETE,),
+}
 
 
 def find_step(journal: Sequence[Entry], selector: str) -> int:
