@@ -36,6 +36,10 @@ class Interpreter(ABC):
         """Makes a call, and returns the callee's receipt. A send returns an empty one."""
 
     @abstractmethod
+    def start_work(self, node: t.Check | t.Call, place: str) -> asyncio.Future[Any]:
+        """Starts a step or an ordinary call, and returns its own future."""
+
+    @abstractmethod
     def open_saga(self, saga: t.Saga) -> AbstractAsyncContextManager[Any]:
         """Returns a context manager whose value has the method ``undo``."""
 
@@ -85,6 +89,8 @@ class Interpreter(ABC):
                 return await self.gather(node, scope)
             case t.Group():
                 return await self.group(node, scope)
+            case t.FanOut():
+                return await self.fan_out(node, scope)
             case t.Wait():
                 return await self.wait(node, scope)
             case t.Shield():
@@ -126,6 +132,24 @@ class Interpreter(ABC):
         async with asyncio.TaskGroup() as group:
             for each in node.body:
                 group.create_task(self.perform(each, scope))
+
+    async def fan_out(self, node: t.FanOut, scope: Scope) -> list[Any]:
+        """Returns the results in the order in which the handler has received them."""
+        futures = [self.start_work(each, f"{scope.place}.{each.token}") for each in node.work]
+        match node.fan_in:
+            case "gather" | "gather_all":
+                return await asyncio.gather(*futures, return_exceptions=node.fan_in != "gather")
+            case "as_completed":
+                return [await each for each in asyncio.as_completed(futures)]
+            case "in_turn":
+                return [await each for each in futures]
+            case "first" if futures:
+                await asyncio.wait(futures, timeout=node.seconds, return_when="FIRST_COMPLETED")
+                return [each.result() for each in futures if each.done()]
+            case _:
+                with suppress(TimeoutError):
+                    return await asyncio.wait_for(asyncio.gather(*futures), node.seconds)
+                return []
 
     async def wait(self, node: t.Wait, scope: Scope) -> None:
         tasks = [asyncio.create_task(self.perform(each, scope)) for each in node.body]

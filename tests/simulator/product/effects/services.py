@@ -109,6 +109,16 @@ class DurableInterpreter(Interpreter):
     def open_saga(self, saga: t.Saga) -> Any:
         return make_saga(continue_on_error=True) if saga.continue_on_error else make_saga()
 
+    def start_work(self, node: t.Check | t.Call, place: str) -> asyncio.Future[Any]:
+        if isinstance(node, t.Check):
+            return _declare_step("check", node.step.backoff)(place, node.step)
+        target, options, job = self._services.prepare(node, place)
+        return target.using(**options)(job)
+
+    async def fan_out(self, node: t.FanOut, scope: Scope) -> list[Any]:
+        waiting = super().fan_out(node, scope)
+        return await (in_task(waiting) if node.fan_in == "wait_for" else waiting)
+
     async def group(self, node: t.Group, scope: Scope) -> None:
         await in_task(super().group(node, scope))
 

@@ -140,6 +140,20 @@ class Group(Block):
     """Runs its nodes in an ``asyncio.TaskGroup``."""
 
 
+FanIn = Literal["gather", "gather_all", "as_completed", "first", "wait_for", "in_turn"]
+
+
+class FanOut(Node):
+    """Starts steps and calls without tasks around them, and waits for their futures.
+
+    Only such waits can tell the server that the handler needs all results before it resumes.
+    """
+
+    work: "tuple[Check | Call, ...]" = ()
+    fan_in: FanIn = "gather"
+    seconds: float = 1  # the timeout of "first" and "wait_for"
+
+
 class Wait(Block):
     """Runs its nodes until the first has ended, and cancels the others."""
 
@@ -199,7 +213,7 @@ class Call(Block):
 Nodes = tuple[
     Book | Write | Check | Sleep | Raise | Stumble | Receive | Approval | Change | Continue
     | Draw | Ask | OnCancel | Sequence | Loop | Gather | Group | Wait | Shield | Timeout
-    | Try | Saga | Call,
+    | Try | Saga | Call | FanOut,
     ...,
 ]  # fmt: skip
 
@@ -210,6 +224,8 @@ def walk(nodes: Nodes) -> Iterator[Node]:
         yield node
         if isinstance(node, Block):
             yield from walk(node.body)
+        if isinstance(node, FanOut):
+            yield from walk(node.work)
         if isinstance(node, Try | OnCancel):
             yield from walk(node.fallback)
 

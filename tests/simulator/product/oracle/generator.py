@@ -2,6 +2,7 @@
 
 import random
 from itertools import count
+from typing import get_args
 
 from msgspec.structs import replace
 from tests.simulator.product.effects import tree as t
@@ -11,6 +12,8 @@ FEATURES = {
     "saga": 0.75,
     "gather": 0.6,
     "group": 0.5,
+    "fan-out": 0.4,
+    "shield": 0.2,
     "wait": 0.4,
     "timeout": 0.5,
     "try": 0.5,
@@ -95,6 +98,8 @@ class _Generator:
             (1.5 * has["call"], self._call),
             (1.5 * has["gather"], lambda: t.Gather(token, self._branches(), is_flagged)),
             (has["group"], lambda: t.Group(token, self._branches())),
+            (2 * has["fan-out"], self._fan_out),
+            (has["shield"], lambda: t.Shield(token, (self._book(), self._book()))),
             (has["wait"], lambda: t.Wait(token, self._branches(), is_flagged)),
             (has["timeout"], lambda: t.Timeout(token, body(), self._seconds(14))),
             (has["try"], lambda: t.Try(token, body(), body())),
@@ -114,6 +119,16 @@ class _Generator:
         self._blocks_left -= is_block
         weights, functions = zip(*(blocks if is_block else leaves), strict=True)
         return dice.choices(functions, weights)[0]()
+
+    def _fan_out(self) -> t.FanOut:
+        dice, work = self._dice, list[t.Check | t.Call]()
+        for _ in range(dice.choice((2, 2, 3))):
+            if self._maybe("call"):
+                work.append(replace(self._call(), mode="await", delay=0))
+            else:
+                step = self._failing_step() if dice.random() < 0.3 else self._step()
+                work.append(t.Check(self._token(), step))
+        return t.FanOut(self._token(), tuple(work), dice.choice(get_args(t.FanIn)), self._seconds())
 
     def _book(self) -> t.Book:
         refund = self._failing_step() if self._maybe("failing refunds", 0.4) else self._step()

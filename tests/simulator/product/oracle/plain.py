@@ -96,7 +96,8 @@ class _Handler(Interpreter):
         self._siblings = sagas.Siblings()
         self._steps: list[asyncio.Task[None]] = []
         self._main: asyncio.Task[Receipt] | None = None
-        self._is_over = self._is_cancel_pending = False
+        self._unconfirmed: list[asyncio.Future[None]] = []  # cancelled calls, which delay the end
+        self._is_over = False
         self._world.runs[self] = Run("", invocation.place, 0, self._world.now())
 
     # --- The life of a run ------------------------------------------------------------------------
@@ -105,37 +106,46 @@ class _Handler(Interpreter):
         self._supervisor = self._loop.create_task(self._supervise())
 
     def cancel(self) -> None:
-        self._is_cancel_pending = self._siblings.is_cancelled = True
+        self._siblings.is_cancel_pending = True
         self._cancelling = self._loop.create_task(self._cancel_after_cleanup())
 
     async def _cancel_after_cleanup(self) -> None:
-        await self._siblings.wait_for_sagas(lambda saga: saga.task.is_cleaning_up)
-        if self._main is not None and self._main.cancel():
-            self._is_cancel_pending = False
+        await self._siblings.wait_for_sagas(lambda saga: saga.is_cleaning_up)
+        if self._main is not None and (self._siblings.sagas or not self._main.done()):
+            self._siblings.is_cancelled = True
+            self._siblings.is_cancel_pending = (
+                not self._main.cancel()
+            )  # the next run would inherit it
 
     async def _supervise(self) -> None:
         LINK.set(self.link)
-        sagas.SIBLINGS.set(siblings := self._siblings)
+        sagas.SIBLINGS.set(self._siblings)
         self._main = asyncio.ensure_future(self._invocation.body(self))
-        if self._is_cancel_pending:
+        if self._siblings.is_cancel_pending:
             self._loop.when_idle(self.cancel)
         outcome: Outcome | _Continued
         try:
             outcome = await self._main
         except asyncio.CancelledError:
-            outcome = self._invocation.cancellation or TerminalError("cancelled by its own code")
+            outcome = TerminalError("cancelled by its own code")
         except (TerminalError, ExceptionGroup, _Continued) as error:
             outcome = error
         while isinstance(outcome, ExceptionGroup):
             outcome = outcome.exceptions[0]
+        await self._wind_down(outcome)
+
+    async def _wind_down(self, outcome: Outcome | _Continued) -> None:
         await self._loop.end_turn()
+        siblings = self._siblings
         has_failed = isinstance(outcome, TerminalError)
-        has_open_saga = any(has_failed or not saga.task.is_cleaning_up for saga in siblings.sagas)
+        has_open_saga = any(has_failed or not saga.is_cleaning_up for saga in siblings.sagas)
         if has_open_saga and not isinstance(outcome, _Continued):
             await siblings.cancel_all()
         await siblings.wait_for_sagas(lambda saga: saga.is_failing)
-        if isinstance(outcome, Cancelled) and siblings.has_cancellation_failed:
-            outcome = TerminalError("a compensation has failed")
+        await asyncio.gather(*self._unconfirmed)
+        if self._main.cancelled() and siblings.is_cancelled:
+            is_clean = not siblings.has_cancellation_failed
+            outcome = self._invocation.cancellation if is_clean else TerminalError("not undone")
         self._is_over = True
         if isinstance(outcome, _Continued):
             self._continue(outcome.args[0])
@@ -147,10 +157,10 @@ class _Handler(Interpreter):
             self.link.stop(step)
         successor = self._invocation.handler = _Handler(self._invocation, nodes)
         successor.receipt.update(self.receipt)
-        successor._is_cancel_pending = self._is_cancel_pending
-        while not self.signals.empty():
-            successor.signals.put_nowait(self.signals.get_nowait())
+        successor._siblings.is_cancel_pending = self._siblings.is_cancel_pending
         self.link.send(successor.start)
+        while not self.signals.empty():
+            self.link.send(partial(self._invocation.signal, self.signals.get_nowait()))
 
     def _send(self, message: Callable[[], object]) -> None:
         if not self._is_over:
@@ -164,7 +174,11 @@ class _Handler(Interpreter):
     # --- Steps ------------------------------------------------------------------------------------
 
     async def run_step(self, action: t.Action, place: str, step: t.Step) -> str:
+        return await self._start_step(action, place, step)
+
+    def _start_step(self, action: t.Action, place: str, step: t.Step) -> asyncio.Future[str]:
         result = self._loop.create_future()
+        sagas.own(result.cancel, result)
 
         async def execute() -> None:
             outcome = await self._retry(action, place, step)
@@ -176,7 +190,7 @@ class _Handler(Interpreter):
                 result.add_done_callback(lambda _: self._is_over or self.link.stop(task))
 
         self.link.when_free(start)
-        return await result
+        return result
 
     async def _retry(self, action: t.Action, place: str, step: t.Step) -> str | StepFailed:
         for attempt in count(1):
@@ -199,27 +213,41 @@ class _Handler(Interpreter):
     def _awaits_deadline(self) -> bool:
         """Whether the deadline has passed, but its cancellation has yet to arrive."""
         is_overdue = self._loop.time() >= self._invocation.deadline
-        return is_overdue and not (self._siblings.is_cancelled or self._is_over)
+        return is_overdue and not (self._siblings.has_received_cancel or self._is_over)
 
     # --- Calls ------------------------------------------------------------------------------------
 
     async def call(self, call: t.Call, place: str) -> Receipt:
-        return await self._invoke(self._prediction.make_invocation(call, place), call.mode)
+        result = self._invoke(self._prediction.make_invocation(call, place), call.mode == "await")
+        return {} if call.mode == "send" else await result
 
-    async def _invoke(self, callee: _Invocation, mode: str) -> Receipt:
-        result = self._loop.create_future()
-        callee.on_end = lambda outcome: self.link.deliver(partial(_resolve, result, outcome))
+    def _invoke(self, callee: _Invocation, is_owned: bool = True) -> asyncio.Future[Receipt]:
+        confirmed, ended = self._loop.create_future(), self._loop.create_future()
+        callee.on_end = lambda outcome: self.link.deliver(partial(_resolve, ended, outcome))
         self._send(callee.start)
-        if mode == "await":
-            sagas.own(partial(self._send, callee.cancel), result)
-        try:
-            return {} if mode == "send" else await asyncio.shield(result)
-        except asyncio.CancelledError:
-            if mode == "await":
+        self.link.deliver(partial(confirmed.set_result, None))
+
+        def forward_cancellation(result: asyncio.Future[Receipt]) -> None:
+            if result.cancelled():
+                self._unconfirmed.append(confirmed)
                 self._send(callee.cancel)
-            raise
+
+        result = asyncio.shield(ended)
+        if is_owned:
+            result.add_done_callback(forward_cancellation)
+            sagas.own(result.cancel, ended)
+        return result
 
     # --- Everything else --------------------------------------------------------------------------
+
+    def start_work(self, node: t.Check | t.Call, place: str) -> asyncio.Future[Any]:
+        if isinstance(node, t.Check):
+            return self._start_step("check", place, node.step)
+        return self._invoke(self._prediction.make_invocation(node, place))
+
+    async def shield(self, node: t.Shield, scope: Scope) -> None:
+        body = self.perform_all(node.body, Scope(scope.place, self.receipt))
+        await asyncio.shield(sagas.detach(body))
 
     async def group(self, node: t.Group, scope: Scope) -> None:
         with sagas.awaiting_group():
@@ -233,7 +261,7 @@ class _Handler(Interpreter):
             return handler.run_step("refund", place, node.refund)
 
         if node.refunds_by_call:
-            saga.undo(self._invoke, _Invocation(self._prediction, t.Call(0), "", refund), "await")
+            saga.undo(self._invoke, _Invocation(self._prediction, t.Call(0), "", refund))
         else:
             saga.undo(refund, self)
 

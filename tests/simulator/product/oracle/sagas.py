@@ -3,11 +3,11 @@
 import asyncio
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from functools import partial
 from typing import Any, NamedTuple, Self, cast
 
-from tests.simulator.product.oracle.delivery import PlainLoop
+from tests.simulator.product.oracle.delivery import LINK, PlainLoop
 
 from perdure import TerminalError
 
@@ -17,7 +17,7 @@ SIBLINGS = ContextVar["Siblings"]("siblings")
 
 
 class _Work(NamedTuple):
-    """A task or call."""
+    """A task, step or call."""
 
     parent: "Task"
     cancel: Callable[[], object]
@@ -30,7 +30,11 @@ class Siblings:
     def __init__(self) -> None:
         self.tasks: list[_Work] = []
         self.sagas: list[Saga] = []
-        self.is_cancelled = self.has_cancellation_failed = False
+        self.is_cancel_pending = self.is_cancelled = self.has_cancellation_failed = False
+
+    @property
+    def has_received_cancel(self) -> bool:
+        return self.is_cancelled or self.is_cancel_pending
 
     async def wait_for_sagas(self, matches: Callable[["Saga"], bool]) -> None:
         while saga := next(filter(matches, self.sagas), None):
@@ -98,6 +102,7 @@ class Saga:
     def __init__(self, continue_on_error: bool) -> None:
         self.task = _current_task()
         self._earlier_cancellations = self.task.cancellations
+        self.is_cleaning_up = False
         self.closed = asyncio.Event()
         self.owned: list[_Work] = []
         self._continue_on_error = continue_on_error
@@ -105,7 +110,7 @@ class Saga:
 
     @property
     def is_failing(self) -> bool:
-        return self.task.is_cleaning_up or self.task.cancellations > self._earlier_cancellations
+        return self.is_cleaning_up or self.task.cancellations > self._earlier_cancellations
 
     def undo(self, function: Callable[..., Any], *args: Any) -> None:
         self._compensations.append(partial(function, *args))
@@ -121,7 +126,7 @@ class Saga:
             return
         _SAGAS.set(self._outer)
         is_cancelled = kind is asyncio.CancelledError and self.is_failing
-        self.task.is_cleaning_up = True
+        self.is_cleaning_up = self.task.is_cleaning_up = True
         try:
             if error is not None:
                 await _stop(self.owned, self.task)
@@ -140,7 +145,8 @@ class Saga:
                 except TerminalError as failure:
                     failures.append(failure)
         finally:
-            self._siblings.has_cancellation_failed |= bool(failures) and self._siblings.is_cancelled
+            if failures and self._siblings.has_received_cancel:
+                self._siblings.has_cancellation_failed = True
         if failures:
             raise failures[0]
 
@@ -155,8 +161,15 @@ def awaiting_group() -> Iterator[None]:
         _AWAITS_GROUP.set(None)
 
 
+def detach(coroutine: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+    """Starts a task that no saga owns, and that has no sagas itself."""
+    context = Context()
+    context.run(LINK.set, LINK.get())
+    return context.run(asyncio.create_task, coroutine)
+
+
 def own(cancel: Callable[[], object], ended: asyncio.Future[Any]) -> None:
-    """Makes the enclosing sagas responsible for a task or call."""
+    """Makes the enclosing sagas responsible for a task, step or call."""
     for saga in _SAGAS.get():
         saga.owned.append(_Work(_current_task(), cancel, ended))
 

@@ -35,6 +35,8 @@ def make_trace(world: World, outcomes: Mapping[str, tuple[float, Outcome]], root
 
     def describe(value: Any) -> object:
         """Replaces idempotency keys and the wording of errors, which only perdure has."""
+        if isinstance(value, list):
+            return [*map(describe, value)]
         if isinstance(value, dict):
             return {place: describe(each) for place, each in value.items()}
         if isinstance(value, TerminalError):
