@@ -25,7 +25,8 @@ from tests.simulator.product.single_node import SingleNode
 BACKENDS: dict[str, BackendFactory] = {"node": SingleNode, "cluster": Cluster}
 _PROGRESS_SEEDS = 500
 _SEEDS_SHOWN = 8
-_GC_THRESHOLD = 200_000  # allocations; about one collection for every few seeds
+_GC_THRESHOLD = 200_000  # allocations; more than a seed needs
+_SEEDS_PER_FULL_COLLECTION = 100
 
 
 def main() -> int:
@@ -86,6 +87,8 @@ def _shrink(seed: int, only: str | None, backend: BackendFactory) -> int:
 
 def _run_seed(backend: BackendFactory, seed: int) -> tuple[list[str], Counter[str], float]:
     started = time.process_time()
+    # The previous seed's garbage is cheapest to collect now, while it is in the processor's cache.
+    gc.collect(0 if gc.get_count()[1] < _SEEDS_PER_FULL_COLLECTION else 2)
     report = simulate(generate(seed), seed, backend)
     return [*report.violations], report.cases, time.process_time() - started
 
