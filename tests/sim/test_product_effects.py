@@ -49,3 +49,17 @@ def test_a_child_is_not_retried_without_its_caller() -> None:
 def test_a_call_is_retried_after_its_compensation_was_interrupted() -> None:
     call = t.Call(1, (t.Saga(2, (t.Book(3, refund=t.Step(3)), BUG)),))
     assert play(call, s.Rerun(1, 2, interrupt=True, after=2)) == ["book", "refund", "book"]
+
+
+def test_an_old_refund_is_not_repeated_after_its_caller_has_started_over() -> None:
+    saga = t.Saga(2, (t.Book(3, refund=BROKEN, refunds_by_call=True), BUG))
+    assert play(t.Call(1, (saga,)), s.Rerun(1), s.Fix()) == ["book", "book"]
+
+
+def test_a_rerun_reads_lazy_state_afresh_after_its_step() -> None:
+    rerun = s.Rerun(1, from_step=0, after=3)
+    first = s.Story(t.Call(1, (t.Book(2), t.Change(3)), "object", key=1), (rerun,))
+    second = s.Story(t.Call(4, (t.Change(5),), "object", key=1), at=1)
+    report = simulate(s.Scenario((first, second), has_lazy_state=True))
+    assert not report.violations, report.ledger.format()
+    assert report.cases["state-keeps-every-change"]

@@ -119,7 +119,7 @@ def objects_keep_the_order(history: History) -> Verdicts:
 
 
 def retries_repeat_what_is_wanted(history: History) -> Verdicts:
-    """A bulk retry repeats a client's failed call, but not one whose caller has carried on."""
+    """A bulk retry repeats a client's failed call, but not a cancelled or handled one."""
     for retry in history.requests("retry"):
         outcomes = {id: record.outcome for id, record in (retry.detail or {}).items()}
         for place, call in history.calls.items():
@@ -130,6 +130,9 @@ def retries_repeat_what_is_wanted(history: History) -> Verdicts:
             is_rerun = any(
                 r.answered > before[-1].began for r in history.requests(*RERUNS, at=[place])
             )
+            if _was_called_off(history, before[-1]):
+                is_repeated = any(_has_new_work(history, run, retry.sent) for run in runs)
+                yield not is_repeated, (place, "retried although cancelled")
             if is_rerun or history.requests("cancel", "kill", at=[place]):
                 continue
             if call.target == "workflow" and call.is_shared and place in history.places.roots:
@@ -158,6 +161,16 @@ CHECKS = (
     objects_keep_the_order,
     retries_repeat_what_is_wanted,
 )
+
+
+def _was_called_off(history: History, run: Run) -> bool:
+    """Returns whether a client's call was cancelled on request while it was still running."""
+    place = run.place
+    if history.places.callers[place] or history.may_be_cancelled_indirectly(place):
+        return False
+    cancels = (each for each in history.requests("cancel") if each.invocation == run.invocation)
+    is_in_time = any(each.answered < run.when("failed", place) for each in cancels)
+    return is_in_time and not history.requests(*RERUNS, at=[place])
 
 
 def _has_new_work(history: History, run: Run, since: float) -> bool:

@@ -7,7 +7,7 @@ from math import inf
 from tests.simulator.product.effects import tree as t
 from tests.simulator.product.effects.history import CANCELLED, RERUNS, SLACK_S, History, Verdicts
 from tests.simulator.product.effects.services import key_of
-from tests.simulator.product.effects.world import Request, Run, Work
+from tests.simulator.product.effects.world import Note, Request, Run, Work
 
 _EXPECTED_ERRORS = {CANCELLED, "TerminalError", "StepFailed", "ExceptionGroup"} | {
     "AlreadyRunning", "Cancelled", "DeadlineExceeded",
@@ -256,16 +256,19 @@ def _find_changes(run: Run) -> list[str]:
 
 
 def _find_stale_fields(history: History, runs: list[Run]) -> set[t.Field]:
-    """Returns the fields that a rerun has read before its step and written after it."""
+    """Returns the fields that a rerun has read before its step, and is the first to write later."""
+
+    def split(run: Run, step: Note) -> tuple[set[t.Field], set[t.Field]]:
+        before, after = set[t.Field](), set[t.Field]()
+        for place in _find_changes(run):
+            is_before = run.when("changed", place) < run.when(step.event, step.place)
+            (before if is_before else after).add(history.sites[place].node.field)
+        return before, after
+
     stale = set[t.Field]()
     for request in history.requests(*RERUNS):
         for run in runs if request.detail is not None else ():
             if run.place == request.place and run.began > request.sent:
-                at = run.when(request.detail.step.event, request.detail.step.place)
-                before, after = set[t.Field](), set[t.Field]()
-                for place in _find_changes(run):
-                    (before if run.when("changed", place) < at else after).add(
-                        history.sites[place].node.field
-                    )
-                stale |= (before & after) - {"mapped"}
+                before, after = split(run, request.detail.step)
+                stale |= (before & after) - split(*request.detail)[1] - {"mapped"}
     return stale
