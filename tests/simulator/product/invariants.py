@@ -361,8 +361,10 @@ def backoffs_delay_nothing(history: History) -> Verdicts:
 def _has_lost_slot(history: History, failure: Event, due: float) -> bool:
     """Returns whether a backoff has let another invocation into its pool, which is still there."""
     pool = _pool_of(history, history.site_of(failure.token))
+    # An invocation that waits for a missing host has its slot long before its handler is entered.
+    hostless = {each.invocation for each in history.find(Kind.PLACED) if each.detail == "late"}
     return pool is not None and any(
-        failure.at <= event.at <= due + _SLACK_S
+        (failure.at <= event.at <= due + _SLACK_S or event.invocation in hostless)
         and event.invocation != failure.invocation
         and _pool_of(history, history.site_of(event.token)) == pool
         and getattr(history.records.get(event.invocation), "completed", inf) > due

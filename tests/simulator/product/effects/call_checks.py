@@ -83,7 +83,7 @@ def stops_reach_callees(history: History) -> Verdicts:
         is_cancelled = call.mode == "await" and run.detail("raised", place) == CANCELLED
         if is_cancelled and history.is_unhindered(run) and not history.was_cut_short(run):
             has_ended = callee.completed < run.when("raised", place) + SLACK_S
-            yield has_ended or history.has_seen_cancellation(callee), (place, callee)
+            yield has_ended or history.may_have_been_cancelled(callee), (place, callee)
 
 
 def objects_keep_the_order(history: History) -> Verdicts:

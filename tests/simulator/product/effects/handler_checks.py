@@ -156,8 +156,10 @@ def operators_are_obeyed(history: History) -> Verdicts:
                     and not _may_swallow(history, run)
                 ):
                     yield not since < run.when("returned", run.place) < until, (request, run)
-        elif request.verb == "kill" or not history.has_seen_cancellation(history.records[id]):
-            steps = (each for each in history.world.work if each.invocation == id)
+        elif request.verb == "kill" or not history.may_have_been_cancelled(history.records[id]):
+            steps = [each for each in history.world.work if each.invocation == id]
+            if request.verb == "pause":  # which lets a running step finish, with its quick retries
+                steps = [*{each.key: each for each in reversed(steps)}.values()]
             yield not any(since < each.began < until for each in steps), request
 
 

@@ -105,11 +105,12 @@ class History:
             or any(run.detail("raised", at) == CANCELLED for at in callers for run in self.runs)
         )
 
-    def has_seen_cancellation(self, record: Record) -> bool:
-        """A record has no reason for its cancellation if the cleanup has changed the outcome."""
+    def may_have_been_cancelled(self, record: Record) -> bool:
+        """A record shows no cancellation if a saga deferred it, or if the cleanup failed."""
         runs = (run for run in self.runs if run.invocation == record.id)
-        details = (note.detail for run in runs for note in run.notes.values())
-        return record.cancel_reason is not None or CANCELLED in details
+        notes = (note for run in runs for note in run.notes.values())
+        has_cleaned_up = any(each.detail == CANCELLED or each.event == "undoing" for each in notes)
+        return record.cancel_reason is not None or has_cleaned_up
 
     def was_cut_short(self, run: Run) -> bool:
         """Returns whether an operator has stopped a run without cleanup."""
