@@ -184,7 +184,10 @@ def _find_callers(history: History, callee: str) -> list[tuple[Run, str]]:
 
 
 def _find_claims(history: History, place: str, record: Record) -> Iterator[tuple[float, float]]:
-    """Yields when each caller of an invocation made its call, and when it first may have left."""
+    """Yields when each caller of an invocation made its call, and when it first may have left.
+
+    The first time is infinite if the call may not have reached this invocation.
+    """
     call, callers = history.calls[place], _find_callers(history, place)
     first_call = min((run.when("began", at) for run, at in callers), default=inf)
     for send in history.requests("send", at=[place]):
@@ -208,8 +211,11 @@ def _find_claims(history: History, place: str, record: Record) -> Iterator[tuple
         may_be_elsewhere = (
             came > record.created if call.target == "workflow" else came < record.created - SLACK_S
         )
-        if reasons or not may_be_elsewhere:
-            yield came, min(reasons, default=inf)
+        if call.target == "workflow" and mode == "send":  # which isn't told that it lost a race
+            may_be_elsewhere |= (
+                sum(r.when("began", p) < record.created + 0.001 for r, p in callers) > 1
+            )
+        yield inf if may_be_elsewhere else came, min(reasons, default=inf)
 
 
 def _may_have_dependencies(call: t.Call) -> bool:

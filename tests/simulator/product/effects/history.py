@@ -143,8 +143,14 @@ class History:
         lineage = self.places.lineage(place)
         reruns = self.requests(*RERUNS, at=lineage) + self.requests("retry")
         return any(
-            older.cancel_reason is None or self.calls[handler].deadline is not None
+            not self._was_cancelled_before(older, newer)
             for handler in lineage
-            for older, _ in combinations(self.records_at(handler), 2)
+            for older, newer in combinations(self.records_at(handler), 2)
             if any(each.sent < older.completed and each.place != handler for each in reruns)
         )
+
+    def _was_cancelled_before(self, older: Record, newer: Record) -> bool:
+        runs = (run for run in self.runs if run.invocation == older.id)
+        notes = (note for run in runs for note in run.notes.values())
+        is_in_time = any(n.detail == CANCELLED and n.at < newer.created + SLACK_S for n in notes)
+        return is_in_time and older.cancel_reason not in (None, "deadline", "bulk")
