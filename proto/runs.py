@@ -93,6 +93,8 @@ class Ending(msgspec.Struct, frozen=True, array_like=True, gc=False):
     failed_compensations: tuple[_Number, ...] = ()
     # How many compensations never started as a result.
     skipped_compensations: _Number = 0
+    # Whether other steps were unfinished during a failed compensation.
+    has_concurrent_steps: bool = False
 
 
 encode = msgspec.msgpack.encode

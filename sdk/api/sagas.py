@@ -196,11 +196,14 @@ class _Rollback:
     @contextmanager
     def running(self, undo: partial[Any]) -> Iterator[None]:
         """Notes a compensation's failure, and suppresses it if the remaining ones should run."""
-        first_command = _next_command()
+        first_command, attempt = _next_command(), self._attempt
+        is_concurrent = attempt is not None and attempt.steps.are_awaited
         try:
             yield
         except (Exception, asyncio.CancelledError) as error:  # bulkhead: ``provide`` raises it
             self._failures.append(FailedCompensation(_name_of(undo), first_command, error))
+            if attempt is not None and (is_concurrent or attempt.steps.are_awaited):
+                attempt.run.has_concurrent_steps = True
             is_terminal = isinstance(error, Exception) and _is_permanent(error)
             if not (is_terminal and self._saga._continue_on_error):
                 raise

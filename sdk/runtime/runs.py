@@ -25,6 +25,7 @@ class RunState(msgspec.Struct):
     # What sagas have and haven't compensated; see ``Ending``.
     undone: list[tuple[int, int]] = []
     failed_compensations: list[int] = []
+    has_concurrent_steps: bool = False
     skipped_compensations: int = 0
 
     def enter_part(self, journal: Journal, run: runs.Run) -> None:
@@ -69,7 +70,8 @@ class RunState(msgspec.Struct):
         elif not (self.undone or self.skipped_compensations):
             return b""
         undone, failed = tuple(self.undone), tuple(self.failed_compensations)
-        return runs.encode(runs.Ending(continuation, undone, failed, self.skipped_compensations))
+        skipped, is_concurrent = self.skipped_compensations, self.has_concurrent_steps
+        return runs.encode(runs.Ending(continuation, undone, failed, skipped, is_concurrent))
 
 
 class ContinueAsNew(BaseException):

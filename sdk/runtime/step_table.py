@@ -94,6 +94,11 @@ class StepTable:
         return bool(self._running) or self.are_stopping
 
     @property
+    def are_awaited(self) -> bool:
+        """True if the handler has yet to receive the result of a step, even in a replay."""
+        return bool(self._new or self._held or self._running or self._unrecorded)
+
+    @property
     def running_count(self) -> int:
         return len(self._running)
 

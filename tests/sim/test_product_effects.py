@@ -63,3 +63,14 @@ def test_a_rerun_reads_lazy_state_afresh_after_its_step() -> None:
     report = simulate(s.Scenario((first, second), has_lazy_state=True))
     assert not report.violations, report.ledger.format()
     assert report.cases["state-keeps-every-change"]
+
+
+def test_a_saga_is_not_resumed_if_that_would_repeat_a_concurrent_step() -> None:
+    unfinished = t.Book(3, t.Step(failure="lost", backoff=3))
+    saga = t.Saga(4, (t.Book(5, refund=BROKEN), BUG))
+    assert play(t.Call(1, (t.Group(2, (unfinished, saga)),))) == ["book", "book"]
+
+
+def test_a_saga_is_resumed_although_it_has_cancelled_its_own_step() -> None:
+    saga = t.Saga(2, (t.Gather(3, (t.Book(4, t.Step(6), refund=BROKEN), BUG)),))
+    assert play(t.Call(1, (saga,))) == ["refund", "book"]

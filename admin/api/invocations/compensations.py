@@ -113,11 +113,27 @@ def read_saga(store: PartitionStore, id: InvocationId, row: Invocation) -> SagaS
         first = failures[0]
         repeated = later[later.index(first) + 1 :]
         is_final = all(each.has_failed and each.callee is None for each in repeated)
+        # A cancelled step has no result either, so only the SDK knows whether any were running.
+        if ending.has_concurrent_steps and _has_open_step(journal, first.entry):
+            is_final = False
         if is_final and not (first.may_be_shared or has_started_step(journal[first.entry :])):
             return SagaStatus("resumable", first.entry, first.callee)
     calls = {each.command_number for each in failures if each.is_compensation}
     is_covered = calls.issuperset(failed) and not ending.skipped_compensations
     return SagaStatus("done" if is_covered else "stuck")
+
+
+def _has_open_step(journal: list[Entry], cut: int) -> bool:
+    """Returns whether a rerun from ``cut`` would keep a step without keeping a result for it."""
+    steps: set[int] = set()
+    for index, entry in enumerate(journal):
+        if entry.type == T.RUN_COMMAND and index < cut:
+            steps.add(pb.RunCommandMessage.FromString(entry.payload).result_completion_id)
+        elif entry.type == T.RUN_COMPLETION:
+            result = pb.NotificationMessage.FromString(entry.payload)
+            if index < cut or not result.HasField("failure"):
+                steps.discard(result.completion_id)
+    return bool(steps)
 
 
 def _reports_failures(journal: list[Entry]) -> bool:
