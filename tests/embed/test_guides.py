@@ -251,7 +251,7 @@ async def test_client_sends_a_signal(open_guide: Open) -> None:
     guide.run("def collect")
     async with Embedded(None, guide.shop) as engine:
         paid, rejected = await engine.send(guide.collect), await engine.send(guide.collect)
-        await guide.run('.signal("paid"', client=engine, invocation_id=paid.id)
+        await guide.run('.signal("paid", 990)', client=engine, invocation_id=paid.id)
         assert await paid.result() == 990
         await rejected.reject_signal("paid", "card declined")
         with pytest.raises(TerminalError, match="card declined"):

@@ -42,6 +42,7 @@ NOT_FOUND = {
     "perdure/invocations/{id}/journal": "they are numbers",
     "perdure/invocations/{id}/attempts": "they are numbers",
     "perdure/state/{service}/{key}": "a value is on the page of its object",
+    "perdure/promises/{service}": "they can only be purged",
     "perdure/gatherings/{service}": "a setting of a handler, on its page",
     "perdure/views": "the pages of invocations and SQL list them",
     "perdure/metadata/registers": "only commands show them",
