@@ -19,7 +19,6 @@ _SAMPLES = 15
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.smoke,
     pytest.mark.skipif(_SKIP_REASON is not None, reason=str(_SKIP_REASON)),
 ]
 

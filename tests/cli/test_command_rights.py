@@ -229,6 +229,7 @@ DOCUMENTED = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", USES)
 def test_documented_permissions_match_requests(
     terminal: Terminal,

@@ -220,6 +220,7 @@ def test_argument_with_invalid_utf8_is_usage_error(terminal: Terminal) -> None:
     assert "UTF-8" in done.err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("redirection", "code", "message"),
     [

@@ -109,6 +109,7 @@ def node(terminal: Terminal, tmp_path: Path) -> Iterator[tuple[str, Any]]:
         yield server.url, made
 
 
+@pytest.mark.slow
 def test_command_trusts_the_named_authority(
     terminal: Terminal, node: tuple[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -112,6 +112,7 @@ def test_strict_mode_warns_before_any_signal_arrives(durable, handler, kind):
         durable.run(handler, kind)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", WAITS)
 @pytest.mark.parametrize("handler", [abandon, abandon_iterator])
 def test_unread_signal_is_logged_and_delivery_is_unchanged(durable, caplog, handler, kind):
@@ -147,6 +148,7 @@ def test_diagnosis_drops_the_warning_once_the_handler_has_moved_on(durable):
     assert why["sentence"] == "waiting for signal 'go'; it has received signal 'bell'"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["await", "wait", "result", "done"])
 @pytest.mark.parametrize("kind", ["future", "task"])
 def test_handler_may_return_to_a_wait_that_lost_a_race(durable, caplog, kind, how):

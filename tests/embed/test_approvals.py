@@ -88,6 +88,7 @@ def test_cancelling_undoes_what_can_only_fail(durable: Durable, handler: Any) ->
     assert returned.calls == [(2,), (1,)]
 
 
+@pytest.mark.slow
 def test_undoing_survives_any_crash(durable: Durable) -> None:
     def spoil(run: Any) -> None:
         run.signal("decision", "yes")

@@ -105,6 +105,7 @@ def any_transport(request, served, durable, monkeypatch):
         durable.serve(blog, replay="each")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("any_transport")
 @pytest.mark.parametrize(
     "handler", [publish, publish_in_pool, publish_synchronously], ids=["async", "pool", "sync"]

@@ -244,6 +244,7 @@ def test_sends_and_calls_selected_by_handler_are_retried(durable, way, filters):
     assert retry(durable, **filters).done == 1 and effects == ["card"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("caller", "way"),
     [
@@ -326,6 +327,7 @@ def cancel_without_refund(durable, caller, way):
     durable.advance(minutes=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("caller", [buy, order, Purchase("p").run])
 @pytest.mark.parametrize("way", ["step", "call", "keyed"])
 def test_cancelled_order_is_refunded_but_not_placed_again(durable, caller, way):
@@ -384,6 +386,7 @@ def test_journal_is_not_read_again_for_each_failed_compensation(durable, monkeyp
     assert reads.count(max(reads)) <= 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("caller", "way", "fails_twice"),
     [(buy, "call", False), (buy, "send", True), (order, "call", False), (order, "step", True)],

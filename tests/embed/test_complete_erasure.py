@@ -265,6 +265,7 @@ def test_shared_work_survives_its_only_caller(durable: Durable, kind: str) -> No
     assert SENT == ["report"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_first", [True, False])
 @pytest.mark.parametrize("sender", ["finished", "running", "expired", "continued", "client"])
 def test_input_is_taken_out_of_a_batch(durable: Durable, sender: str, is_first: bool) -> None:

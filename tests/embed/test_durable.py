@@ -117,6 +117,7 @@ def test_what_is_missing_is_named(durable: Durable) -> None:
     assert run.result is True
 
 
+@pytest.mark.slow
 def test_step_that_never_works_is_named(durable: Durable) -> None:
     durable.stub(send_mail, fails=repeat(TimeoutError("no answer")))
     run = durable.run(mail, 1)
@@ -124,6 +125,7 @@ def test_step_that_never_works_is_named(durable: Durable) -> None:
         _ = run.result
 
 
+@pytest.mark.slow
 def test_step_with_many_tries_has_them_all(durable: Durable) -> None:
     patient = step(send_mail.function, name="patient", retry=Retry(tries=150))
     mails = durable.stub(patient, fails=repeat(TimeoutError("no answer")))
@@ -136,6 +138,7 @@ def test_step_with_many_tries_has_them_all(durable: Durable) -> None:
     assert len(mails.calls) == 150
 
 
+@pytest.mark.slow
 def test_deadline_ends_a_step_that_never_works(durable: Durable) -> None:
     durable.stub(send_mail, fails=repeat(TimeoutError("no answer")))
     assert durable.run(mail_within, 30).result == "too late"
@@ -193,6 +196,7 @@ def test_stub_may_deliver_a_webhook(durable: Durable) -> None:
     assert durable.run(ask).result is True
 
 
+@pytest.mark.slow
 def test_handler_that_sets_timers_for_ever_is_stuck(
     durable: Durable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -233,6 +237,7 @@ def _loop_for_ever() -> list[tuple[Handler[[], None], str]]:
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("endless", "reason"), _loop_for_ever())
 @pytest.mark.parametrize("lets_time_pass", [True, False])
 def test_handler_that_goes_on_for_ever_without_a_timer_is_stuck(

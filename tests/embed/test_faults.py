@@ -154,6 +154,7 @@ class Payment(Workflow, elsewhere=True):
         self.paid.resolve(cents)
 
 
+@pytest.mark.slow
 def test_values_are_delivered_while_a_handler_crashes(durable: Durable) -> None:
     durable.serve(trips, Stock, Payment)
     bookings = durable.stub(book, "booked")
@@ -203,6 +204,7 @@ def test_cancelled_handler_cleans_up(durable: Durable) -> None:
     assert outcomes == {"cancelled", "booked, 9 left"}
 
 
+@pytest.mark.slow
 def test_waiting_handler_is_cancelled_everywhere(durable: Durable) -> None:
     durable.serve(trips, Stock, Payment)
     bookings = durable.stub(book, "booked")

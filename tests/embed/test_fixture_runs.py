@@ -70,6 +70,7 @@ def test_meanwhile_is_called_in_each_run_of_a_loop(durable: Durable) -> None:
     assert {run.result for run in durable.crashes(collect, 0, 3, meanwhile=pay)} == {6}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_workflow", [False, True])
 def test_meanwhile_is_called_in_reruns(durable: Durable, is_workflow: bool) -> None:
     call = (FixtureReport("a").run, True) if is_workflow else (approve,)

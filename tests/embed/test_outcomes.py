@@ -158,6 +158,7 @@ def test_wait_for_cleanup_is_reported_after_many_results(durable: Durable) -> No
     assert is_compatible(durable, old.id)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "query", ["", "&order=newest&limit=2", "&service=Outcomes&limit=1", "&label=team=a"]
 )

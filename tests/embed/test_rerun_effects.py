@@ -276,6 +276,7 @@ def failed_tour(durable, how: str, action: str = "pay"):
     return run
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["purge", "restart-as-new?from_entry=0"])
 @pytest.mark.parametrize("how", ["workflow", "indirect", "key", "saga in a child"])
 def test_rerun_is_refused_until_undone_work_can_be_redone(durable, how, remedy):

@@ -208,6 +208,7 @@ def test_concurrent_sagas_survive_one_cancellation(durable, start, join, cancels
     assert (run.describe().status, done) == ("cancelled", expected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("join", [asyncio.gather, grouped])
 @pytest.mark.parametrize("wrap", [lambda each: each, asyncio.gather, asyncio.shield, grouped])
 @pytest.mark.parametrize("fails_after", [1, 1_000])
@@ -257,6 +258,7 @@ def test_compensation_can_use_timeouts_and_task_groups(start) -> None:
     assert done == ["undo"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", [timed, asyncio.wait_for])
 @pytest.mark.parametrize("wrap", [lambda each: each, asyncio.gather, grouped])
 def test_enclosing_timeout_interrupts_a_compensation(durable, start, limit, wrap) -> None:

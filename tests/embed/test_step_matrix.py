@@ -247,6 +247,7 @@ def test_log_records_name_the_invocation(cell, caplog, monkeypatch):
     assert [each.invocation for each in caplog.records if each.name == "matrix"] == [invocation]
 
 
+@pytest.mark.slow
 def test_context_variable_is_propagated(cell):
     token = perdure.propagate(tenant).set("acme")
     try:

@@ -279,6 +279,7 @@ def _is_same(was: Any, now: Any) -> bool:
     return type(was) is type(now) and (was == now or repr(was) == repr(now))  # NaN isn't itself
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("hint", "value"), KEPT, ids=[str(hint) for hint, _ in KEPT])
 def test_value_comes_back(durable: Durable, hint: Any, value: Any) -> None:
     echoes, keeper = _declare(hint)

@@ -170,11 +170,13 @@ def test_last_attempt_considers_the_total_time(durable):
     assert calls == [False, True]
 
 
+@pytest.mark.slow
 def test_fixture_skips_any_finite_number_of_delays(durable):
     with pytest.raises(TerminalError, match="failed 110 times"):
         _ = durable.run(retry_for, None, 110).result
 
 
+@pytest.mark.slow
 def test_fixture_stops_retrying_an_endless_step_in_a_pool(durable):
     with pytest.raises(Stuck, match="step throttled has failed"):
         _ = durable.run(retry_in_pool).result

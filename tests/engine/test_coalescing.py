@@ -231,6 +231,7 @@ def test_restarted_caller_leaves_the_batch_alone() -> None:
     harness.check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_callers_leave_at_random(seed: int) -> None:
     """Each call ends once: with the result of its batch, or as cancelled."""
@@ -324,6 +325,7 @@ def test_gathered_calls_need_their_version() -> None:
     assert needed_version(make(harness, b"1", BATCH)) == COALESCING
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_each_input_is_in_one_invocation(seed: int) -> None:
     """Random calls, repeats, times and cancellations in three groups."""

@@ -252,6 +252,7 @@ def settle(harness: LossyWorld) -> None:
         pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [*range(30), 241])
 @pytest.mark.parametrize("members_per_record", [4, 1000])
 def test_shared_pools_count_anew(

@@ -146,6 +146,7 @@ def test_clock_that_was_far_ahead_stops_no_rate() -> None:
 # --- Urgency and weight ---------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_urgent_ones_go_first_and_others_get_their_turn() -> None:
     harness = EngineHarness()
     harness.set_rules(s=1)

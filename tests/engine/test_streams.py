@@ -209,6 +209,7 @@ class Reader:
         return is_stale or end > stands
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(60))
 def test_readers_that_break_off_end_with_the_text_of_the_last_writers(seed: int) -> None:
     """Steps run in parallel and again, each with its piece. Readers see any part at any time."""

@@ -9,6 +9,7 @@ import os
 import shutil
 import signal
 import time
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import pytest
@@ -29,8 +30,9 @@ _JSON = {"content-type": "application/json"}
 class ClusterChaos:
     """Faults that take a node away for a while, one after the other."""
 
-    def __init__(self, run: ClusterRun) -> None:
+    def __init__(self, run: ClusterRun, faults: Sequence[Callable]) -> None:
         self._run = run
+        self._faults = faults
         self._cluster = run.cluster
         self._never = asyncio.Event()
 
@@ -39,24 +41,22 @@ class ClusterChaos:
         async with asyncio.TaskGroup() as pulses:
             for number in range(4):
                 pulses.create_task(self._run.read_repeatedly(cell_key(number)))
-            await self._kill_busiest()
-            await self._kill_metadata()
-            await self._freeze_busiest()
-            await self._terminate_busiest()
+            for inject in self._faults:
+                await inject(self)
             await self._cluster.wait_healthy()
             self._run.is_stopping.set()
 
     async def _wait(self, seconds: float = _WHILE_SECONDS) -> None:
         await pause(self._never, seconds)
 
-    async def _kill_busiest(self) -> None:
+    async def kill_busiest(self) -> None:
         node = await self._cluster.find_busiest()
         began = time.monotonic()
         node.kill()
         await self._wait_taken_over("kill", node, began)
         await self._start(node)
 
-    async def _kill_metadata(self) -> None:
+    async def kill_metadata(self) -> None:
         node = await self._cluster.find_busiest()
         began = time.monotonic()
         victim = node.metadata_process()
@@ -66,7 +66,7 @@ class ClusterChaos:
         await self._wait()
         self._run.record_pause("metadata", began)
 
-    async def _freeze_busiest(self) -> None:
+    async def freeze_busiest(self) -> None:
         """Pauses a leader until others have taken over. When it wakes, it must not act as
         leader."""
         node = await self._cluster.find_busiest()
@@ -78,7 +78,7 @@ class ClusterChaos:
         await self._cluster.find_busiest()
         self._run.record_pause("freeze", began)
 
-    async def _terminate_busiest(self) -> None:
+    async def terminate_busiest(self) -> None:
         node = await self._cluster.find_busiest()
         began = time.monotonic()
         code = await asyncio.to_thread(node.terminate)
@@ -101,14 +101,29 @@ class ClusterChaos:
 
 @pytest.mark.slow
 @pytest.mark.smoke
+def test_cluster_survives_a_killed_node(tmp_path: Path) -> None:
+    _check_under_load(tmp_path, ClusterChaos.kill_busiest)
+
+
+@pytest.mark.slow
 def test_cluster_survives_loss_of_each_kind_of_node(tmp_path: Path) -> None:
+    _check_under_load(
+        tmp_path,
+        ClusterChaos.kill_busiest,
+        ClusterChaos.kill_metadata,
+        ClusterChaos.freeze_busiest,
+        ClusterChaos.terminate_busiest,
+    )
+
+
+def _check_under_load(tmp_path: Path, *faults: Callable) -> None:
     async def play() -> ClusterRun:
         # On a slow machine, requests may wait for minutes behind those that still arrive.
         cluster = ClusterServers(tmp_path, {"PERDURE_SHUTDOWN_TIMEOUT": "5s"})
         run = ClusterRun(tmp_path, RunOptions(seed=20_262, kills=0, clients=3), cluster)
         try:
             await run.start()
-            await load(run, ClusterChaos(run))
+            await load(run, ClusterChaos(run, faults))
             cells = await run.read_cells()
             run.check(cells)
             await run.resend_all()

@@ -63,6 +63,7 @@ def test_second_signal_skips_drain(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     assert limits == [config.shutdown_timeout_ms, 0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT])
 def test_signals_stop_cleanly_or_log_a_report(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, number: signal.Signals
@@ -94,6 +95,7 @@ def test_ignored_hangup_stays_ignored() -> None:
     assert signal.SIGHUP in stop_signals()
 
 
+@pytest.mark.slow
 def test_other_node_name_is_reported(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     def stop(_: ReadyInfo) -> None:
         signal.raise_signal(signal.SIGTERM)
@@ -154,6 +156,7 @@ def test_only_owner_can_read_data(tmp_path: Path) -> None:
     assert [path for path in made if path.stat().st_mode & 0o077] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("older", "error"), [("metadata/p.0", "MetadataRegressed"), ("wal", "StoreAheadOfLog")]
 )

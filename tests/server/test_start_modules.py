@@ -44,6 +44,7 @@ main([sys.argv[1], "--log-level=error", f"--base-dir={sys.argv[2]}", *ports])
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["server", "up"])
 def test_ingress_opens_before_other_modules_are_imported(command: str, tmp_path: Path) -> None:
     program = [sys.executable, "-c", _START, command, str(tmp_path)]
@@ -64,6 +65,7 @@ runpy.run_module("perdure", run_name="__main__")
 """
 
 
+@pytest.mark.slow
 def test_no_collection_searches_what_a_command_has_loaded() -> None:
     command = [sys.executable, "-c", _SEARCHES]
     done = subprocess.run(command, capture_output=True, text=True, check=True)

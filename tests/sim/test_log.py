@@ -31,6 +31,7 @@ def test_acknowledged_records_survive_random_faults(seeds: range) -> None:
         _run_seed(seed)
 
 
+@pytest.mark.slow
 def test_seed_is_reproducible() -> None:
     seed = SEEDS[0]
     assert SimulatedLog(seed).run(lives=3).digest() == SimulatedLog(seed).run(lives=3).digest()

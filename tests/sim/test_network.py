@@ -297,6 +297,7 @@ def test_messages_after_removal_from_directory_are_dropped() -> None:
     on_sim(check)
 
 
+@pytest.mark.slow
 def test_session_to_peer_that_does_not_read_is_closed() -> None:
     async def check(rig: FabricHarness) -> None:
         one, two = await rig.pair()
@@ -409,6 +410,7 @@ def test_reconnects_with_backoff_and_jitter() -> None:
     run(3, main)
 
 
+@pytest.mark.slow
 def test_session_events_alternate_while_directory_changes() -> None:
     async def check(rig: FabricHarness) -> None:
         one, two = await rig.pair()

@@ -154,6 +154,7 @@ def test_call_ends_if_its_leader_dies_before_the_push() -> None:
     simulate(body)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_leader_lost", [False, True])
 def test_calls_that_queue_for_one_object_each_run_once(is_leader_lost: bool) -> None:
     """Their records are deferred, so some aren't on any disk when the leader dies."""

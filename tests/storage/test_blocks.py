@@ -235,6 +235,7 @@ def test_rewrite_leaves_no_trace_of_packed_rows(store: LmdbStore, folder: Path) 
     assert not files_with("erased", folder)
 
 
+@pytest.mark.slow
 def test_damaged_block_is_reported(store: LmdbStore, folder: Path) -> None:
     store.commit([], [], _ROWS, may_pack=True)
     store.close()

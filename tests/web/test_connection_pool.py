@@ -104,6 +104,7 @@ def test_many_requests_at_once(codec: str, version: str) -> None:
     run(work)
 
 
+@pytest.mark.slow
 @over_client_codecs
 @over_versions
 def test_unsent_bytes_are_counted(codec: str, version: str) -> None:

@@ -103,6 +103,7 @@ def test_responses_in_any_order(client: str, server: str, order: list[int]) -> N
         assert bytes(pair.responses[stream].body) == b"answer %d" % number
 
 
+@pytest.mark.slow
 @over_pairs
 def test_large_request_waits_for_flow_control(client: str, server: str) -> None:
     pair = codec_pair(client, server, "HTTP/2.0")
@@ -123,6 +124,7 @@ def test_large_request_waits_for_flow_control(client: str, server: str) -> None:
     assert any(isinstance(event, Writable) for event in pair.other_events)
 
 
+@pytest.mark.slow
 @over_pairs
 def test_large_response_waits_for_flow_control(client: str, server: str) -> None:
     pair = codec_pair(client, server, "HTTP/2.0")
@@ -150,6 +152,7 @@ def test_stalled_stream_does_not_block_others(client: str, server: str) -> None:
     assert not pair.responses[slow].is_ended
 
 
+@pytest.mark.slow
 @over_pairs
 def test_large_bodies_in_both_directions(client: str, server: str) -> None:
     """A request of 10 MiB is sent while a response of 10 MiB arrives."""

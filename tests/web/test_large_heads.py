@@ -55,6 +55,7 @@ def test_large_head_is_accepted(codec: str, version: str, headers: Headers) -> N
     run(work)
 
 
+@pytest.mark.slow
 @over_server_codecs
 @over_versions
 def test_response_names_the_limit(codec: str, version: str) -> None:

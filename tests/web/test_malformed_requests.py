@@ -126,6 +126,7 @@ def test_pings_do_not_extend_the_timeout_of_unread_responses() -> None:
     run(work, steady=True)
 
 
+@pytest.mark.slow
 def test_small_chunks_of_a_body_take_little_memory() -> None:
     head = RequestHead(1, b"POST", b"/", [], False)
     incoming = IncomingExchange(Exchange(Mock(), head), 0.0)

@@ -165,6 +165,7 @@ def test_request_bodies_share_a_memory_limit(version: str) -> None:
     run(work)
 
 
+@pytest.mark.slow
 def test_unread_responses_share_a_memory_limit() -> None:
     async def work() -> None:
         app = Echo()

@@ -58,6 +58,7 @@ def test_both_sides_send_in_turns(client: str, server: str) -> None:
     run(work)
 
 
+@pytest.mark.slow
 @over_codecs
 def test_slow_application_pauses_the_client(client: str, server: str) -> None:
     async def work() -> None:

@@ -36,6 +36,7 @@ def test_pages_have_each_invocation_once(server: RunningNode, limit: int) -> Non
     assert sent <= set(ids)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", [1, 4, 1000])
 def test_newest_come_first(server: RunningNode, limit: int) -> None:
     sent = [server.send(f"/Keyed/newest-{limit}-{number}/put/send", "x") for number in range(9)]

@@ -67,6 +67,7 @@ def test_routes_for_a_single_invocation_are_routed_to_its_leader() -> None:
     assert routings == {by_invocation.select}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "route",
     [route for route in ROUTES if any(each.name == "partition" for each in route.query)],

@@ -132,6 +132,7 @@ def test_each_route_has_description() -> None:
         assert all(parameter.schema["description"] for parameter in route.query), route
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("prefix", ["", "/v2", "/v4"])
 def test_documented_methods_are_the_allowed_ones(server: RunningNode, prefix: str) -> None:
     paths = document(server, prefix)["paths"]
@@ -144,6 +145,7 @@ def test_documented_methods_are_the_allowed_ones(server: RunningNode, prefix: st
         assert served == {method.upper() for method in item}, pattern
 
 
+@pytest.mark.slow
 def test_only_version_2_documents_put_deployment(server: RunningNode) -> None:
     for prefix in ("", "/v2", "/v3", "/v4", "/v5"):
         item = document(server, prefix)["paths"]["/deployments/{id}"]
@@ -162,6 +164,7 @@ def test_request_bodies_are_documented(server: RunningNode) -> None:
     assert {"uri", "arn", "force", "dry_run"} <= set(schemas["Registration"]["properties"])
 
 
+@pytest.mark.slow
 def test_responses_match_documented_schemas(server: RunningNode) -> None:
     found = document(server)
     deployments = server.admin("GET", "/deployments").json()["deployments"]
@@ -207,6 +210,7 @@ def test_responses_have_only_documented_fields(server: RunningNode) -> None:
     assert entries and all(set(entry) <= known for entry in entries)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("service", ["Probe", "Keyed", "Flow"])
 def test_document_of_service_is_valid(server: RunningNode, service: str) -> None:
     found = server.admin("GET", f"/services/{service}/openapi").json()

@@ -53,6 +53,7 @@ def test_compatible_paths_take_what_newer_clients_send() -> None:
     check_fields(route, b'{"uri": "http://127.0.0.1:1", "of_a_newer_client": true, "dry": null}')
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("route", ROUTES, ids=lambda route: route.operation_id)
 def test_no_route_silently_ignores_a_field_or_parameter(route) -> None:
     body = b'[{"surplus": 1}]' if get_origin(route.body) is list else b'{"surplus": 1}'

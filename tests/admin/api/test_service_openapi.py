@@ -106,6 +106,7 @@ def test_operation_ids_are_unique() -> None:
     assert {"go", "goSend", "goSend_", "goAttach", "goSend__", "getInvocationOutput_"} <= set(ids)
 
 
+@pytest.mark.slow
 def test_paths_by_service_type() -> None:
     plain = make_document("SERVICE", [{"name": "a"}])
     assert handler_paths(plain) == {

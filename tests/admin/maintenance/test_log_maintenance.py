@@ -115,6 +115,7 @@ def test_unreadable_sector_is_reported(
     simulate(body)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("durable_lsn", "is_lasting"), [(250, False), (250, True), (40, False)], ids=str
 )

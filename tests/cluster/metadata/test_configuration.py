@@ -136,6 +136,7 @@ async def restart(quorum: SimQuorum, node: NodeId) -> None:
     await quorum.boot(node)
 
 
+@pytest.mark.slow
 def test_write_without_a_quorum_has_an_unknown_outcome() -> None:
     async def scenario(quorum: SimQuorum) -> None:
         client = quorum.client(OUTSIDER)
@@ -153,6 +154,7 @@ def test_write_without_a_quorum_has_an_unknown_outcome() -> None:
     run_scenario(3, scenario)
 
 
+@pytest.mark.slow
 def test_repeated_write_is_executed_once() -> None:
     """The leader is killed during the write, which is repeated at another member."""
     executed_once = 0
@@ -398,6 +400,7 @@ def test_writes_beyond_the_size_limit_are_refused(monkeypatch: pytest.MonkeyPatc
     run_scenario(9, scenario)
 
 
+@pytest.mark.slow
 def test_too_large_import_changes_nothing() -> None:
     async def scenario(quorum: SimQuorum) -> None:
         client = quorum.client(quorum.nodes[0])

@@ -74,6 +74,7 @@ def test_node_returns_to_its_own_member_after_a_restart() -> None:
     run_scenario(2, scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("round_trip_ms", [120, 250])
 def test_overlapping_reads_take_two_round_trips_each(round_trip_ms: int) -> None:
     async def scenario(quorum: SimQuorum) -> None:

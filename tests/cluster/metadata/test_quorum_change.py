@@ -163,6 +163,7 @@ def test_registers_stay_linearizable_while_the_quorum_is_replaced(seed: int) -> 
     run_scenario(seed, scenario)
 
 
+@pytest.mark.slow
 def test_only_a_stopped_quorum_is_exported() -> None:
     async def scenario(quorum: SimQuorum) -> None:
         store = quorum.client(quorum.nodes[0])

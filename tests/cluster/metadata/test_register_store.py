@@ -178,6 +178,7 @@ def test_watch_hints_at_keys_below_its_prefix(backend: Backend) -> None:
     backend.run(test)
 
 
+@pytest.mark.slow
 def test_concurrent_writers_lose_no_update(backend: Backend) -> None:
     async def add(store: Registers) -> None:
         for _ in range(20):
@@ -223,6 +224,7 @@ async def run_client(
         operation.responded_at = loop.time()
 
 
+@pytest.mark.slow
 def test_concurrent_clients_see_linearizable_registers(backend: Backend) -> None:
     async def test(open_store: Opener) -> None:
         store = await open_store()

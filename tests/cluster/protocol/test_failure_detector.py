@@ -405,6 +405,7 @@ def test_dead_node_is_noticed_by_all_in_bounded_time(size: int) -> None:
     assert {node for _, node, state in network.seen if state.is_gone} == {TWO}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", SIZES)
 @pytest.mark.parametrize("stall", [1, FD_DEAD_TICKS - 5])
 def test_short_pause_causes_no_deaths(size: int, stall: int) -> None:
@@ -441,6 +442,7 @@ def test_broken_link_between_two_nodes_is_bridged(size: int) -> None:
     assert network.count_deaths() == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", SIZES)
 @pytest.mark.parametrize("is_deaf", [True, False])
 def test_node_cut_off_in_one_direction_fails_over_and_returns(size: int, is_deaf: bool) -> None:

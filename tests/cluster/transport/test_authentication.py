@@ -205,6 +205,7 @@ def test_invalid_tls_files_prevent_listening(tmp_path: Path) -> None:
 # --- Secrets --------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("runner", RUNNERS)
 def test_only_nodes_with_the_cluster_secret_connect(runner: str) -> None:
     async def check(harness: FabricHarness) -> None:

@@ -45,6 +45,7 @@ def test_request_gets_its_response(on: Run) -> None:
     on(check)
 
 
+@pytest.mark.slow
 def test_messages_arrive_once_and_in_order(on: Run) -> None:
     async def check(harness: FabricHarness) -> None:
         one, two = await harness.pair()
@@ -63,6 +64,7 @@ def test_messages_arrive_once_and_in_order(on: Run) -> None:
     on(check)
 
 
+@pytest.mark.slow
 def test_messages_of_all_sizes_arrive_complete(on: Run) -> None:
     sizes = [0, 1, limits.FABRIC_CHUNK_BYTES_MAX - 20, limits.FABRIC_CHUNK_BYTES_MAX]
     sizes += [limits.FABRIC_CHUNK_BYTES_MAX + 1, 5_000_001]
@@ -288,6 +290,7 @@ async def _count(sender: Peer, request: Count) -> AsyncGenerator[Blob, None]:
         yield Blob(number.to_bytes(4) + bytes(request.size))
 
 
+@pytest.mark.slow
 def test_streams_deliver_all_messages_in_order(on: Run) -> None:
     async def check(harness: FabricHarness) -> None:
         one, two = await harness.pair()
@@ -302,6 +305,7 @@ def test_streams_deliver_all_messages_in_order(on: Run) -> None:
     on(check)
 
 
+@pytest.mark.slow
 def test_streams_have_backpressure(on: Run) -> None:
     async def check(harness: FabricHarness) -> None:
         one, two = await harness.pair()

@@ -109,6 +109,7 @@ def test_dialling_a_silent_process_can_be_cancelled(on: Run) -> None:
     on(check)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("zones", "is_near"), [("aa", True), ("ab", False), (("", ""), False)])
 def test_member_is_near_while_it_is_connected_in_the_same_zone(
     on: Callable[[Check], None], zones: str, is_near: bool

@@ -84,6 +84,7 @@ def test_config_is_immutable() -> None:
 WRITABLE = [row for row in settings() if row.kind.name != "headers"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("row", WRITABLE, ids=[row.key for row in WRITABLE])
 def test_shown_default_parses_back_from_every_source(row: Setting) -> None:
     text = row.kind.show(row.default)

@@ -146,6 +146,7 @@ REFUSED: list[tuple[str, str, list[tuple[str, str]], bytes, int]] = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("method", "target", "headers", "body", "status"), REFUSED)
 def test_refused_requests(
     runner: ScenarioRunner,

@@ -83,6 +83,7 @@ def test_concurrency_limit(small: ScenarioRunner, version: str) -> None:
     small.run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", VERSIONS)
 def test_disconnect_ends_the_waiting_but_not_the_invocation(
     small: ScenarioRunner, version: str
@@ -249,6 +250,7 @@ def test_internal_error_fails_one_request_only(small: ScenarioRunner, version: s
     small.run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", VERSIONS)
 def test_concurrent_calls(tmp_path: Path, version: str) -> None:
     runner = ScenarioRunner(tmp_path)

@@ -223,6 +223,7 @@ def test_behavior_in_every_version(version: int, number: int, behavior: Behavior
     assert terminal.retry_after_ms == 0  # a delay of 0 is a delay
 
 
+@pytest.mark.slow
 def test_long_error_fits_into_the_final_record() -> None:
     """Otherwise the log would refuse the record, and the attempt would be repeated without end."""
     message = pb.ErrorMessage(code=500, message="m" * MESSAGE_BYTES_MAX, behavior=pb.FAIL)

@@ -144,6 +144,7 @@ def test_new_token_after_the_clock_was_set_back(
     assert invoke(identity) != first
 
 
+@pytest.mark.slow
 def test_token_cache_is_bounded(identity: RequestIdentity, clock: ManualClock) -> None:
     for number in range(IDENTITY_TOKENS_MAX + 10):
         invoke(identity, str(number))

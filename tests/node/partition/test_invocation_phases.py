@@ -204,6 +204,7 @@ def _drawn_course(draw: random.Random) -> InvocationTimeline:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(200))
 def test_phases_cover_the_time_whatever_was_recorded(seed: int) -> None:
     course = _drawn_course(random.Random(seed))

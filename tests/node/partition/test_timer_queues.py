@@ -157,6 +157,7 @@ def test_running_attempt_overtakes_its_own_handler_with_all_earlier_sleeps() -> 
     assert completions == [1, 2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_every_timer_fires_once_in_order_and_never_early(seed: int) -> None:
     dice, leader = random.Random(seed), Leader()
@@ -207,6 +208,7 @@ def reads(monkeypatch: pytest.MonkeyPatch) -> Iterator[Counter[str]]:
     yield counts
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("handlers", "each"), [(1, 300), (1, 2_000), (20, 100), (500, 1)])
 def test_cost_of_a_timer_is_bounded(handlers: int, each: int, reads: Counter[str]) -> None:
     leader = Leader()

@@ -61,6 +61,7 @@ def test_copy_replaces_tables(tmp_path: Path) -> None:
     on_sim(check)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [PACKED_ROWS - 1, PACKED_ROWS])
 def test_copy_of_plain_tables_is_packed_if_their_version_allows(
     tmp_path: Path, version: int

@@ -107,6 +107,7 @@ async def erase(harness: SchedulerHarness, delay_ms: int = 0) -> dict[int, int]:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("retain", [1, 2, 3])
 def test_pinned_set_survives_pruning_and_delays_no_trimming(retain: int) -> None:
     async def body(harness: SchedulerHarness) -> None:

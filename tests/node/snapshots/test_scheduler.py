@@ -101,6 +101,7 @@ def test_clock_set_back_does_not_stop_snapshots() -> None:
     play(body)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("retain", [1, 2, 3])
 def test_old_sets_are_deleted(retain: int) -> None:
     async def body(harness: SchedulerHarness) -> None:

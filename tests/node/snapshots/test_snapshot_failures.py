@@ -105,6 +105,7 @@ def test_failed_uploads_are_deleted() -> None:
     play(body)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("partition", [0, PARTITIONS - 1])
 def test_incomplete_set_is_retaken_without_new_records(
     partition: int,
@@ -152,6 +153,7 @@ def test_no_set_with_halted_partition() -> None:
     play(body)
 
 
+@pytest.mark.slow
 def test_snapshot_fails_if_tables_cannot_be_flushed() -> None:
     async def body(harness: SchedulerHarness) -> None:
         scheduler = await harness.open()

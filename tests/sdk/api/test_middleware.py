@@ -168,6 +168,7 @@ def test_synchronous_handler(durable, seen):
     assert [each for each in seen if each[2] or each[3]] == [("", "succeeded", None, True)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("thread", [True, False])
 @pytest.mark.parametrize("timeout", [None, 60])
 @pytest.mark.parametrize(

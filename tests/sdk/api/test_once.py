@@ -142,6 +142,7 @@ def test_failed_step_leaves_nothing(durable: Durable) -> None:
     assert (len(calls), read("item")) == (2, ["milk"])
 
 
+@pytest.mark.slow
 def test_violated_constraint_of_the_user_is_no_earlier_try(durable: Durable) -> None:
     assert durable.run(buy, "tea").result == 1
     with pytest.raises(Stuck, match="UNIQUE constraint failed"):
@@ -233,6 +234,7 @@ def test_session_of_a_shared_resource(durable: Durable) -> None:
     assert (read("item"), read("name", "perdure_steps")) == (["tea"], ["note"])
 
 
+@pytest.mark.slow
 def test_missing_table_is_explained(durable: Durable) -> None:
     with closing(connect()) as db:
         db.execute("drop table perdure_steps")

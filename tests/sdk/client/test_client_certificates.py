@@ -79,6 +79,7 @@ def test_certificate_and_key_can_share_a_file(connect, files, tmp_path):
         assert get_name() == b"checkout"
 
 
+@pytest.mark.slow
 def test_new_connections_use_a_renewed_certificate(connect, files, authority, tmp_path):
     with connect(**files) as get_name:
         assert get_name() == b"checkout"

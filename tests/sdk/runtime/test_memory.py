@@ -193,6 +193,7 @@ _WAITING = ["sleeps", "sleeps_in_thread", "gathers", "groups", "steps", "survive
 _ENDING = ["returns", "raises", "refuses", "raises_in_thread", "retries_step"]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_collector")
 @pytest.mark.parametrize(
     ("name", "ending"),

@@ -172,6 +172,7 @@ def test_thread_ends_with_its_attempt(is_lost: bool) -> None:
     assert ended[0].startswith("perdure-handler")
 
 
+@pytest.mark.slow
 def test_objects_without_await(tmp_path: Path) -> None:
     """With state, a promise and a mapping, on a real engine."""
     hooks = list[str]()

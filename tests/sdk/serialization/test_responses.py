@@ -72,6 +72,7 @@ def test_response_comes_back_as_it_was_without_the_credentials(library: Any, sit
         assert b"secret" not in content and "authorization" not in returned.request.headers
 
 
+@pytest.mark.slow
 @_LIBRARIES
 def test_function_of_a_library_is_a_step(library: Any, site: Any, durable: Any) -> None:
     pages = Service("Pages")
