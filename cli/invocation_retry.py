@@ -95,13 +95,24 @@ def _retry_and_report(
 ) -> None:
     found: dict[str, list[Document]] = {name: [] for name in _LISTS}
     selected: list[str] = []
-    for batch in _batches(_in_order(context, chosen)):
+    locks = _read_order(context, chosen)
+    # The node doesn't remember between batches which objects have a call that is compensating.
+    held: dict[str, Document] = {}
+    for ids in _batches([*locks]):
+        found["skipped"] += (
+            {**held[locks[id]], "invocation_id": id} for id in ids if locks[id] in held
+        )
+        if not (batch := [id for id in ids if locks[id] not in held]):
+            continue
         body: Document = {"invocation_ids": batch, "include": [*include]}
         path = f"{_PATH}/preview" if dry_run else _PATH
         response = context.client.request("POST", path, body).document
         selected += cast(list[str], response.get("selected", []))
         for name, rows in found.items():
             rows.extend(rows_of(response, name))
+        for row in rows_of(response, "skipped"):
+            if row.get("code") == "compensating" and (lock := locks.get(str(row["invocation_id"]))):
+                held[lock] = row
     callers = {str(row["caller_id"]) for row in found.pop("pending_callers")}
     unselected = sorted(callers.difference(chosen))
     for row in found["failed"]:
@@ -131,10 +142,11 @@ def _batches(ids: list[str]) -> Iterator[list[str]]:
         yield ids[start : start + BATCH_INVOCATIONS_MAX]
 
 
-def _in_order(context: CliContext, ids: list[str]) -> list[str]:
-    """Sorts a selection that needs several batches. The node orders each batch itself."""
+def _read_order(context: CliContext, ids: list[str]) -> dict[str, str]:
+    """Maps ids to their objects' locks, in retry order. A single batch is left to the node."""
+    locks = dict.fromkeys(ids, "")
     if len(ids) <= BATCH_INVOCATIONS_MAX or not supports(context, RETRY_FACTS):
-        return ids
+        return locks
     ranks: dict[object, list[int]] = {}
     for batch in _batches(ids):
         body: Document = {"invocation_ids": batch}
@@ -143,7 +155,8 @@ def _in_order(context: CliContext, ids: list[str]) -> list[str]:
             if "error" in row:
                 raise click.ClickException(f"nothing was retried: {row['error']}")
             ranks[row["id"]] = cast(list[int], row["rank"])
-    return sorted(ids, key=lambda id: ranks.get(id, []))
+            locks[str(row["id"])] = str(row.get("lock", ""))
+    return {id: locks[id] for id in sorted(ids, key=lambda id: ranks.get(id, []))}
 
 
 def _show_notes(skipped: list[Document], warnings: list[Document]) -> None:

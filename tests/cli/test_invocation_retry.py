@@ -30,6 +30,19 @@ def test_batches_follow_the_order_of_the_node(
     ]
 
 
+def test_later_batch_does_not_overtake_a_compensating_call(
+    terminal: Terminal, admin: FakeAdminServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("perdure.cli.invocation_retry.BATCH_INVOCATIONS_MAX", 1)
+    positions = [{"id": f"inv_{age}", "rank": [2, age], "lock": "0a"} for age in (1, 2)]
+    skip = {"invocation_id": "inv_1", "reason": "wait", "code": "compensating"}
+    admin.documents["GET", "/version"] = (200, {"server_version": "0.8.0"})
+    admin.documents["POST", "/internal/retries/positions"] = (200, {"positions": positions})
+    admin.documents["POST", RETRY] = (200, {"skipped": [skip]})
+    done = terminal.type("invocations", "retry", "inv_1", "inv_2", "--admin-url", admin.url)
+    assert admin.bodies[-1]["invocation_ids"] == ["inv_1"] and "2 skipped: wait" in done.err
+
+
 def test_long_lists_are_cut_short(terminal: Terminal, admin: FakeAdminServer) -> None:
     note = {"reason": "undo it", "code": "uncompensated", "target": "A/b", "needs_review": True}
     notes = [{"invocation_id": f"inv_{number}", **note} for number in range(50)]
