@@ -581,6 +581,11 @@ def _on_host(context: CliContext, host: str) -> Iterator[str]:
     "that point on are cancelled.",
 )
 @click.option(
+    "--force",
+    is_flag=True,
+    help="Rerun even if a compensation has failed, or one may yet undo work that the rerun reuses.",
+)
+@click.option(
     "--from",
     "from_index",
     type=click.IntRange(0),
@@ -598,6 +603,7 @@ def rerun(
     from_step: str | None,
     from_start: bool,
     interrupt: bool,
+    force: bool,
     from_index: int | None,
     deployment: str | None,
 ) -> None:
@@ -615,6 +621,7 @@ def rerun(
     if from_start or (is_explicit and from_step is None and from_index is None):
         given["from_entry"] = 0
     given["interrupt"] = "true" if interrupt else None
+    given["force"] = "true" if force else None
     query = {name: str(value) for name, value in given.items() if value is not None}
     path = path_to("/invocations", invocation_id, "restart-as-new")
     document = context.client.request("PATCH", path, query=query).document

@@ -163,14 +163,21 @@ class AsyncDurable:
         self._durable.run_schedules()
 
     async def rerun(
-        self, run: Run[R], *, from_step: str | None = None, interrupt: bool = False
+        self,
+        run: Run[R],
+        *,
+        from_step: str | None = None,
+        interrupt: bool = False,
+        force: bool = False,
     ) -> Run[R]:
         """Reruns an invocation and returns the new run. See ``Run.rerun``.
 
         Args:
             run: The run to repeat.
         """
-        return await self._do(lambda: run.rerun(from_step=from_step, interrupt=interrupt))
+        return await self._do(
+            lambda: run.rerun(from_step=from_step, interrupt=interrupt, force=force)
+        )
 
     restart = rerun  # the name used before 0.7.0
 

@@ -454,11 +454,15 @@ class Durable:
     def cancel(self, invocation_id: str) -> None:
         self._act(self.send_cancel(invocation_id))
 
-    def rerun(self, run: Run[R], from_step: str | None, interrupt: bool = False) -> Run[R]:
+    def rerun(
+        self, run: Run[R], from_step: str | None, interrupt: bool = False, force: bool = False
+    ) -> Run[R]:
         query = urlencode({"from_entry": 0} if from_step is None else {"from_step": from_step})
         path = f"/invocations/{run.id}/restart-as-new?{query}"
         if interrupt:
             path += "&interrupt=true"
+        if force:
+            path += "&force=true"
 
         async def call() -> Run[R]:
             # The new run may have the same ID, and may start before the response arrives.

@@ -129,7 +129,9 @@ class Run(Generic[R]):
         self._check_thread("this cancels an invocation", "cancel(run)")
         self._durable.cancel(self.id)
 
-    def rerun(self, *, from_step: str | None = None, interrupt: bool = False) -> "Run[R]":
+    def rerun(
+        self, *, from_step: str | None = None, interrupt: bool = False, force: bool = False
+    ) -> "Run[R]":
         """Reruns the invocation and returns the new run.
 
         Args:
@@ -137,9 +139,11 @@ class Run(Generic[R]):
                 again.
             interrupt: If True, an unfinished invocation is stopped and rerun under its own ID, and
                 both runs get the new result. By default, the invocation must have completed.
+            force: If True, rerun even if a compensation has failed, or one may yet undo work that
+                the rerun reuses.
         """
         self._check_thread("this reruns an invocation", "rerun(run)")
-        return self._durable.rerun(self, from_step, interrupt)
+        return self._durable.rerun(self, from_step, interrupt, force)
 
     restart = rerun  # the name used before 0.7.0
 

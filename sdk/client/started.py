@@ -158,7 +158,9 @@ class Handle(Generic[R]):
         """Deletes a completed invocation, with its result and journal."""
         await self._change("purge")
 
-    async def rerun(self, *, from_step: str | None = None, interrupt: bool = False) -> "Started[R]":
+    async def rerun(
+        self, *, from_step: str | None = None, interrupt: bool = False, force: bool = False
+    ) -> "Started[R]":
         """Reruns the invocation with the latest code, and returns the new run.
 
         Args:
@@ -167,6 +169,8 @@ class Handle(Generic[R]):
             interrupt: If True, an unfinished invocation is stopped without cleanup and rerun under
                 its own ID, so its callers receive the result of the new run. By default, the
                 invocation must have completed.
+            force: If True, rerun even if a compensation has failed, or one may yet undo work that
+                the rerun reuses.
 
         Raises:
             TerminalError: The invocation is unfinished and ``interrupt`` is False (``code`` 409),
@@ -176,6 +180,8 @@ class Handle(Generic[R]):
         query = "from_entry=0" if from_step is None else f"from_step={quote(from_step, safe='')}"
         if interrupt:
             query += "&interrupt=true"
+        if force:
+            query += "&force=true"
         content = await self._change(f"restart-as-new?{query}")
         run: Started[R] = Started(msgspec.json.decode(content, type=_Restarted).new_invocation_id)
         run.__dict__["origin"] = self._origin

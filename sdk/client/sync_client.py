@@ -91,9 +91,11 @@ class SyncHandle(Generic[R]):
         """Deletes a completed invocation, with its result and journal."""
         self._do(self._started.purge())
 
-    def rerun(self, *, from_step: str | None = None, interrupt: bool = False) -> "SyncStarted[R]":
+    def rerun(
+        self, *, from_step: str | None = None, interrupt: bool = False, force: bool = False
+    ) -> "SyncStarted[R]":
         """Reruns the invocation and returns the new run. See ``Started.rerun``."""
-        run = self._do(self._started.rerun(from_step=from_step, interrupt=interrupt))
+        run = self._do(self._started.rerun(from_step=from_step, interrupt=interrupt, force=force))
         return _bind(run, self.__dict__["runner"])
 
     def signal(self, name: str, value: Any = None, *, idempotency_key: str | None = None) -> None:

@@ -397,9 +397,24 @@ def test_old_compensation_does_not_undo_a_newer_run(durable, caller, way, fails_
     if fails_twice:
         retry(durable)
     broken.clear()
-    run.rerun()
+    with pytest.raises(TerminalError, match="hasn't been undone"):
+        run.rerun()
+    run.rerun(force=True)
     assert "overtaken" in codes(retry(durable).skips)
     assert effects == ["charge", "charge", "ship"]
+
+
+@pytest.mark.parametrize(("way", "compensation"), [("step", "do#last"), ("call", "call")])
+def test_rerun_is_refused_until_the_failed_compensation_has_run(durable, way, compensation):
+    broken.update(("ship", "refund"))
+    run = durable.run(buy, way)
+    broken.clear()
+    for query in ("", "?from_entry=0", "?from_step=do%231"):
+        with pytest.raises(TerminalError, match="perdure invocations retry"):
+            admin(durable, "PATCH", f"/invocations/{run.id}/restart-as-new{query}")
+    run.rerun(from_step=compensation)
+    run.rerun()
+    assert effects == ["charge", "refund", "charge", "ship"]
 
 
 def test_compensation_is_not_repeated_after_its_caller_is_purged(durable):

@@ -316,6 +316,19 @@ async def reserve() -> None:
         await signal("reviewed", bool)
 
 
+@tours.handler
+async def reserve_indirectly() -> None:
+    await reserve()
+
+
+def test_interruption_that_may_undo_reused_work_needs_force(durable):
+    run = durable.start(reserve_indirectly)
+    with pytest.raises(TerminalError, match="may yet undo"):
+        run.rerun(interrupt=True)
+    assert effects == ["book", "pay"]
+    assert run.rerun(interrupt=True, force=True).result is None
+
+
 def test_rerun_from_the_first_compensation_stays_cancelled(durable):
     run = durable.start(reserve)
     run.cancel()

@@ -51,9 +51,9 @@ def test_a_call_is_retried_after_its_compensation_was_interrupted() -> None:
     assert play(call, s.Rerun(1, 2, interrupt=True, after=2)) == ["book", "refund", "book"]
 
 
-def test_an_old_refund_is_not_repeated_after_its_caller_has_started_over() -> None:
+def test_a_caller_does_not_start_over_while_it_owes_a_refund() -> None:
     saga = t.Saga(2, (t.Book(3, refund=BROKEN, refunds_by_call=True), BUG))
-    assert play(t.Call(1, (saga,)), s.Rerun(1), s.Fix()) == ["book", "book"]
+    assert play(t.Call(1, (saga,)), s.Rerun(1), s.Fix()) == ["book", "refund", "book"]
 
 
 def test_a_rerun_reads_lazy_state_afresh_after_its_step() -> None:

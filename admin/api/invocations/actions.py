@@ -16,6 +16,7 @@ from perdure.admin.api.http.requests import (
     parse_invocation,
 )
 from perdure.admin.api.http.routes import Success
+from perdure.admin.api.invocations.owed_compensations import check_compensations
 from perdure.admin.api.invocations.rerun_points import find_cut, find_step, keeps_cancellation
 from perdure.admin.api.invocations.stale_state import check_state
 from perdure.admin.api.invocations.undone_calls import check_undone_calls
@@ -112,6 +113,9 @@ INTERRUPT = parameters.flag(
     "Allow an unfinished invocation, which is stopped and rerun under its own id. Needs "
     "`from_step` or `from_entry`.",
 )
+FORCE = parameters.flag(
+    "force", "Rerun even if a compensation has failed, or one may yet undo work that is reused."
+)
 MODE = parameters.choice("mode", "The action to perform.", ("cancel", "kill", "purge"), "cancel")
 HOST = parameters.text("host", "The new host. By default, the next attempt chooses one.")
 _DONE, _ACCEPTED = (
@@ -195,7 +199,7 @@ async def start(context: Context, target: InvocationId) -> int:
 
 
 async def restart(
-    context: Context, target: InvocationId, from_index: int, deployment: str
+    context: Context, target: InvocationId, from_index: int, deployment: str, force: bool = False
 ) -> InvocationId:
     """Restarts a completed invocation from a journal index, and returns the new ID.
 
@@ -237,7 +241,7 @@ async def restart(
         command = msgspec.structs.replace(
             command, keeps_awakeables=serving.is_perdure_sdk, options=options
         )
-    await check_undone_calls(context, target, from_index + 1)
+    await _check_cleanup(context, command, from_index + 1, force)
     outcome = await context.propose(command, partition_key_of(target))
     if outcome is OperatorResult.NOT_RESTARTABLE:
         raise Unprocessable(
@@ -258,6 +262,7 @@ async def rerun(
     is_retry: bool = False,
     input: bytes | None = None,
     may_interrupt: bool = False,
+    force: bool = False,
 ) -> InvocationId | None:
     """Reruns an invocation, and returns the ID of the new run.
 
@@ -266,6 +271,7 @@ async def rerun(
         is_retry: If true, return None when the invocation has already been rerun.
         input: A replacement for the original input.
         may_interrupt: Whether to allow an invocation that hasn't completed.
+        force: Whether to disregard compensations that have failed or may yet run.
 
     Raises:
         NotFound, TooEarly, Conflict, Unprocessable, Gone: The invocation can't be rerun.
@@ -283,7 +289,8 @@ async def rerun(
             return None
     command = _plan_rerun(context, target, row, point, deployment)
     command = msgspec.structs.replace(command, is_retry=is_retry, input=input)
-    await check_undone_calls(context, target, command.cut)
+    # A bulk retry has already finished the compensations.
+    await _check_cleanup(context, command, command.cut, force or is_retry)
     outcome = await context.propose(command, key)
     is_outdated = outcome in (OperatorResult.COMPLETED, OperatorResult.NOT_COMPLETED)
     if is_retry and (is_outdated or outcome is OperatorResult.SUPERSEDED):
@@ -306,6 +313,14 @@ async def check_retry(
     """Raises the error with which ``rerun`` would refuse to start over, but changes nothing."""
     _plan_rerun(context, target, row, 0, deployment)
     await check_undone_calls(context, target, 1)
+
+
+async def _check_cleanup(context: Context, command: Rerun | Restart, cut: int, force: bool) -> None:
+    has_sagas = command.keeps_awakeables  # Both are specific to perdure's SDK.
+    is_cautious = has_sagas and not force
+    if is_cautious:
+        await check_compensations(context, command.id, cut)
+    await check_undone_calls(context, command.id, cut, looks_ahead=is_cautious)
 
 
 def _plan_rerun(
@@ -468,12 +483,13 @@ async def move_invocation(context: Context, request: Request) -> Response:
     "/invocations/{id}/restart-as-new",
     permission=Permission.ACT,
     routing=by_invocation,
-    query=(FROM, FROM_STEP, FROM_ENTRY, DEPLOYMENT, INTERRUPT),
+    query=(FROM, FROM_STEP, FROM_ENTRY, DEPLOYMENT, INTERRUPT, FORCE),
     errors=(400, 404, 409, 410, 422, 425, 501, 503),
 )
 async def restart_invocation(context: Context, request: Request) -> Restarted:
     """Rerun a completed invocation as a new invocation, from a step or journal index."""
     target = parse_invocation(request.parameters["id"])
+    may_interrupt, force = request.get(INTERRUPT), request.get(FORCE)
     given = [each.name for each in (FROM, FROM_STEP, FROM_ENTRY) if each.name in request.query]
     if len(given) > 1:
         raise BadRequest(f"specify only one of {' and '.join(given)}")
@@ -481,16 +497,18 @@ async def restart_invocation(context: Context, request: Request) -> Restarted:
         step = request.get(FROM_STEP)
         point = request.get(FROM_ENTRY) if step is None else step
         deployment = choose(request.get(DEPLOYMENT), LATEST)
-        run = await rerun(context, target, point, deployment, may_interrupt=request.get(INTERRUPT))
+        run = await rerun(
+            context, target, point, deployment, may_interrupt=may_interrupt, force=force
+        )
         assert run is not None, "only retries are skipped"
         return Restarted(format_invocation_id(run))
-    if request.get(INTERRUPT):
+    if may_interrupt:
         raise BadRequest("interrupt needs from_step, or from_entry=0 to rerun from the start")
     from_index = request.get(FROM)
     # Replaying steps needs the code that recorded them, but any revision can take the input.
     usual = KEEP if from_index > 0 else LATEST
     deployment = choose(request.get(DEPLOYMENT), usual)
-    fresh = await restart(context, target, from_index, deployment)
+    fresh = await restart(context, target, from_index, deployment, force)
     return Restarted(format_invocation_id(fresh))
 
 

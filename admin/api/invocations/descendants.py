@@ -6,6 +6,7 @@ journal, so other nodes use an internal route.
 """
 
 import asyncio
+from collections.abc import Container
 from typing import Literal, NamedTuple
 
 import msgspec
@@ -97,10 +98,11 @@ async def get_invocation_work(context: Context, request: Request) -> InvocationW
     return _read_local(context.gateway.store(partition_key_of(id)), id)
 
 
-async def survey(context: Context, target: str) -> Survey:
+async def survey(context: Context, target: str, kept_ids: Container[str] = ()) -> Survey:
     """Examines ``target`` and the descendants that retrying it would repeat.
 
-    Calls with an idempotency key count as repeated, because the key may be random.
+    Calls with an idempotency key count as repeated, because the key may be random. The callees in
+    ``kept_ids`` don't, because a rerun from a step retains their calls.
 
     Raises:
         PerdureError: A descendant's partition can't be read.
@@ -112,7 +114,7 @@ async def survey(context: Context, target: str) -> Survey:
         for visit, work in zip(batch, results, strict=True):
             unseen = [each for each in _add(found, visit, work, target) if each not in seen]
             seen.update(unseen)
-            pending += unseen
+            pending += (each for each in unseen if each.id not in kept_ids)
     return found
 
 

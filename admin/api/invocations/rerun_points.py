@@ -83,6 +83,13 @@ def keeps_cancellation(journal: Sequence[Entry], cut: int) -> bool:
     return is_compensation and any(map(is_cancel_signal, journal[:cut]))
 
 
+def keeps_all_undone_work(journal: Sequence[Entry], cut: int) -> bool:
+    """Returns whether sagas have compensated, and a rerun would repeat none of their blocks."""
+    number = sum(is_command(entry.type) for entry in journal[:cut])
+    starts = [compensation for _, compensation in _undone_blocks(journal)]
+    return bool(starts) and max(starts) <= number
+
+
 def undone_entries(journal: Sequence[Entry]) -> set[int]:
     """Returns the journal indexes of the commands in saga blocks that have been compensated."""
     commands = [at for at, entry in enumerate(journal) if is_command(entry.type)]

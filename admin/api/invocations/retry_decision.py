@@ -58,7 +58,7 @@ SKIP_REASONS: dict[SkipCode, str] = {
     "the call is unfinished or its journal is gone",
     "compensating": "it has to wait for compensations that are still running: retry it later",
     "compensation_failed": "a compensation failed again, or can't be repeated safely: undo the "
-    "remaining work, then rerun it",
+    "remaining work, then rerun it with --force",
     "overtaken": "a compensation failed, but its caller may have started over, so repeating it "
     "could undo the new work: rerun it only if it is still owed",
     "caller_skipped": "its caller can't be retried, so nothing would use or undo its work",

@@ -7,7 +7,7 @@ partition's leader can read a journal, so other nodes use an internal route.
 """
 
 import asyncio
-from typing import Literal
+from typing import Literal, NamedTuple
 
 import msgspec
 
@@ -20,7 +20,7 @@ from perdure.core.ids import InvocationId, format_invocation_id, partition_key_o
 from perdure.engine.commands.apply_version import RERUNS_AWAIT_CLEANUP
 from perdure.engine.invocations.children import calls_in
 from perdure.engine.outcomes import ALREADY_INVOKED
-from perdure.engine.tables.invocations import Completed, HandlerKind, SourceKind
+from perdure.engine.tables.invocations import Completed, HandlerKind, SourceKind, Started
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.access.permissions import Permission
 
@@ -49,7 +49,17 @@ class LatestRun(msgspec.Struct, frozen=True):
     created_at_ms: int = 0
     is_rerun: bool = False
     has_failed: bool = False
+    is_unfinished: bool = False
+    is_cancelling: bool = False
     calls: tuple[OutgoingCall, ...] = ()
+
+
+class _Visit(NamedTuple):
+    call: OutgoingCall
+    # The invocation that is being rerun made this call itself.
+    is_direct: bool
+    # One of its callers has yet to clean up. An open saga leaves no trace in a journal.
+    may_be_undone: bool = False
 
 
 @ROUTES.add("GET", _PATH, permission=Permission.LOOK, routing=by_invocation, errors=(400, 503))
@@ -59,14 +69,20 @@ async def get_undone_calls(context: Context, request: Request) -> LatestRun:
     return _read_local(context.gateway.store(partition_key_of(id)), id)
 
 
-async def check_undone_calls(context: Context, target: InvocationId, cut: int) -> None:
+async def check_undone_calls(
+    context: Context, target: InvocationId, cut: int, *, looks_ahead: bool = False
+) -> None:
     """Checks that a rerun that retains ``cut`` entries wouldn't attach to compensated work.
+
+    With ``looks_ahead``, this includes completed work whose caller is being cancelled, or would be
+    cancelled by the rerun.
 
     Raises:
         Unprocessable: It would.
         PerdureError: A descendant's partition can't be read.
     """
-    if undone := await _find_undone(context, target, cut):
+    undone, at_risk = await _find_undone(context, target, cut)
+    if undone:
         calls = "a call" if len(undone) == 1 else f"{len(undone)} calls"
         ids = " ".join(undone[:_IDS_SHOWN_MAX])
         rest = " to list the rest" if len(undone) > _IDS_SHOWN_MAX else ""
@@ -75,9 +91,19 @@ async def check_undone_calls(context: Context, target: InvocationId, cut: int) -
             "key runs only once, so the rerun would get the old result without redoing that work. "
             f"Run `perdure invocations purge {ids}`, and then rerun{rest}"
         )
+    if at_risk and looks_ahead:
+        raise Unprocessable(
+            f"the rerun would reuse the result of {at_risk[0]}, which runs only once, but a "
+            "cancelled caller may yet undo that work. Cancel the invocation if it is unfinished, "
+            "let its calls clean up, and then rerun it. If they don't undo the work, you can run "
+            "`perdure invocations rerun` with --force instead (force=True in Python)"
+        )
 
 
-async def _find_undone(context: Context, target: InvocationId, cut: int) -> list[str]:
+async def _find_undone(
+    context: Context, target: InvocationId, cut: int
+) -> tuple[list[str], list[str]]:
+    """Returns the attached callees that have been compensated, and those that may yet be."""
     store = context.gateway.store(partition_key_of(target))
     # Until the upgrade is complete, other nodes may lack the route.
     asks_others = store.apply_version >= RERUNS_AWAIT_CLEANUP
@@ -87,26 +113,30 @@ async def _find_undone(context: Context, target: InvocationId, cut: int) -> list
         kept = {each.callee for each in _calls_of(store, target, 1)}
         kept -= {each.callee for each in calls}
         calls += tuple(each for each in _read_local(store, target).calls if each.callee not in kept)
-    # Each entry also says whether ``target`` made the call directly.
-    pending = [(call, True) for call in calls]
-    seen, undone = set(pending), dict[str, None]()
+    interrupts = not isinstance(row, Completed)
+    pending = [_Visit(call, is_direct=True) for call in calls]
+    seen, undone, at_risk = set(pending), dict[str, None](), list[str]()
     while batch := pending[-_CONCURRENT_READS_MAX:]:
         del pending[-_CONCURRENT_READS_MAX:]
-        runs = await asyncio.gather(*(_read(context, call, asks_others) for call, _ in batch))
-        for (call, is_direct), run in zip(batch, runs, strict=True):
+        runs = await asyncio.gather(*(_read(context, each.call, asks_others) for each in batch))
+        for (call, is_direct, may_be_undone), run in zip(batch, runs, strict=True):
             if _attaches(call, run, is_direct):
+                if may_be_undone and not (run.has_failed or run.is_unfinished):
+                    at_risk.append(call.callee)
                 if run.has_failed or not call.undone_at_ms:
                     continue  # The result that the rerun gets is still true.
                 if not _is_redone(run, call.undone_at_ms):
                     undone[call.callee] = None
                     continue
+            is_cancelled = run.is_cancelling or (interrupts and is_direct and run.is_unfinished)
             for inner in run.calls:
                 at_ms = max(call.undone_at_ms, inner.undone_at_ms)
-                entry = msgspec.structs.replace(inner, undone_at_ms=at_ms), False
+                repeated = msgspec.structs.replace(inner, undone_at_ms=at_ms)
+                entry = _Visit(repeated, False, may_be_undone or is_cancelled)
                 if entry not in seen:
                     seen.add(entry)
                     pending.append(entry)
-    return list(undone)
+    return list(undone), at_risk
 
 
 def _attaches(call: OutgoingCall, run: LatestRun, is_direct: bool) -> bool:
@@ -144,6 +174,8 @@ def _read_local(store: PartitionStore, id: InvocationId) -> LatestRun:
         created_at_ms=row.spec.created_at_ms,
         is_rerun=row.spec.source.kind == SourceKind.RESTART,
         has_failed=isinstance(row, Completed) and not row.is_success,
+        is_unfinished=not isinstance(row, Completed),
+        is_cancelling=isinstance(row, Started) and row.progress.cancellation is not None,
         calls=_calls_of(store, id, 1),
     )
     if row.spec.target.kind != HandlerKind.WORKFLOW_RUN:

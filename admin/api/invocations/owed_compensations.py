@@ -1,0 +1,42 @@
+"""Refuses a rerun that would redo work whose compensation has failed.
+
+The rerun would book again while the first booking is still in place. A bulk retry doesn't need this
+check, because it finishes the compensations first.
+"""
+
+from perdure.admin.api.http.context import Context
+from perdure.admin.api.invocations.descendants import survey
+from perdure.admin.api.invocations.rerun_points import keeps_all_undone_work
+from perdure.core.errors import Unprocessable
+from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of
+from perdure.engine.commands.apply_version import RETRY_FACTS
+from perdure.engine.invocations.children import calls_in
+
+
+async def check_compensations(context: Context, target: InvocationId, cut: int) -> None:
+    """Checks that a rerun that retains ``cut`` entries wouldn't abandon a failed compensation.
+
+    Raises:
+        Unprocessable: It would.
+        PerdureError: A descendant's partition can't be read.
+    """
+    store = context.gateway.store(partition_key_of(target))
+    if store.apply_version < RETRY_FACTS:
+        return  # Other nodes may be unable to answer.
+    journal = [entry for _, entry in store.journal.scan(target)]
+    if keeps_all_undone_work(journal, cut):
+        return  # This is how an operator resumes a saga.
+    kept = {format_invocation_id(call.callee) for call in calls_in(journal) if call.index < cut}
+    text = format_invocation_id(target)
+    work = await survey(context, text, kept)
+    if work.is_stuck:
+        advice = "Undo"
+    elif work.due:
+        advice = "Use `perdure invocations retry`, which repeats the compensation first. Or undo"
+    else:
+        return
+    raise Unprocessable(
+        f"a compensation in {text} or one of its calls has failed, so the rerun would repeat work "
+        f"that hasn't been undone. {advice} the remaining work yourself, and then run "
+        "`perdure invocations rerun` with --force (force=True in Python)"
+    )
