@@ -30,7 +30,7 @@ broken: set[str] = set()
 def _serve(durable):
     effects.clear()
     broken.clear()
-    durable.serve(tours, Playlist, SyncPlaylist, Room, Diary, Wallet)
+    durable.serve(tours, Playlist, SyncPlaylist, Room, Desk, Diary, Wallet)
 
 
 @step
@@ -226,6 +226,42 @@ def test_rerun_starts_after_its_old_calls_have_cleaned_up(durable, depth, interr
     assert [each["target"] for each in reason["waits_for"]] == ["Tours/hold"]
     durable.advance(hours=2)
     assert effects == ["hold", "release", "hold"]
+
+
+class Desk(Object, elsewhere=True):
+    @handler
+    async def sell(self) -> None:
+        async with Saga() as saga:
+            saga.undo(perform, "refund")
+            await hold_at_desk()
+
+    @handler
+    async def release(self) -> None:
+        await perform("release")
+
+
+@tours.handler
+async def hold_at_desk() -> None:
+    try:
+        await asyncio.sleep(3600)
+    except asyncio.CancelledError:
+        await Desk("d").release()
+        raise
+
+
+@pytest.mark.parametrize(
+    ("action", "effect"),
+    [("cancel", "refund"), ("restart-as-new?from_entry=0&interrupt=true", "release")],
+)
+def test_advice_resolves_cleanup_that_needs_its_callers_lock(durable, action, effect):
+    run = durable.start(Desk("d").sell)
+    admin(durable, "PATCH", f"/invocations/{run.id}/{action}")
+    durable.advance(minutes=5)
+    why = admin(durable, "GET", f"/perdure/invocations/{run.id}/why")["sentence"]
+    ((verb, id),) = re.findall(r"itself: (cancel|kill) .*?(inv_\w+)", why)
+    admin(durable, "PATCH", f"/invocations/{id}/{verb}")
+    durable.advance(minutes=5)
+    assert effects == [effect]
 
 
 # --- Work that has been undone --------------------------------------------------------------------

@@ -128,6 +128,7 @@ class Reason(msgspec.Struct, kw_only=True):
     - `waits_for_cleanup` is true if the handler has finished, but calls that it cancelled are still
       running.
     - `waits_to_compensate` is true if a saga is waiting for the calls that it has cancelled.
+    - `waits_to_rerun` is true if a rerun is waiting for the calls of its previous run.
     - `error` is the start of the error message, if the invocation is failing, has failed, or was
       paused by an error.
     """
@@ -148,6 +149,7 @@ class Reason(msgspec.Struct, kw_only=True):
     waits_for_more: Given[bool] = UNSET
     error: Given[str] = UNSET
     waits_to_compensate: Given[bool] = UNSET
+    waits_to_rerun: Given[bool] = UNSET
 
     def name_saga(self) -> None:
         """Records that a saga is waiting for its cancelled calls, and updates the wording."""
@@ -359,6 +361,7 @@ def _scheduled(row: Scheduled, facts: ReasonInputs) -> Reason:
 def _suspended(row: Suspended, waiting: Waiting) -> Reason:
     reason = waits(waiting, format_time(row.progress.modified_at_ms))
     if row.spec.prefix is not None and row.spec.prefix.cleanups:
+        reason.waits_to_rerun = True
         reason.short = "waiting for earlier calls to clean up"
         reason.sentence = f"calls from its previous run are cleaning up; {reason.sentence}"
     return reason

@@ -166,10 +166,11 @@ def describe_circle(links: Sequence[Link]) -> str:
             f"{objects[0]} is waiting for a call with its own unique key: cancel one of the "
             "invocations, and change the code to send that call instead of awaiting it"
         )
+    advice = _advise_on_cleanup(links)
     if len(objects) == 1:
-        return f"{objects[0]} is waiting for itself: cancel one of its calls"
+        return f"{objects[0]} is waiting for itself: {advice or 'cancel one of its calls'}"
     names = f"{', '.join(objects[:-1])} and {objects[-1]}"
-    return f"{names} are waiting for each other: cancel one of the calls"
+    return f"{names} are waiting for each other: {advice or 'cancel one of the calls'}"
 
 
 def describe(chain: Chain) -> str:
@@ -236,6 +237,20 @@ class _Search:
 
     def _rank(self, path: list[str]) -> tuple[int, int]:
         return urgency_of(self.links[path[-1]].reason), len(path)
+
+
+def _advise_on_cleanup(links: Sequence[Link]) -> str:
+    """Returns the way out of a deadlock in which cancelling the wrong call would skip cleanup."""
+    blocked = next(filter(_waits_for_object, links), None)
+    for link in links:
+        if link.reason and link.reason.waits_to_rerun:
+            return f"kill the rerun {link.id}, let its earlier calls clean up, and rerun it again"
+        if link.reason and link.reason.waits_to_compensate and blocked is not None:
+            return (
+                f"cancel {blocked.id} so that the saga can compensate, and then finish the "
+                "cleanup that made that call. Change the code to send it instead of awaiting it"
+            )
+    return ""
 
 
 def _waits_of(link: Link) -> list[AwaitedStep]:
