@@ -50,6 +50,7 @@ NOT_GENERATED = {
     "erase.compact": "rewrites files, whereas the invariants look at rows",
     "erase.dry_run": "changes nothing",
     "erase.scope": "objects and workflows aren't called in scopes here",
+    "rerun.force": "only overrides refusals that protect the ledger",
     "app.identity_keys": _CONNECTION,
     "app.inspection": "only decides who may use `single.inspect`",
     "single.inspect": "changes nothing, and forks a process, which doesn't run in virtual time",
