@@ -49,7 +49,7 @@ def visible_reason(reason: Reason, viewer: Caller) -> Reason:
     if awaited != waits_for:
         waiting = msgspec.structs.replace(reason.to_waiting(), awaited=tuple(awaited))
         shown = waits(waiting, reason.since)
-        shown.error = reason.error
+        shown.error, shown.waits_to_rerun = reason.error, reason.waits_to_rerun
         if reason.waits_to_compensate:
             shown.name_saga()
         if reason.cancel_reason is not UNSET:
