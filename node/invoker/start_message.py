@@ -22,6 +22,7 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.objects import StateEntry
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.capabilities import Capabilities
+from perdure.node.invoker.rerun_state import add_changed_state
 from perdure.node.invoker.wakeups import wake_index_of
 from perdure.node.registry.catalogue import Effective, Route
 from perdure.proto import runs
@@ -64,6 +65,8 @@ def start_frame(
         start.key = target.key
         is_late = target.kind == HandlerKind.WORKFLOW_SHARED and is_superseded(store, id, row.spec)
         _add_state(start, route.effective, store, NO_OBJECT if is_late else object_of(row.spec))
+        if target.kind == HandlerKind.EXCLUSIVE and row.spec.run is not None:
+            add_changed_state(start, store, id, row.spec)
     _add_extensions(start, id, row, route, store, capabilities, step_report)
     if capabilities.retry_times:
         start.wakes_on_notifications = True

@@ -46,7 +46,7 @@ class Entries(Generic[T]):
         is_writable: bool,
         states: States | StatesOfStep | None = None,
     ) -> None:
-        self._states = states
+        self._states = states if isinstance(states, States) else None
         self._invocation = invocation
         self._owner = owner
         self._prefix = prefix
@@ -65,7 +65,10 @@ class Entries(Generic[T]):
         completion = journal.next_completion()
         future = self._invocation.expect(completion, read_state)
         journal.add(commands.lazy_get(completion, self._prefix + key))
+        command = journal.last_command
         content = await future
+        if self._states is not None:
+            self._states.after_fetch(self._prefix + key, command)
         if content is None:
             return None
         stored = self._invocation.payloads.decode(content)
@@ -84,13 +87,13 @@ class Entries(Generic[T]):
         return found
 
     def __setitem__(self, key: str, value: T) -> None:
-        self._check_writable()
+        self._before_write(self._prefix + key)
         content, _ = encode_state(self._codec, self._prefix + key, value)
         stored = self._invocation.payloads.encode(content)
         self._invocation.journal.add(commands.set_state(self._prefix + key, stored))
 
     def __delitem__(self, key: str) -> None:
-        self._check_writable()
+        self._before_write(self._prefix + key)
         self._invocation.journal.add(commands.clear_state(self._prefix + key))
 
     @guarded
@@ -108,9 +111,9 @@ class Entries(Generic[T]):
 
     def delete_object_state(self) -> None:
         """Deletes all of the object's state: every mapping is emptied, and every field is reset."""
-        self._check_writable()
+        self._before_write(None)
         self._invocation.journal.add(commands.clear_all())
-        if isinstance(self._states, States):
+        if self._states is not None:
             self._states.reset(self._owner.state_fields.values())
 
     def clear(self) -> None:
@@ -122,7 +125,7 @@ class Entries(Generic[T]):
         self._clear()
 
     def _clear(self) -> None:
-        self._check_writable()
+        self._before_write(None)
         others = _fields_outside(self._owner, self._prefix)
         including = f", including {', '.join(others)}" if others else ""
         warnings.warn(
@@ -134,6 +137,11 @@ class Entries(Generic[T]):
         )
         # Fields keep their values until the handler ends, which existing journals may rely on.
         self._invocation.journal.add(commands.clear_all())
+
+    def _before_write(self, key: str | None) -> None:
+        self._check_writable()
+        if self._states is not None:
+            self._states.before_write(key)
 
     def _check_writable(self) -> None:
         self._invocation.check_open()

@@ -8,16 +8,23 @@ Looking for changes before each command would avoid this, but would serialize th
 every step of a ``gather``, and wouldn't help with existing journals.
 
 Lazy state is prefetched when the handler starts, so a rerun fetches the unused fields again.
+
+A value that the handler has already read can't be replaced. If others have changed it since, the
+rerun pauses instead of writing it. Raising a terminal error would invite a retry from the start,
+which would repeat the steps that have just succeeded.
 """
 
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 from perdure.proto.runs import Run
 from perdure.sdk.api.states import StateField, States, read_state
+from perdure.sdk.errors import NeedsCorrection
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
+
+T = TypeVar("T")
 
 
 class RerunStates(States):
@@ -30,6 +37,58 @@ class RerunStates(States):
         self._cuts = [part.last_command for part in run.retained if part.invocation]
         self._kept_at: dict[str, int] = {}  # the command at which each field was read or assigned
         self._already_stored: set[str] = set()
+        self._last_inherited = max(self._cuts, default=0)
+        self._last_retained = run.retained[-1].last_command
+        self._outdated = set(invocation.start.changed_keys)
+        self._seen: set[str] = set()  # the keys whose values the handler has read
+
+    def read(self, field: StateField[T]) -> T:
+        name = field.name
+        if name in self._loaded and name not in self._values and self._should_read_again(name):
+            del self._loaded[name]
+            self._note_current(name, self.invocation.journal.last_command + 1)
+        self._seen.add(name)
+        return super().read(field)
+
+    def look(self, field: StateField[Any]) -> Any:
+        current = self.invocation.start.state
+        if field.name in current and field.name not in self._values:
+            return self._decode(field, current[field.name])
+        return super().look(field)
+
+    def after_fetch(self, key: str, command: int) -> None:
+        self._seen.add(key)
+        self._note_current(key, command)
+
+    def before_write(self, key: str | None) -> None:
+        """Pauses the invocation if the write could be based on an outdated value."""
+        if self.invocation.journal.peek() is not None:
+            return
+        keys = self._outdated & {key} if key is not None else set(self._outdated)
+        if conflicts := keys & self._seen:
+            # The keys of a mapping may be personal data, and this message isn't encrypted.
+            fields = ", ".join(sorted(conflicts & self._values.keys())) or "a mapping's entry"
+            error = NeedsCorrection(
+                f"this rerun would overwrite newer state: {fields} has changed since the original "
+                "run read it. The object stays locked until you act. Either kill the rerun and "
+                "finish its work by hand, including any compensations, or interrupt it with a "
+                "rerun from the start, which repeats all its steps"
+            )
+            self.invocation.abort(error)
+        self._outdated -= keys
+
+    def _should_read_again(self, name: str) -> bool:
+        """Returns whether to discard a prefetched value, which ``_reload`` may replace too late."""
+        journal, loaded = self.invocation.journal, self._loaded[name]
+        if (recorded := journal.peek()) is not None:
+            return commands.fits(recorded, commands.eager_get(name, None), is_strict=False)
+        is_outdated = self.invocation.start.state.get(name, loaded) != loaded
+        is_after_step = journal.last_command > self._last_retained
+        return is_outdated and is_after_step and self._last_inherited > 0
+
+    def _note_current(self, key: str, command: int) -> None:
+        if command > self._last_inherited:
+            self._outdated.discard(key)
 
     def _keep(self, field: StateField[Any], value: Any, content: bytes | None = None) -> None:
         super()._keep(field, value, content)
@@ -55,11 +114,14 @@ class RerunStates(States):
         if invocation.record_if_new("reload state", lambda: b"true"):
             for name in names:
                 completion = invocation.journal.next_completion()
-                invocation.listen(completion, partial(self._on_reloaded, name))
                 invocation.journal.add(commands.lazy_get(completion, name))
+                command = invocation.journal.last_command
+                invocation.listen(completion, partial(self._on_reloaded, name, command))
 
-    def _on_reloaded(self, name: str, notification: Notification) -> None:
+    def _on_reloaded(self, name: str, command: int, notification: Notification) -> None:
         self._loaded[name] = read_state(notification)
+        if name not in self._values:
+            self._note_current(name, command)
 
     def _send(self, field: StateField[Any], content: bytes) -> None:
         # Earlier releases stored the value again, so the journal records the decision.

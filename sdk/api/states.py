@@ -224,6 +224,7 @@ class States:
         """Removes a stored value, so that the next read returns the default."""
         self.invocation.check_open()
         self._check_writable(field)
+        self.before_write(field.name)
         self.invocation.journal.add(commands.clear_state(field.name))
         self._keep(field, field.make_default())
 
@@ -232,7 +233,14 @@ class States:
         for field in fields:
             self._keep(field, field.make_default())
 
+    def after_fetch(self, key: str, command: int) -> None:
+        """A hook for reruns: the command with this number has fetched a mapping's entry."""
+
+    def before_write(self, key: str | None) -> None:
+        """A hook for reruns: a key is about to be set or deleted. None stands for all keys."""
+
     def _send(self, field: StateField[Any], content: bytes) -> None:
+        self.before_write(field.name)
         stored = self.invocation.payloads.encode(content)
         self.invocation.journal.add(commands.set_state(field.name, stored))
         if len(stored) > STATE_WARNING_BYTES:

@@ -80,6 +80,7 @@ class Start(msgspec.Struct, frozen=True, gc=False):
     needs_retry_permit: bool = False  # this attempt hasn't counted against a rate limit
     is_unique: bool = False
     attempts_report: bytes | None = None  # None if the server doesn't store step attempts
+    changed_keys: tuple[str, ...] = ()  # state that a rerun replays, and others have changed since
 
 
 class Notification(msgspec.Struct, frozen=True, gc=False):
@@ -452,6 +453,7 @@ def _ignore_stored(_: bytes) -> None:
 
 def _read_start(payload: bytes) -> Start:
     state: dict[str, bytes | None] = {}
+    changed_keys: list[str] = []
     found = dict(_START_DEFAULTS)
     for field, content in wire.fields(payload):
         if field == 4:
@@ -459,6 +461,8 @@ def _read_start(payload: bytes) -> Start:
             state[entry.get(1, b"").decode()] = entry.get(2, b"")
         elif field == 1002:
             state[content.decode()] = None
+        elif field == 1060:
+            changed_keys.append(content.decode())
         else:
             found[field] = content
     run = decode_run(found[1010]) if found.get(1010) else None
@@ -483,6 +487,7 @@ def _read_start(payload: bytes) -> Start:
         needs_retry_permit=1040 in found,
         is_unique=1031 in found,
         attempts_report=found.get(1032),
+        changed_keys=tuple(changed_keys),
     )
 
 

@@ -74,3 +74,22 @@ def test_a_saga_is_not_resumed_if_that_would_repeat_a_concurrent_step() -> None:
 def test_a_saga_is_resumed_although_it_has_cancelled_its_own_step() -> None:
     saga = t.Saga(2, (t.Gather(3, (t.Book(4, t.Step(6), refund=BROKEN), BUG)),))
     assert play(t.Call(1, (saga,))) == ["refund", "book"]
+
+
+@pytest.mark.parametrize("is_lazy", [False, True])
+@pytest.mark.parametrize(
+    "body",
+    [
+        (t.Gather(2, (t.Book(3), t.Change(4))),),
+        (t.Change(6), t.Gather(2, (t.Book(3), t.Change(4)))),
+        (t.Change(2), BUG, t.Change(3)),
+        (t.Change(2, "appended"), BUG, t.Change(3, "appended")),
+    ],
+    ids=["beside its step", "before and beside its step", "newly assigned", "newly appended"],
+)
+def test_a_write_in_a_rerun_loses_no_update(body: t.Nodes, is_lazy: bool) -> None:
+    first = s.Story(t.Call(1, body, "object", key=1), (s.Fix(after=3), s.Rerun(1, from_step=0)))
+    second = s.Story(t.Call(7, (t.Change(8), t.Change(9, "appended")), "object", key=1), at=1)
+    report = simulate(s.Scenario((first, second), has_lazy_state=is_lazy))
+    assert not report.violations, report.ledger.format()
+    assert report.cases["state-keeps-every-change"]

@@ -1,7 +1,8 @@
 """Refuses a rerun that is known to overwrite an object's newer state.
 
 A rerun replays the values that the original run read. If the original went on to write one of them,
-the rerun would do the same, and lose whatever other calls have stored in the meantime.
+the rerun would do the same, and lose whatever other calls have stored in the meantime. The SDK
+pauses a rerun at any such write, but refusing it here means that none of its steps run.
 """
 
 from collections.abc import Sequence

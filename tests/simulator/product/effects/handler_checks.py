@@ -7,7 +7,7 @@ from math import inf
 from tests.simulator.product.effects import tree as t
 from tests.simulator.product.effects.history import CANCELLED, RERUNS, SLACK_S, History, Verdicts
 from tests.simulator.product.effects.services import key_of
-from tests.simulator.product.effects.world import Note, Request, Run, Work
+from tests.simulator.product.effects.world import Request, Run, Work
 
 _EXPECTED_ERRORS = {CANCELLED, "TerminalError", "StepFailed", "ExceptionGroup"} | {
     "AlreadyRunning", "Cancelled", "DeadlineExceeded",
@@ -199,11 +199,9 @@ def state_keeps_every_change(history: History) -> Verdicts:
             yield sorted(stored) == sorted(expected), (read, expected)
             continue
         yield all(stored.count(each) <= made.count(each) for each in stored), (read, made)
-        stale = _find_stale_fields(history, runs)
         for run in (each for each in runs if not history.was_cut_short(each)):
             for place in _find_changes(run):
-                if history.sites[place].node.field not in stale:
-                    yield place in stored, (read, place)
+                yield place in stored, (read, place)
 
 
 CHECKS = (
@@ -255,22 +253,3 @@ def _may_swallow(history: History, run: Run) -> bool:
 
 def _find_changes(run: Run) -> list[str]:
     return [place for event, place in run.notes if event == "changed"]
-
-
-def _find_stale_fields(history: History, runs: list[Run]) -> set[t.Field]:
-    """Returns the fields that a rerun has read before its step, and is the first to write later."""
-
-    def split(run: Run, step: Note) -> tuple[set[t.Field], set[t.Field]]:
-        before, after = set[t.Field](), set[t.Field]()
-        for place in _find_changes(run):
-            is_before = run.when("changed", place) < run.when(step.event, step.place)
-            (before if is_before else after).add(history.sites[place].node.field)
-        return before, after
-
-    stale = set[t.Field]()
-    for request in history.requests(*RERUNS):
-        for run in runs if request.detail is not None else ():
-            if run.place == request.place and run.began > request.sent:
-                before, after = split(run, request.detail.step)
-                stale |= (before & after) - split(*request.detail)[1] - {"mapped"}
-    return stale

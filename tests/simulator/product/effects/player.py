@@ -7,7 +7,7 @@ from itertools import count
 from math import inf
 from typing import Any, NamedTuple, get_args
 
-from tests.simulator.product.admin import list_invocations
+from tests.simulator.product.admin import call_admin, list_invocations
 from tests.simulator.product.backend import Backend
 from tests.simulator.product.effects import stories as s
 from tests.simulator.product.effects import tree as t
@@ -244,13 +244,19 @@ class Player:
         for id, record in self._world.records.items():
             run = latest.get(id)
             if record.status == "paused":
-                await self._manage("resume", run.place if run else "", id)
+                verb = "kill" if await self._has_outdated_state(id) else "resume"
+                await self._manage(verb, run.place if run else "", id)
             elif run is not None and record.outcome is None:
                 for node in self._find_open_nodes(run):
                     if isinstance(node, t.Receive):
                         await self._signal(run.place, id)
                     elif isinstance(node, t.Approval):
                         await self._approve(run.place)
+
+    async def _has_outdated_state(self, id: str) -> bool:
+        """Returns whether a rerun has paused at a write that it can never make."""
+        detail = await call_admin(self._backend, "GET", f"/perdure/invocations/{id}")
+        return "overwrite newer state" in detail.get("last_failure", {}).get("message", "")
 
     def _find_open_nodes(self, run: Run) -> list[t.Node]:
         return [
