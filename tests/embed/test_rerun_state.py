@@ -58,6 +58,12 @@ class Account(Object, elsewhere=True, lazy_state=True):
                 self.balance = balance + 1
             raise
 
+    @handler
+    async def ship(self) -> None:
+        async with Saga() as saga:
+            saga.undo(perform, "refund")
+            await perform("ship")
+
     @handler(shared=True)
     async def read(self) -> int:
         return self.balance
@@ -155,3 +161,12 @@ def test_bulk_retry_makes_or_reports_a_refund_despite_newer_state(durable, write
     report = durable.client.list(status="failed").retry()
     assert (effects.count("refund"), [each.code for each in report.skips]) == (refunds, skips)
     assert durable.run(Account("a").read).result >= 500
+
+
+def test_saga_with_unused_lazy_state_can_be_resumed_twice(durable):
+    fail(durable, Account("a").ship)
+    broken.add("refund")
+    assert durable.client.list(status="failed").retry().done == 0
+    broken.clear()
+    durable.client.list(status="failed").retry()
+    assert effects.count("refund") == 1

@@ -31,7 +31,14 @@ SagaState = Literal["done", "resumable", "resumed", "stuck"]
 _OPERATIONS = (T.RUN_COMMAND, T.CALL_COMMAND, T.ONE_WAY_CALL_COMMAND)
 _RESULTS = (T.RUN_COMPLETION, T.CALL_COMPLETION)
 # The SDK records these steps for itself, and they have no side effects.
-_BOOKKEEPING = (SAGA_INCOMPLETE, SAGA_SCOPE, "saga", "defer cancellation", "keep state")
+_BOOKKEEPING = (
+    SAGA_INCOMPLETE,
+    SAGA_SCOPE,
+    "saga",
+    "defer cancellation",
+    "keep state",
+    "reload state",
+)
 _BUILTIN_PREFIX = "perdure."
 
 
