@@ -217,7 +217,7 @@ _HANDLERS = [
     Mutation(
         "state-keeps-every-change",
         "a rerun doesn't store an earlier in-place change again",
-        patch.object(RerunStates, "_send", States._send),
+        patch.multiple(RerunStates, _send=States._send, before_write=States.before_write),
         _two(
             (t.Change(3, "appended"), t.Check(4)),
             (t.Change(5, "appended"),),
