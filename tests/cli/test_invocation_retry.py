@@ -58,3 +58,11 @@ def test_advice_keeps_the_node_and_the_dry_run(terminal: Terminal, admin: FakeAd
     admin.documents["POST", f"{RETRY}/preview"] = (200, {"skipped": [skip]})
     done = terminal.type("invocations", "retry", "inv_1", "--dry-run", "--admin-url", admin.url)
     assert f"retry inv_1 --include superseded --admin-url {admin.url} --dry-run" in done.err
+
+
+def test_rerun_passes_force_to_the_node(terminal: Terminal, admin: FakeAdminServer) -> None:
+    path = "/invocations/inv_1/restart-as-new?from_entry=0&force=true"
+    admin.documents["PATCH", path] = (200, {"new_invocation_id": "inv_2"})
+    done = terminal.type("invocations", "rerun", "inv_1", "--force", "--admin-url", admin.url)
+    assert (done.code, done.out.strip()) == (0, "inv_2")
+    assert admin.requests[-1] == ("PATCH", path)

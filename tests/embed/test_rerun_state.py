@@ -34,6 +34,14 @@ class Account(Object, elsewhere=True, lazy_state=True):
         self.balance = balance + amount
 
     @handler
+    async def top_up(self) -> None:
+        balance = self.balance
+        await perform("charge")
+        async with Saga() as saga:
+            saga.undo(perform, "refund")
+            self.balance = balance + 1
+
+    @handler
     async def reset(self) -> None:
         await perform("charge")
         self.balance = 1
@@ -170,3 +178,24 @@ def test_saga_with_unused_lazy_state_can_be_resumed_twice(durable):
     broken.clear()
     durable.client.list(status="failed").retry()
     assert effects.count("refund") == 1
+
+
+def test_paused_rerun_warns_that_cancelling_it_skips_compensations(durable):
+    run = fail(durable, Account("a").top_up)
+    durable.run(Account("a").deposit, 500)
+    again = durable.client.invocation(Account.top_up, run.id).rerun(from_step="perform")
+    durable.advance(minutes=1)
+    (paused,) = durable.client.list(status="paused")
+    assert "no compensations will run" in paused.error
+    again.cancel()
+    durable.advance(minutes=1)
+    assert [each.id for each in durable.client.list(status="cancelled")] == [paused.id]
+    assert "refund" not in effects
+    assert durable.run(Account("a").read).result == 500
+
+
+def test_bulk_retry_says_why_a_saga_was_not_resumed(durable):
+    fail(durable, Account("a").order, "always")
+    durable.run(Account("a").deposit, 500)
+    (skip,) = durable.client.list(status="failed").retry().skips
+    assert "could overwrite a newer value" in skip.reason

@@ -230,7 +230,7 @@ async def _retry(
         if each.error:
             outcome.failed.append(FailedInvocation(id, each.error))
         elif code is not None:
-            reason, include = SKIP_REASONS[code], INCLUDED_BY.get(code)
+            reason, include = each.explain(SKIP_REASONS[code]), INCLUDED_BY.get(code)
             outcome.skipped.append(
                 SkippedInvocation(id, reason, code, code in NEEDS_REVIEW, include)
             )

@@ -58,6 +58,8 @@ class BulkRetry:
         self._tried: set[tuple[str, bool]] = set()
         # Maps each invocation that was rerun from a compensation to that rerun.
         self._resumed: dict[str, str] = {}
+        # Why sagas couldn't be resumed, by invocation.
+        self._refusals: dict[str, str] = {}
         # The invocations that were found to be worth retrying once they have been compensated.
         self._wanted: set[str] = set()
         # For each caller that has been checked, the invocations on which its retry depends, or None
@@ -148,6 +150,8 @@ class BulkRetry:
                     self._wanted.add(verdict.id)
                 if verdict.skip == "compensating" and any(map(self._was_tried, verdict.due)):
                     verdict.skip = "compensation_failed"
+                    refusals = (self._refusals.get(each.id) for each in verdict.due)
+                    verdict.refusal = next(filter(None, refusals), "")
             started = (verdict for verdict in latest if verdict.run_id)
             self._tried.update((verdict.origin_id, False) for verdict in started)
             await self._compensate([each for each in due if not self._was_tried(each)])
@@ -172,6 +176,8 @@ class BulkRetry:
         for verdict in await submit(self._context, sagas, replace(self._options, resumes=True)):
             if verdict.run_id:
                 self._resumed[verdict.id] = verdict.run_id
+            elif verdict.error:
+                self._refusals[verdict.id] = verdict.error
         if calls := [each.id for each in due if not each.is_saga]:
             await self._retry(calls, self._options)
 

@@ -94,6 +94,7 @@ class RetryVerdict(msgspec.Struct, omit_defaults=True):
 
     - `caller_ids` lists the callers that still have to be retried, so that they repeat their calls.
     - `due` lists the failed compensations that have to be repeated.
+    - `refusal` says why one of them couldn't be started.
     """
 
     id: str
@@ -105,6 +106,11 @@ class RetryVerdict(msgspec.Struct, omit_defaults=True):
     warnings: tuple[WarningCode, ...] = ()
     caller_ids: tuple[str, ...] = ()
     due: list[Cleanup] = []
+    refusal: str = ""
+
+    def explain(self, reason: str) -> str:
+        """Adds the refusal, if there was one, to the general reason for a skip."""
+        return f"{reason}. The saga wasn't resumed: {self.refusal}" if self.refusal else reason
 
 
 class RetryVerdicts(msgspec.Struct):

@@ -73,7 +73,7 @@ class RetryJob:
             elif code == "left_to_caller" and id in advice:
                 notes.append(Note(id, "skipped", advice[id], "unselected_caller", True))
             elif code is not None:
-                reason, include = SKIP_REASONS[code], INCLUDED_BY.get(code)
+                reason, include = each.explain(SKIP_REASONS[code]), INCLUDED_BY.get(code)
                 notes.append(Note(id, "skipped", reason, code, code in NEEDS_REVIEW, include))
             elif id in advice:  # The batch was retried without this caller's input.
                 notes.append(Note(id, "warning", advice[id], "unselected_caller", True))
