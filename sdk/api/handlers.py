@@ -665,6 +665,7 @@ class Object:
     ) -> tuple[Self]:
         instance = cls.__new__(cls)
         start, is_writable = invocation.start, handler.kind != "SHARED"
+        invocation.holds_lock = handler.kind == "EXCLUSIVE"
         if is_writable and start.run is not None and start.run.retained:
             from perdure.sdk.api.rerun_states import RerunStates  # rarely needed
 

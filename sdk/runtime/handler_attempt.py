@@ -105,6 +105,7 @@ class HandlerAttempt:
     observer: "Observer | None" = None  # set in a replay that is being inspected
     labels: LabelState | None = None
     logs: "LogTail | None" = None  # created by the first log record, if log capture is enabled
+    holds_lock = False  # the handler is an exclusive handler of an object
     is_draining = False  # the process is shutting down, so failed steps aren't retried here
     _reporter: StepReporter | None = None
     _awaits_sagas = False  # the handler has ended, but its sagas have yet to compensate

@@ -13,11 +13,15 @@ import asyncio
 from collections.abc import Iterator
 from typing import Any
 
+from perdure.sdk.own_log import log as _log
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.loop import DurableFuture, DurableTask, mark_shielded
 
 Task = DurableTask[Any]
 Work = DurableFuture[Any] | Task
+
+# A cancelled call's cleanup may need the lock that its caller holds, so that wait has a limit.
+_LOCKED_WAIT_MINUTES = 10
 
 
 class Scope:
@@ -59,6 +63,7 @@ class ScopeTree:
         self._calls: dict[str, set[DurableFuture[Any]]] = {}  # by callee
         self._withdrawn: dict[str, list[int]] = {}  # the calls that scopes await, by callee
         self._changed_callees: dict[str, None] = {}
+        self._limits: dict[int, asyncio.TimerHandle] = {}  # by the completion ID of the call
         for future in attempt.find_futures():
             if isinstance(future, DurableFuture) and future.is_call:
                 self.add_command(future, self.root)
@@ -119,6 +124,8 @@ class ScopeTree:
         A cancelled step needs no tracking, because the attempt neither starts nor sends anything
         until it has stopped.
         """
+        if completion in self._limits:
+            self._limits.pop(completion).cancel()
         if completion in self._commands:
             future, scope = self._commands.pop(completion)
             next(scope.lineage()).remove(future)
@@ -191,5 +198,23 @@ class ScopeTree:
             # The callee's result marks the end of its cleanup, so it must end a suspension.
             self._attempt.listen(future.completion, lambda _: None)
             self.add_callee(future)
+            if self._attempt.holds_lock and future.completion not in self._limits:
+                self._limits[future.completion] = self._attempt.loop.call_later(
+                    _LOCKED_WAIT_MINUTES * 60, self._give_up, future.completion
+                )
         elif future.is_call:
             scope.remove(future)
+
+    def _give_up(self, completion: int) -> None:
+        attempt = self._attempt
+        if attempt.runs_steps and attempt.journal.peek() is None:
+            _log.warning(
+                "a saga in %s has stopped waiting for the cancelled call %s after %d minutes, "
+                "because it holds its object's lock. If that call's cleanup calls the object, use "
+                "`send`. Otherwise, check that the call had no effect after its compensation",
+                attempt.description,
+                self._commands[completion][0].callee,
+                _LOCKED_WAIT_MINUTES,
+            )
+        attempt.forget_result(completion)
+        self.end_command(completion)

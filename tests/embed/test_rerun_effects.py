@@ -236,8 +236,19 @@ class Desk(Object, elsewhere=True):
             await hold_at_desk()
 
     @handler
+    async def call_itself(self) -> None:
+        async with Saga() as saga, asyncio.timeout(5):
+            saga.undo(perform, "refund")
+            await release_at_desk()
+
+    @handler
     async def release(self) -> None:
         await perform("release")
+
+
+@tours.handler
+async def release_at_desk() -> None:
+    await Desk("d").release()
 
 
 @tours.handler
@@ -249,19 +260,31 @@ async def hold_at_desk() -> None:
         raise
 
 
-@pytest.mark.parametrize(
-    ("action", "effect"),
-    [("cancel", "refund"), ("restart-as-new?from_entry=0&interrupt=true", "release")],
-)
-def test_advice_resolves_cleanup_that_needs_its_callers_lock(durable, action, effect):
+def test_saga_stops_waiting_for_cleanup_that_needs_its_lock(durable, caplog):
     run = durable.start(Desk("d").sell)
-    admin(durable, "PATCH", f"/invocations/{run.id}/{action}")
+    admin(durable, "PATCH", f"/invocations/{run.id}/cancel")
+    durable.advance(minutes=9)
+    assert effects == []
+    durable.advance(minutes=2)
+    assert effects == ["refund", "release"]
+    assert "has stopped waiting for the cancelled call inv_" in caplog.text
+
+
+def test_saga_does_not_wait_for_a_call_queued_behind_its_lock(durable):
+    durable.start(Desk("d").call_itself)
+    durable.advance(minutes=1)
+    assert effects == ["refund"]
+
+
+def test_advice_resolves_cleanup_that_needs_a_reruns_lock(durable):
+    run = durable.start(Desk("d").sell)
+    admin(durable, "PATCH", f"/invocations/{run.id}/restart-as-new?from_entry=0&interrupt=true")
     durable.advance(minutes=5)
     why = admin(durable, "GET", f"/perdure/invocations/{run.id}/why")["sentence"]
     ((verb, id),) = re.findall(r"itself: (cancel|kill) .*?(inv_\w+)", why)
     admin(durable, "PATCH", f"/invocations/{id}/{verb}")
     durable.advance(minutes=5)
-    assert effects == [effect]
+    assert effects == ["release"]
 
 
 # --- Work that has been undone --------------------------------------------------------------------
