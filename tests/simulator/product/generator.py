@@ -125,12 +125,14 @@ class _Generator:
             has_hook=self._has("hook"),
             has_lazy_state=self._maybe("state", 0.3),
             has_pooled_workflows=self._has("pooled"),
+            has_pooled_objects=self._has("pooled"),
             has_reusable_workflows=self._has("reusable"),
             has_brief_journals=self._has("brief journals"),
             awaits_expiry=self._has("expiry"),
         )
         stories = (*(self._story() for _ in range(_STORIES)), self._rare_story())
         actions, is_sync = self._system_actions(), self._dice.random() < _SYNC_SHARE
+        stories = (*stories[:-2], self._vary(stories[-2]), stories[-1])
         return s.Scenario(stories, actions, replace(setup, has_sync_handlers=is_sync))
 
     # --- Choices ----------------------------------------------------------------------------------
@@ -290,6 +292,42 @@ class _Generator:
             tell((work(), work(), work()), cancel),
         )
         return self._dice.choice(stories)
+
+    def _vary(self, story: s.Story) -> s.Story:
+        """Sometimes replaces a story with one whose events need a particular order."""
+        return self._pick(
+            (7, lambda: story),
+            (4 * self._has("pooled"), self._stop_in_queue),
+            (2, self._call_during_cleanup),
+            (1, self._roll_back_writes),
+        )
+
+    def _stop_in_queue(self) -> s.Story:
+        """Stops a call that is waiting for its sender's slot, and then uses its keys again."""
+        dice, token = self._dice, self._token
+        target = dice.choice(("pooled", "object", *s.KEYED))
+        unique = None if target == "workflow" else dice.choice((None, None, "join", "replace"))
+        waiter = s.Call(token(), target, self._leaf(), unique=unique)
+        stop = s.Manage(dice.choice(("cancel", "kill")), waiter.token, after=2)
+        sender = s.Call(token(), "pooled", (waiter, s.Work(token(), 3)))
+        return s.Story(sender, (s.Start(), stop, s.Start(after=self._pause())))
+
+    def _call_during_cleanup(self) -> s.Story:
+        """Stops the holder of a unique key, and calls again while it may still be winding down."""
+        dice, token = self._dice, self._token
+        saga = s.Compensated(token(), (self._work(), s.Sleep(3)), dice.random() < 0.5)
+        target, unique = dice.choice(("plain", "object")), dice.choice(("join", "join", "replace"))
+        call = s.Call(token(), target, (saga,), unique=unique)
+        stop = s.Manage(dice.choice(("cancel", "cancel", "kill")), call.token, after=2)
+        return s.Story(call, (s.Start(), stop, self._start(self._pause())))
+
+    def _roll_back_writes(self) -> s.Story:
+        """Fails a workflow that has written its state any number of times in each of its runs."""
+        dice, token = self._dice, self._token
+        body: list[s.Operation] = [s.Store(token()) for _ in range(dice.randint(2, 3))]
+        body += [s.Continue()] * dice.randint(1, 2)
+        dice.shuffle(body)
+        return s.Story(s.Call(token(), "workflow", (*body, s.Gate(token()))), (s.Start(),))
 
     def _pause(self) -> float:
         """Returns the time between two actions, which is often too short for anything to settle."""

@@ -374,9 +374,18 @@ def _has_lost_slot(history: History, failure: Event, due: float) -> bool:
 
 def _pool_of(history: History, site: Site) -> str | None:
     """Returns the pool that limits a call's concurrency."""
-    if site.call.target == "workflow" and history.setup.has_pooled_workflows:
+    if site.call.target in _pooled_targets(history.setup):
         return "pooled"
-    return site.call.target if site.call.target in ("pooled", "tuned") else None
+    return "tuned" if site.call.target == "tuned" else None
+
+
+def _pooled_targets(setup: s.Setup) -> list[str]:
+    """Returns the handlers that share the pool with one slot."""
+    return (
+        ["pooled"]
+        + ["workflow"] * setup.has_pooled_workflows
+        + ["object"] * setup.has_pooled_objects
+    )
 
 
 def _is_deploying(history: History, at: float) -> bool:
@@ -420,13 +429,16 @@ def backoffs_occupy_no_worker(history: History) -> Verdicts:
 
 @invariant(
     "A step that has reached the point of pausing isn't run again until the invocation is resumed. "
-    "The invocation pauses once its other steps have ended or are backing off.",
+    "The invocation pauses once its other steps have ended or are backing off, and its "
+    "handler never receives the error.",
     _with_retry_times,
 )
 def pausing_steps_wait(history: History) -> Verdicts:
     for failure, *repeats in _by_step(history, Kind.TRANSFERRED):
         for repeat in repeats:
             yield history.is_resumed(failure, repeat.at), (failure, repeat)
+    for event in history.find(Kind.GAVE_UP):
+        yield False, event
     for resume in history.find(Kind.RESUMING):
         for step in history.steps:
             is_sibling = isinstance(history.tree.operations[step.token], s.Break)
@@ -506,6 +518,25 @@ def cancellations_stop_work(history: History) -> Verdicts:
         for cancel in history.single(site, "cancel"):
             if cancel.invocation == step.invocation and started[step.invocation] < cancel.at:
                 yield step.began <= cancel.at + _SLACK_S, step
+
+
+@invariant(
+    "A call with a unique key doesn't share the fate of an invocation that was cancelled or killed "
+    "before the call was made.",
+    _without_faults,
+)
+def stops_spare_later_calls(history: History) -> Verdicts:
+    for site in history.tree.sites:
+        is_excused = (
+            site.call.is_idempotent or history.is_rerun(site) or _catches_cancellation(site)
+        )
+        if not site.call.unique or is_excused:
+            continue
+        for stop in history.single(site, "cancel", "kill"):
+            # A story's requests are sequential, so these calls were sent after the response.
+            for call in history.find(Kind.ACCEPTED, token=site.token):
+                if call.at > stop.at:
+                    yield call.invocation != stop.invocation, (stop, call)
 
 
 def _catches_cancellation(site: Site) -> bool:
@@ -831,8 +862,7 @@ def pools_limit_concurrency(history: History) -> Verdicts:
             and not history.is_in_background(step)
         ]
 
-    workflows = ["workflow"] * history.setup.has_pooled_workflows
-    yield from _check_concurrency(steps_in("pooled", *workflows), 1)
+    yield from _check_concurrency(steps_in(*_pooled_targets(history.setup)), 1)
     for release, start, end in _releases(history):
         members = {id for id, record in history.records.items() if start < record.created < end}
         steps = [step for step in steps_in("tuned") if step.invocation in members]

@@ -27,6 +27,7 @@ class Kind(StrEnum):
     RIVAL_DUE = auto()  # the race's id, and the seconds until its rival is ready
     RIVAL_RECEIVED = auto()  # the race's id, and the kind of rival
     RACE_LEFT = auto()  # the race's id, and when this attempt of the handler had reached it
+    GAVE_UP = auto()  # the error of a step that should have paused the invocation
     POSTING = auto()
     POST_ENDED = auto()  # "done", "failed" or "unknown"
     SAGA_BEGAN = auto()

@@ -13,6 +13,7 @@ from unittest.mock import patch
 from tests.simulator.product import scenario as s
 from tests.simulator.product.families import AnyScenario
 
+from perdure import Retry
 from perdure.admin.api.invocations import actions, descendants, repeated_calls, retries
 from perdure.core import hashing
 from perdure.core.ids import InvocationId
@@ -25,6 +26,7 @@ from perdure.engine.invocations import (
     journal_commands,
     repeated_starts,
     transitions,
+    unique_keys,
 )
 from perdure.engine.invocations.transition_types import Termination
 from perdure.engine.outcomes import guess_outcome
@@ -173,6 +175,16 @@ _CHILD_MISSES_DEADLINE = _handler(s.Call(2, body=(s.Sleep(9),), is_awaited=True,
 
 _CALLS = [
     Mutation(
+        "stops-spare-later-calls",
+        "a call doesn't join an invocation that is being cancelled",
+        patch.object(unique_keys, "is_cancelling", _returning(False)),
+        _scenario(
+            s.Call(1, body=(s.Compensated(2, (s.Sleep(8),)),), unique="join"),
+            s.Manage("cancel", 1, after=2),
+            s.Start(after=1),
+        ),
+    ),
+    Mutation(
         "named-hosts-are-respected",
         "a call keeps the host that it names",
         patch.object(calls, "resolve_host", _returning("")),
@@ -320,6 +332,12 @@ _STEPS = [
         "a pause waits for running steps",
         patch.object(StepTable, "running_count", 1),
         _scenario(_handler(s.Break(2, seconds=8))),
+    ),
+    Mutation(
+        "pausing-steps-wait",
+        "an unlisted error doesn't fail its step",
+        patch.object(Retry, "is_mistake", _returning(False)),
+        _scenario(_handler(s.Break(2))),
     ),
     Mutation(
         "steps-run-at-most-once",

@@ -347,11 +347,15 @@ class _Interpreter:
 
     async def _break(self, operation: s.Break) -> None:
         token, secret = operation.token, self._job.secret
-        await asyncio.gather(
-            *(transfer(token, secret) for _ in range(operation.steps)),
-            work(s.Work(token, operation.seconds), secret),
-            *(poll(token, "") for _ in range(operation.has_backoff)),
-        )
+        try:
+            await asyncio.gather(
+                *(transfer(token, secret) for _ in range(operation.steps)),
+                work(s.Work(token, operation.seconds), secret),
+                *(poll(token, "") for _ in range(operation.has_backoff)),
+            )
+        except perdure.StepFailed as error:
+            _record(Kind.GAVE_UP, token, str(error))
+            raise
 
     async def _post(self, operation: s.Post) -> None:
         _record(Kind.POSTING, operation.token)
@@ -463,7 +467,11 @@ def handler_options(setup: s.Setup, release: Release) -> dict[str, dict[str, Any
         "debounced": {"gather": Gather(quiet="2s", at_most="6s", by="{header:group}")},
         "batch": {"gather": Gather(count=3, within="6s")},
         "yearly": {"schedule": "0 2 1 6 *", "deadline": 5},
-        "object": {**keyed, "journal_retention": 1 if setup.has_brief_journals else None},
+        "object": {
+            **keyed,
+            "journal_retention": 1 if setup.has_brief_journals else None,
+            "pools": [one_slot] * setup.has_pooled_objects,
+        },
         "workflow": {**keyed, "pools": [one_slot] * setup.has_pooled_workflows},
     }
 

@@ -284,6 +284,7 @@ class Setup(Value):
     has_hook: bool = False
     has_lazy_state: bool = False
     has_pooled_workflows: bool = False
+    has_pooled_objects: bool = False
     has_reusable_workflows: bool = False
     has_brief_journals: bool = False  # for objects only
     has_sync_handlers: bool = False

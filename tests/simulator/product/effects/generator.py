@@ -112,7 +112,7 @@ class _Generator:
             actions.append(Disrupt(after=self._pause()))
         if self._has("early retry"):
             actions += [s.Fix(after=2 + self._pause()), s.Retry()]
-        return s.Scenario(
+        scenario = s.Scenario(
             tuple(stories),
             tuple(actions),
             suspends_early=dice.random() < 0.3,
@@ -120,6 +120,12 @@ class _Generator:
             retries_before_fix=dice.random() < 0.15,
             has_sync_handlers=dice.random() < 0.15,
         )
+        stories[-2] = self._pick(
+            (10, lambda: stories[-2]),
+            (1, self._revert_changes),
+            (1, lambda: self._cross_suspensions(s.time_to_suspension(scenario.suspends_early))),
+        )
+        return replace(scenario, stories=tuple(stories))
 
     # --- Choices ----------------------------------------------------------------------------------
 
@@ -351,6 +357,33 @@ class _Generator:
             tell((child,), *[stop] * (dice.random() < 0.6), rerun(None)),
         )
         return dice.choice(stories)
+
+    def _revert_changes(self) -> s.Story:
+        """Returns a story whose state goes back to values that it has had before."""
+        dice, token = self._dice, self._token
+        body: t.Nodes = tuple(
+            replace(self._change(), reverts_after=dice.choice((None, 0.2, 1, 6))) for _ in range(3)
+        )
+        if self._maybe("gather"):
+            body = (t.Gather(token(), body),)
+        call = t.Call(token(), body, dice.choice(("object", "workflow")))
+        cancel = s.Manage("cancel", call.token, after=self._pause())
+        return s.Story(call, (cancel,) * self._maybe("cancel"))
+
+    def _cross_suspensions(self, wait_s: float) -> s.Story:
+        """Returns a story whose waits end just as the handler is being suspended."""
+        dice, token, root = self._dice, self._token, self._token()
+
+        def seconds() -> float:
+            return round(wait_s + dice.uniform(0, 0.02), 3)
+
+        signals = tuple(s.Signal(root, after=seconds()) for _ in range(dice.randint(1, 3)))
+        last = self._pick(
+            (1, lambda: t.Ask(token(), seconds())),
+            (1, lambda: t.Sleep(token(), seconds())),
+            (1, lambda: t.Call(token(), (t.Check(token(), t.Step(seconds())),))),
+        )
+        return s.Story(t.Call(root, (*(t.Receive(token()) for _ in signals), last)), signals)
 
     def _messages(self, call: t.Call) -> list[Action]:
         """Returns signals and approvals, which mostly arrive before the handler waits for them."""

@@ -252,4 +252,5 @@ def _may_swallow(history: History, run: Run) -> bool:
 
 
 def _find_changes(run: Run) -> list[str]:
-    return [place for event, place in run.notes if event == "changed"]
+    changed = (place for event, place in run.notes if event == "changed")
+    return [place for place in changed if ("reverted", place) not in run.notes]

@@ -15,6 +15,7 @@ from perdure import Retry
 from perdure.admin.api.invocations import actions, bulk_retry, retries
 from perdure.core import hashing
 from perdure.engine.invocations import (
+    attempts,
     cancellation,
     children,
     journal_commands,
@@ -33,6 +34,7 @@ from perdure.sdk.runtime.signal_inbox import SignalInbox
 
 _sleep, _send, _decide = commands.sleep, commands.send, retries.decide
 _encode_ending = RunState.encode_ending
+_lookup = attempts.notification_lookup
 
 
 def _consume_all_signals(self: RunState, awakeable: int, _: object, cancels: int) -> bytes:
@@ -56,6 +58,13 @@ def _two(first: t.Nodes, second: t.Nodes, *actions: Action, **options: Any) -> s
     """Returns two calls, the second of which comes two seconds after the first."""
     later = s.Story(t.Call(2, second, **options), at=2)
     return s.Scenario((s.Story(t.Call(1, first, **options), actions), later))
+
+
+def _signal_at_suspension(latency_ms: int) -> s.Story:
+    """Returns a story whose signal crosses the suspension if messages take about this long."""
+    token = latency_ms
+    signal = s.Signal(token, after=s.time_to_suspension(suspends_early=False) + latency_ms / 1000)
+    return s.Story(t.Call(token, (t.Receive(token + 1),)), (signal,))
 
 
 _BUG = t.Check(20, t.Step(1, "broken"))
@@ -197,6 +206,12 @@ _HANDLERS = [
         "a delayed send isn't late",
         patch.object(commands, "send", _send_late),
         _one(t.Ask(2, 1)),
+    ),
+    Mutation(
+        "answers-wake-the-handler",
+        "a signal that crosses a suspension resumes the handler",
+        patch.object(attempts, "notification_lookup", lambda store, id, _: _lookup(store, id, inf)),
+        s.Scenario(tuple(map(_signal_at_suspension, range(2, 30, 2)))),
     ),
     Mutation(
         "operators-are-obeyed",

@@ -11,6 +11,7 @@ import msgspec
 from tests.simulator.product.blocking import blocking_if, in_task, make_saga
 from tests.simulator.product.effects import tree as t
 from tests.simulator.product.effects.interpreter import Interpreter, Receipt, Scope
+from tests.simulator.product.effects.stories import inactivity_timeout
 from tests.simulator.product.effects.world import Note, Run, World
 
 import perdure
@@ -149,7 +150,7 @@ class DurableInterpreter(Interpreter):
             case t.Approval():
                 return await self._instance.approval
             case t.Change():
-                return await self._change(node.field, place)
+                return await self._change(node, place)
             case t.Draw():
                 return perdure.uuid4().hex, perdure.now().isoformat()
             case t.Stumble():
@@ -164,9 +165,9 @@ class DurableInterpreter(Interpreter):
         self._services.answer.using(delay=node.seconds).send(awakeable.id, place, node.is_rejected)
         return await awakeable
 
-    async def _change(self, field: t.Field, place: str) -> list[str]:
+    async def _change(self, node: t.Change, place: str) -> list[str]:
         """Returns the field's new contents."""
-        state = self._instance
+        state, field = self._instance, node.field
         if field == "assigned":
             state.assigned += f" {place}"
         elif field == "appended":
@@ -175,7 +176,20 @@ class DurableInterpreter(Interpreter):
             state.mapped["draft"] = state.mapped[place] = place
             del state.mapped["draft"]
         self.note("changed", place)
+        if node.reverts_after is not None:
+            await self.sleep(node.reverts_after)
+            self._revert(field, place)
         return await _read(state, field)
+
+    def _revert(self, field: t.Field, place: str) -> None:
+        state = self._instance
+        if field == "assigned":
+            state.assigned = "".join(f" {each}" for each in state.assigned.split() if each != place)
+        elif field == "appended":
+            state.appended.remove(place)
+        else:
+            del state.mapped[place]
+        self.note("reverted", place)
 
     def _stumble(self, place: str) -> None:
         if place not in self._world.stumbled:
@@ -193,7 +207,10 @@ class Services:
     """A service, an object and a workflow that all run trees."""
 
     def __init__(self, suspends_early: bool, has_lazy_state: bool, is_sync: bool) -> None:
-        options = {"inactivity_timeout": 0.4 if suspends_early else 5, "retention": RETENTION_S}
+        options = {
+            "inactivity_timeout": inactivity_timeout(suspends_early),
+            "retention": RETENTION_S,
+        }
         shop = perdure.Service("Shop", **options)
 
         @shop.handler

@@ -5,6 +5,19 @@ from typing import Literal
 from tests.simulator.product.effects.tree import Call, Target
 from tests.simulator.product.scenario import Action, Value
 
+from perdure.sdk.serving.endpoint import AWAITING_ON_DELAY_MS
+
+
+def inactivity_timeout(suspends_early: bool) -> float:
+    """Returns the inactivity timeout of all handlers, in seconds."""
+    return 0.4 if suspends_early else 5
+
+
+def time_to_suspension(suspends_early: bool) -> float:
+    """Returns how long a handler waits before it is asked to suspend, apart from latency."""
+    # The timeout restarts when the worker, at its second check, reports what the handler awaits.
+    return inactivity_timeout(suspends_early) + 2 * AWAITING_ON_DELAY_MS / 1000
+
 
 class Manage(Action):
     """Applies an admin verb to the latest invocation of a call."""

@@ -111,6 +111,7 @@ class Change(Node):
     """Adds its place to a field of the state: by assignment, in place, or as a mapping's entry."""
 
     field: Field = "assigned"
+    reverts_after: float | None = None  # if set, it sleeps and then removes its place again
 
 
 class Continue(Node):

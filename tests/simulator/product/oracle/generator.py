@@ -52,6 +52,8 @@ class _Generator:
 
     def scenario(self) -> Scenario:
         stories = tuple(self._story() for _ in range(_STORIES))
+        if self._dice.random() < 0.2:
+            stories = (*stories[:-1], self._recovery())
         return Scenario(stories, self._has["suspensions"], self._has["sync"])
 
     def _maybe(self, feature: str, probability: float = 0.5) -> bool:
@@ -67,6 +69,17 @@ class _Generator:
         signals = sorted(self._seconds(20) for _ in range(receivers))
         is_cancelled = call.deadline is None and self._maybe("cancel")
         return Story(call, tuple(signals), self._seconds(16) if is_cancelled else None)
+
+    def _recovery(self) -> Story:
+        """Returns a story that carries on after a failed saga, and may be cancelled meanwhile."""
+        dice, token = self._dice, self._token
+        self._blocks_left = 1
+        booking, failure = self._book(), t.Check(token(), self._failing_step())
+        sibling = t.Call(token(), (t.Saga(token(), (self._book(), *self._body())),))
+        last = dice.choice((failure, t.Gather(token(), (failure, sibling))))
+        attempt = t.Try(token(), (t.Saga(token(), (booking, last)),), self._body())
+        cancel_at = round(booking.step.seconds + failure.step.seconds + self._seconds(5), 1)
+        return Story(t.Call(token(), (attempt,)), (), cancel_at if dice.random() < 0.7 else None)
 
     def _call(self) -> t.Call:
         dice, token, body = self._dice, self._token(), self._body()
