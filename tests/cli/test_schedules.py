@@ -60,6 +60,7 @@ def test_newcomer_sets_a_nightly_job(terminal: Terminal, node: RunningNode) -> N
     assert type_("list", "--json").json == {"schedules": []}
 
 
+@pytest.mark.slow
 def test_file_says_what_there_is(terminal: Terminal, node: RunningNode, tmp_path: Path) -> None:
     file = tmp_path / "schedules.toml"
     file.write_text(FILE)

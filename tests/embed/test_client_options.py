@@ -3,6 +3,8 @@
 import asyncio
 from pathlib import Path
 
+import pytest
+
 from perdure import Embedded, Service
 from perdure.testing import Durable
 
@@ -27,6 +29,7 @@ def test_calls_share_an_explicit_key(durable: Durable) -> None:
     assert [keyed.call(echo, number) for number in (1, 2)] == [1, 1]
 
 
+@pytest.mark.slow
 def test_concurrent_calls_get_their_own_keys(tmp_path: Path) -> None:
     async def main() -> list[int]:
         async with Embedded(tmp_path, echoes) as client:

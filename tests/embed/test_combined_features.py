@@ -180,6 +180,7 @@ def test_unique_keys_with_idempotency_keys(client) -> None:
         client.lookup(refresh, idempotency_key="joined")
 
 
+@pytest.mark.slow
 def test_sync_handlers(client) -> None:
     replaced = client.send(rest, "a", 10, 5)
     run = client.send(rest, "a", 10, 2)

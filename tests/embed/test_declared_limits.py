@@ -99,6 +99,7 @@ def test_operator_overrides_one_tenant(durable: Durable) -> None:
     assert [run.has_ended for run in runs] == [True, True, True, False]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_parallel", [False, True])
 @pytest.mark.parametrize(("hold", "ended"), [("all", [False, False]), ("tenant", [False, True])])
 def test_retry_later_holds_back_the_pool(

@@ -50,6 +50,7 @@ def test_state_survives_a_stop(tmp_path: Path) -> None:
     asyncio.run(work())
 
 
+@pytest.mark.slow
 def test_accepted_call_keeps_its_meaning_if_the_handler_gets_an_argument(tmp_path: Path) -> None:
     before, now = (Service("Mails", elsewhere=True) for _ in range(2))
 
@@ -70,6 +71,7 @@ def test_accepted_call_keeps_its_meaning_if_the_handler_gets_an_argument(tmp_pat
     assert asyncio.run(main()) == "ada en"
 
 
+@pytest.mark.slow
 def test_only_one_process_uses_a_folder(tmp_path: Path) -> None:
     async def work() -> None:
         async with Embedded(tmp_path, shop, Stock):
@@ -89,6 +91,7 @@ def test_programs_without_event_loop_block() -> None:
             engine.using(idempotency_key="too many").call(Stock("tea").reserve, 2)
 
 
+@pytest.mark.slow
 def test_other_programs_call_it_through_ports(tmp_path: Path) -> None:
     async def work() -> None:
         addresses = {"ingress": "127.0.0.1:0", "admin": "127.0.0.1:0"}
@@ -102,6 +105,7 @@ def test_other_programs_call_it_through_ports(tmp_path: Path) -> None:
     asyncio.run(work())
 
 
+@pytest.mark.slow
 def test_stop_does_not_wait_for_another_request(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -134,6 +138,7 @@ def _get(url: str) -> dict[str, list[dict[str, str]]]:
         return dict(json.load(response))
 
 
+@pytest.mark.slow
 def test_ended_calls_leave_nothing_to_the_garbage_collector(tmp_path: Path) -> None:
     async def work() -> None:
         async with Embedded(tmp_path, shop, Stock) as engine:
@@ -172,6 +177,7 @@ class Inverting:
     decode = encode
 
 
+@pytest.mark.slow
 def test_clients_use_the_codec_of_the_application(tmp_path: Path) -> None:
     async def work() -> None:
         app = App(shop, Stock, codec=Inverting())
@@ -183,6 +189,7 @@ def test_clients_use_the_codec_of_the_application(tmp_path: Path) -> None:
     asyncio.run(work())
 
 
+@pytest.mark.slow
 def test_calls_fail_when_the_engine_has_failed(tmp_path: Path) -> None:
     async def work() -> None:
         failures = list[BaseException]()
@@ -199,6 +206,7 @@ def test_calls_fail_when_the_engine_has_failed(tmp_path: Path) -> None:
     asyncio.run(work())
 
 
+@pytest.mark.slow
 def test_failed_engine_shuts_down_even_if_on_failure_raises(tmp_path):
     def on_failure(error):
         raise ValueError("the callback has a bug too")

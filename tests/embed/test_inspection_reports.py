@@ -316,6 +316,7 @@ def test_each_task_says_what_it_is_waiting_for(program: Program) -> None:
     assert [frame.function for frame in report.stacks[1].frames] == ["approve", "approved"]
 
 
+@pytest.mark.slow
 def test_tasks_at_one_location_share_a_stack(program: Program) -> None:
     async def wait(number: int) -> None:
         await signal(f"part {number}", bool)

@@ -129,6 +129,7 @@ def test_only_workflows_are_reusable() -> None:
         Service("Shop", reusable=True, elsewhere=True)
 
 
+@pytest.mark.slow
 def test_retry_and_erasure_tell_uses_apart(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with Embedded(tmp_path, Rollout) as client:

@@ -198,6 +198,7 @@ def test_private_and_unknown_handlers(client: SyncClient, paths: list[str]) -> N
     assert (type(caught.value), caught.value.code, len(paths)) == (TerminalError, 404, 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("recovers", [True, False])
 def test_only_unavailable_inputs_are_retried(client: SyncClient, recovers: bool) -> None:
     propose, attempts = LocalGateway.propose, list[Any]()

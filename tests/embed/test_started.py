@@ -113,6 +113,7 @@ def test_handle_knows_status_signals_result_and_stream() -> None:
     asyncio.run(use())
 
 
+@pytest.mark.slow
 def test_values_pass_the_codec_of_the_application() -> None:
     async def use() -> None:
         async with Embedded(None, App(orders, codec=Inverting())) as engine:
@@ -164,6 +165,7 @@ def test_handle_stays_the_value_that_send_has_returned() -> None:
     assert repr(found) == f"Started(id={found.id!r})"
 
 
+@pytest.mark.slow
 def test_sync_client_has_the_same_methods() -> None:
     with Embedded(None, letters, orders) as engine:
         letter = engine.send(post, "hello")
@@ -183,6 +185,7 @@ def test_sync_client_has_the_same_methods() -> None:
         assert other.status().stage == "completed"
 
 
+@pytest.mark.slow
 def test_web_page_reads_the_stream_through_the_application(tmp_path: Path) -> None:
     async def follow(request: Request) -> StreamingResponse:
         async with Embedded(None, orders) as engine:

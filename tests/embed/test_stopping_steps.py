@@ -172,6 +172,7 @@ def test_cancelled_step_is_abandoned_after_stop_grace(
     assert caplog.text.count("abandoned") == 1
 
 
+@pytest.mark.slow
 def test_timeout_excludes_the_wait_for_a_thread(service: Service, release: threading.Event) -> None:
     started = threading.Semaphore(0)
 
@@ -255,6 +256,7 @@ def test_progress_postpones_the_stall_timeout(service: Service) -> None:
         assert engine.call(run) == "done"
 
 
+@pytest.mark.slow
 def test_last_progress_of_a_stalled_step_reaches_the_server(service):
     @step
     async def work() -> None:

@@ -195,6 +195,7 @@ def test_paused_invocation_is_explained_by_the_step_that_paused_it(durable):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("handler", "args"), [(retry_for, (None, None)), (retry_in_pool, ())])
 def test_attempt_numbers_match_the_history_after_a_resume(durable, handler, args):
     async def pause_and_fail(_):

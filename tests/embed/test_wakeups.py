@@ -68,6 +68,7 @@ def test_signals_are_delivered_without_counting_as_failures(durable, handler):
     assert (describe(durable, run)["status"], attempts) == ("completed", [1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("handler", [plain, pooled])
 def test_signal_that_crosses_the_failure_is_delivered(durable, monkeypatch, handler):
     in_transit = list[bytes]()

@@ -147,6 +147,7 @@ def test_handler_cannot_enqueue(durable):
     assert sent() == []
 
 
+@pytest.mark.slow
 def test_tests_send_only_if_asked():
     setup_test_environment()
     try:

@@ -41,6 +41,7 @@ def test_failed_log_write_ends_start(tmp_path: Path, monkeypatch: pytest.MonkeyP
     )
 
 
+@pytest.mark.slow
 def test_second_signal_skips_drain(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     limits: list[int] = []
     ended = asyncio.Event()
@@ -134,6 +135,7 @@ def test_other_node_name_is_reported_before_joining_a_cluster(
     assert not reported()
 
 
+@pytest.mark.slow
 def test_only_owner_can_read_data(tmp_path: Path) -> None:
     """An earlier release has made the node's folder with the usual permissions."""
     config = loopback_config(tmp_path / "new" / "base")
@@ -197,6 +199,7 @@ def test_unusable_setting_keeps_ingress_closed(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_ingress_serves_calls_while_admin_api_loads(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -229,6 +232,7 @@ def test_ingress_serves_calls_while_admin_api_loads(
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_signal_stops_node_while_admin_api_loads(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -143,6 +143,7 @@ def test_cleared_file_is_plain_again(store: LmdbStore, folder: Path) -> None:
     assert _entries(folder) == dict(_ROWS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rows_per_commit", [1, 500])
 def test_new_file_is_packed_but_its_metadata_is_not(
     store: LmdbStore, folder: Path, rows_per_commit: int

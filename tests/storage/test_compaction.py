@@ -57,6 +57,7 @@ def test_file_shrinks_to_its_live_data(store: LmdbStore, folder: Path) -> None:
     assert not list(folder.glob("compacting-*"))
 
 
+@pytest.mark.slow
 def test_commits_during_the_copy_are_kept(
     store: LmdbStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:

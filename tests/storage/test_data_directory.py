@@ -92,6 +92,7 @@ def test_unreadable_marker_is_rejected(tmp_path: Path, content: bytes) -> None:
         read_marker(disk)
 
 
+@pytest.mark.slow
 def test_marker_checksum_detects_changed_bytes(tmp_path: Path) -> None:
     disk = open_disk(tmp_path)
     write_marker(disk, OURS)

@@ -41,5 +41,6 @@ def test_error_in_a_page_is_damage(tmp_path: Path) -> None:
     assert asyncio.run(find_damage(tmp_path))
 
 
+@pytest.mark.slow
 def test_failure_of_the_check_is_not_damage(tmp_path: Path) -> None:
     assert asyncio.run(find_damage(tmp_path / "missing")) is None

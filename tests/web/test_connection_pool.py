@@ -84,6 +84,7 @@ async def scripted_server(
             peer.transport.abort()
 
 
+@pytest.mark.slow
 @over_client_codecs
 @over_versions
 def test_many_requests_at_once(codec: str, version: str) -> None:
@@ -294,6 +295,7 @@ def test_peer_that_does_not_speak_http_is_reported(codec: str, version: str) -> 
     run(work)
 
 
+@pytest.mark.slow
 @over_client_codecs
 def test_blocked_peer_keeps_its_streams(codec: str) -> None:
     """Its machine acknowledges the pings, so new streams only use another connection."""
@@ -334,6 +336,7 @@ def test_ping_timeout(codec: str, unreachable: None) -> None:
     run(work, steady=True)
 
 
+@pytest.mark.slow
 @over_client_codecs
 def test_peer_that_responds_to_pings_keeps_its_connection(codec: str) -> None:
     async def work() -> None:

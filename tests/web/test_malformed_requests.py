@@ -105,6 +105,7 @@ def test_unread_ping_responses_are_bounded() -> None:
     run(work)
 
 
+@pytest.mark.slow
 def test_pings_do_not_extend_the_timeout_of_unread_responses() -> None:
     async def work() -> None:
         app = Echo()

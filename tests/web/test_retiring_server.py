@@ -70,6 +70,7 @@ def test_connection_that_the_kernel_has_accepted_is_served() -> None:
     run(work)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("iterations", range(5))
 def test_connection_that_is_being_accepted_is_served(iterations: int) -> None:
     """asyncio needs several iterations of the event loop to set up an accepted connection."""

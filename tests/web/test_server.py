@@ -380,6 +380,7 @@ def test_timeout_of_stalled_request_bodies(codec: str) -> None:
     run(work, steady=True)
 
 
+@pytest.mark.slow
 @over_versions
 def test_timeout_of_unread_responses(version: str) -> None:
     async def work() -> None:

@@ -174,6 +174,7 @@ def test_application_is_notified_of_a_disconnect(codec: str, version: str) -> No
     run(work)
 
 
+@pytest.mark.slow
 @over_server_codecs
 @over_versions
 def test_client_that_does_not_read_is_disconnected(codec: str, version: str) -> None:

@@ -121,6 +121,7 @@ def test_plain_client_is_told_that_tls_is_required(files: TlsFiles) -> None:
     run(work)
 
 
+@pytest.mark.slow
 def test_response_larger_than_the_socket_buffer_arrives_whole(files: TlsFiles) -> None:
     async def work() -> None:
         server = HttpServer(Echo(), partial(make_server_codec, "auto"), SystemClock())

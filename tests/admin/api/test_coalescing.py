@@ -21,6 +21,7 @@ def gathering(server: RunningNode) -> Iterator[RunningNode]:
     assert server.admin("DELETE", PATH).status == 404
 
 
+@pytest.mark.slow
 def test_clients_get_result_and_id_of_the_run(gathering: RunningNode) -> None:
     def call(text: str) -> tuple[str, object]:
         headers = {"content-type": "application/json"}

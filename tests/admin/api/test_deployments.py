@@ -243,6 +243,7 @@ def test_invocation_of_removed_deployment_resumes_on_latest(empty: RunningNode) 
     assert empty.wait_status(target, "completed")["deployment"] == new["id"]
 
 
+@pytest.mark.slow
 def test_list_services_and_handlers(server: RunningNode) -> None:
     listed = server.admin("GET", "/services").json()["services"]
     assert [service["name"] for service in listed] == ["Flow", "Keyed", "Probe"]

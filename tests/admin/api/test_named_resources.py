@@ -101,6 +101,7 @@ def named(server: RunningNode) -> RunningNode:
     return server
 
 
+@pytest.mark.slow
 def test_search_finds_names_with_a_word(named: RunningNode) -> None:
     expected = {
         ("schedule", "lorry"),

@@ -39,6 +39,7 @@ def ended(server: RunningNode, name: str, count: int = 1) -> list[dict[str, Any]
     )
 
 
+@pytest.mark.slow
 def test_calls_handler_at_planned_times(server: RunningNode) -> None:
     change = put(server, "every second", every="1s")
     assert change["change"] == "created"
@@ -52,6 +53,7 @@ def test_calls_handler_at_planned_times(server: RunningNode) -> None:
     assert server.admin("GET", path("every second")).status == 404
 
 
+@pytest.mark.slow
 def test_moment_runs_once_and_schedule_is_done(server: RunningNode) -> None:
     soon = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() + 4))
     put(server, "launch", at=soon)
@@ -122,6 +124,7 @@ def test_calls_have_scope_and_limit_key(server: RunningNode) -> None:
     assert (invocation["scope"], invocation["limit_key"]) == ("acme", "growth")
 
 
+@pytest.mark.slow
 def test_failures_pause_schedule(server: RunningNode) -> None:
     put(server, "failing", call="Probe/refuse", input=None, every="1s", pause_on_failure=2)
     found = wait_for(

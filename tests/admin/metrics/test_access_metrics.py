@@ -37,6 +37,7 @@ def test_ports_that_are_open_on_purpose_are_not_exposed(
     assert (exposed.labels, exposed.value) == (("ingress",), is_exposed)
 
 
+@pytest.mark.slow
 def test_wrong_credentials_are_counted_by_port(runner: ScenarioRunner) -> None:
     async def scenario() -> None:
         harness = runner.harness

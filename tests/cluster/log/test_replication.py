@@ -436,6 +436,7 @@ def test_returning_replica_gets_large_backlog() -> None:
     simulate(body)
 
 
+@pytest.mark.slow
 def test_replica_with_full_disk_limits_its_memory(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

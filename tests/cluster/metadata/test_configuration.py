@@ -179,6 +179,7 @@ def test_repeated_write_is_executed_once() -> None:
     assert executed_once == 6
 
 
+@pytest.mark.slow
 def test_hints_continue_after_the_loss_of_their_member() -> None:
     async def scenario(quorum: SimQuorum) -> None:
         client = quorum.client(quorum.nodes[0])

@@ -59,6 +59,7 @@ def test_silent_member_delays_concurrent_requests_briefly_and_once(requests: int
     run_scenario(1, scenario)
 
 
+@pytest.mark.slow
 def test_node_returns_to_its_own_member_after_a_restart() -> None:
     async def scenario(quorum: SimQuorum) -> None:
         leader = await _move_apart(quorum, 40)

@@ -223,6 +223,7 @@ def test_idle_watch_stays_at_its_endpoint(monkeypatch: pytest.MonkeyPatch) -> No
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_ended_watch_leaves_no_tasks() -> None:
     async def main() -> None:
         server = QuietServer(ends=True)

@@ -287,6 +287,7 @@ class RecordingStream:
         self._inner.close()
 
 
+@pytest.mark.slow
 def test_secret_makes_the_certificates() -> None:
     """Nodes with another secret or cluster name are refused before the handshake."""
 

@@ -149,6 +149,7 @@ def test_oldest_file_is_deleted(tmp_path: Path) -> None:
     assert read_newest(tmp_path, 100, "caller-0") == []
 
 
+@pytest.mark.slow
 def test_changes_are_recorded_while_the_disk_is_full(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -88,6 +88,7 @@ class _NotYetFilled(FileMetadata):
     async def aclose(self) -> None: ...
 
 
+@pytest.mark.slow
 def test_joining_node_waits_for_first_node(tmp_path: Path) -> None:
     """A joining node may reach the metadata before the cluster's register is written."""
 

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
+import pytest
 from tests.admin.api.running_node import HttpResponse, request
 from tests.support.node_config import loopback_config
 from tests.support.polling import wait_for
@@ -84,6 +85,7 @@ def test_results_failures_and_retries(tmp_path: Path) -> None:
     with_node(tmp_path, {"shout": BuiltinHandler(function=shout, options=FAST)}, work)
 
 
+@pytest.mark.slow
 def test_cancel_pause_and_resume(tmp_path: Path) -> None:
     is_paused = True
 
@@ -120,6 +122,7 @@ def test_cancel_pause_and_resume(tmp_path: Path) -> None:
     with_node(tmp_path, handlers, work)
 
 
+@pytest.mark.slow
 def test_private_handler_is_only_for_the_engine(tmp_path: Path) -> None:
     async def secret(_: Call) -> bytes:
         return b"1"

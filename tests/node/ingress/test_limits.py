@@ -38,6 +38,7 @@ def small(tmp_path: Path) -> Iterator[ScenarioRunner]:
     runner.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", VERSIONS)
 def test_body_limit(small: ScenarioRunner, version: str) -> None:
     async def scenario() -> None:
@@ -52,6 +53,7 @@ def test_body_limit(small: ScenarioRunner, version: str) -> None:
     small.run(scenario())
 
 
+@pytest.mark.slow
 def test_declared_oversize_body_is_refused_at_once(small: ScenarioRunner) -> None:
     async def scenario() -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", small.harness.port)
@@ -65,6 +67,7 @@ def test_declared_oversize_body_is_refused_at_once(small: ScenarioRunner) -> Non
     small.run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", VERSIONS)
 def test_concurrency_limit(small: ScenarioRunner, version: str) -> None:
     async def scenario() -> None:
@@ -105,6 +108,7 @@ def test_disconnect_ends_the_waiting_but_not_the_invocation(
     small.run(scenario())
 
 
+@pytest.mark.slow
 def test_pending_requests_keep_no_bodies(small: ScenarioRunner) -> None:
     async def scenario() -> None:
         harness = small.harness
@@ -123,6 +127,7 @@ def test_pending_requests_keep_no_bodies(small: ScenarioRunner) -> None:
     small.run(scenario())
 
 
+@pytest.mark.slow
 def test_http1_client_that_closes_its_sending_side(small: ScenarioRunner) -> None:
     async def scenario() -> None:
         harness = small.harness
@@ -137,6 +142,7 @@ def test_http1_client_that_closes_its_sending_side(small: ScenarioRunner) -> Non
     small.run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", VERSIONS)
 def test_preflight_and_cors(small: ScenarioRunner, version: str) -> None:
     async def scenario() -> None:
@@ -164,6 +170,7 @@ def test_preflight_and_cors(small: ScenarioRunner, version: str) -> None:
     small.run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", VERSIONS)
 def test_without_cors(tmp_path: Path, version: str) -> None:
     runner = ScenarioRunner(tmp_path, IngressOptions(cors=False))
@@ -178,6 +185,7 @@ def test_without_cors(tmp_path: Path, version: str) -> None:
     runner.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", VERSIONS)
 def test_drain_waits_for_pending_requests(small: ScenarioRunner, version: str) -> None:
     async def scenario() -> None:
@@ -198,6 +206,7 @@ def test_drain_waits_for_pending_requests(small: ScenarioRunner, version: str) -
     small.run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", VERSIONS)
 def test_drain_refuses_remaining_requests(small: ScenarioRunner, version: str) -> None:
     async def scenario() -> None:
@@ -214,6 +223,7 @@ def test_drain_refuses_remaining_requests(small: ScenarioRunner, version: str) -
     small.run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", VERSIONS)
 def test_pending_requests_fail_when_the_leader_steps_down(
     small: ScenarioRunner, version: str
@@ -236,6 +246,7 @@ def test_pending_requests_fail_when_the_leader_steps_down(
     small.run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", VERSIONS)
 def test_internal_error_fails_one_request_only(small: ScenarioRunner, version: str) -> None:
     async def scenario() -> None:
@@ -268,6 +279,7 @@ def test_concurrent_calls(tmp_path: Path, version: str) -> None:
     runner.close()
 
 
+@pytest.mark.slow
 def test_statistics(small: ScenarioRunner) -> None:
     async def scenario() -> None:
         harness, client = small.harness, small.harness.clients["HTTP/1.1"]

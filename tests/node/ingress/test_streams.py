@@ -58,6 +58,7 @@ def test_event_source_continues_where_it_was(runner: ScenarioRunner, client: Cli
     runner.run(scenario())
 
 
+@pytest.mark.slow
 def test_readers_of_a_slow_writer_get_each_word(runner: ScenarioRunner, client: Client) -> None:
     async def scenario() -> None:
         path = await make(client)

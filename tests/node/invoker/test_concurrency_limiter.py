@@ -137,6 +137,7 @@ def test_active_attempts_stay_busy(book: Playbook) -> None:
         assert wait(book, ATTEMPTS_BUSY_SILENCE_MS_MAX // 2) == []
 
 
+@pytest.mark.slow
 def test_silence_limit_follows_the_response_time(book: Playbook) -> None:
     for number in range(100):
         name = f"n{number}"

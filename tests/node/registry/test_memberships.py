@@ -80,6 +80,7 @@ def test_rank_belongs_to_the_whole_pool() -> None:
         put_rules(ruleset, [RuleChange(pattern="@new", rule=Rule(1, rank=100))], 1)
 
 
+@pytest.mark.slow
 def test_number_of_memberships_is_limited() -> None:
     ruleset = Ruleset()
     for number in range(MEMBERSHIPS_MAX):

@@ -71,6 +71,7 @@ def test_outdated_source_is_refused(tmp_path: Path) -> None:
         plan_restore(settings(destination, source))
 
 
+@pytest.mark.slow
 def test_accepted_loss_covers_only_the_named_set(store: DirectoryStore, tmp_path: Path) -> None:
     old, new = save_set(store, FIRST, 10), save_set(store, FIRST, 20)
     config = settings(tmp_path, tmp_path, old.name, discard=new.name)

@@ -114,6 +114,7 @@ def test_interrupted_split_can_be_repeated(
         assert rows | {META_KEY: b""} == partition.tables() | {META_KEY: b""}
 
 
+@pytest.mark.slow
 def test_stream_followers_are_divided(tmp_path: Path) -> None:
     harness = EngineHarness(2)
     paths = tuple(map(str, range(5)))
@@ -136,6 +137,7 @@ def test_stream_followers_are_divided(tmp_path: Path) -> None:
         assert found == expected
 
 
+@pytest.mark.slow
 def test_children_continue_with_the_highest_epoch(tmp_path: Path) -> None:
     harness = EngineHarness(2)
     harness.invoke(e.SERVICE)

@@ -286,6 +286,7 @@ def test_find_set_rejects_empty_or_foreign_destination(store: DirectoryStore) ->
         find_set(store, None)
 
 
+@pytest.mark.slow
 def test_restore_without_disk_space_can_be_repeated(
     store: DirectoryStore, document: SnapshotSet, target: Target
 ) -> None:

@@ -82,6 +82,7 @@ def test_sets_are_due_by_time() -> None:
     play(body)
 
 
+@pytest.mark.slow
 def test_clock_set_back_does_not_stop_snapshots() -> None:
     async def body(harness: SchedulerHarness) -> None:
         scheduler = await harness.open(SnapshotPolicy(interval_ms=900_000, records=None))

@@ -103,6 +103,7 @@ def test_lag_grows_while_no_worker_claims_the_lease(tmp_path: Path) -> None:
     with_node(tmp_path, work)
 
 
+@pytest.mark.slow
 def test_pages_have_all_subscriptions_in_order(tmp_path: Path) -> None:
     async def work(scene: Scene) -> None:
         names = [f"s{number}" for number in range(5)] + ["x" * 300]
@@ -120,6 +121,7 @@ def test_pages_have_all_subscriptions_in_order(tmp_path: Path) -> None:
     with_node(tmp_path, work)
 
 
+@pytest.mark.slow
 def test_wrong_names_and_bodies_are_refused(tmp_path: Path) -> None:
     async def work(scene: Scene) -> None:
         good = {"type": "webhook", "pattern": "*", "webhook": {"url": "http://localhost:1"}}
@@ -137,6 +139,7 @@ def test_wrong_names_and_bodies_are_refused(tmp_path: Path) -> None:
     with_node(tmp_path, work)
 
 
+@pytest.mark.slow
 def test_handler_is_the_worker(tmp_path: Path) -> None:
     async def work(scene: Scene) -> None:
         wanted = {"type": "webhook", "pattern": "log/*"}

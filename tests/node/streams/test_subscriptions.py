@@ -110,6 +110,7 @@ def test_lease_that_ends_wakes_another_worker(tmp_path: Path) -> None:
     with_node(tmp_path, work)
 
 
+@pytest.mark.slow
 def test_growth_that_nobody_noticed_wakes_after_a_restart(tmp_path: Path) -> None:
     async def before(scene: Scene) -> None:
         await send(scene, "PUT", "wakes", [])
@@ -135,6 +136,7 @@ def test_growth_that_nobody_noticed_wakes_after_a_restart(tmp_path: Path) -> Non
     with_node(tmp_path, after)
 
 
+@pytest.mark.slow
 def test_wake_stream_has_a_message_for_each_generation(tmp_path: Path) -> None:
     """It remembers one writer, however often the subscription wakes. A full one is named."""
 
@@ -159,6 +161,7 @@ def test_wake_stream_has_a_message_for_each_generation(tmp_path: Path) -> None:
     with_node(tmp_path, work)
 
 
+@pytest.mark.slow
 def test_partition_that_has_lost_its_followers_gets_them_again(tmp_path: Path) -> None:
     async def work(scene: Scene) -> None:
         await send(scene, "PUT", "wakes", [])
@@ -173,6 +176,7 @@ def test_partition_that_has_lost_its_followers_gets_them_again(tmp_path: Path) -
     with_node(tmp_path, work)
 
 
+@pytest.mark.slow
 def test_settings_for_services_leave_subscriptions_whole(tmp_path: Path) -> None:
     """Those of the node fetch no state, and try until they can do their work."""
 
@@ -201,6 +205,7 @@ def test_settings_for_services_leave_subscriptions_whole(tmp_path: Path) -> None
     with_node(tmp_path, work, limit_services)
 
 
+@pytest.mark.slow
 def test_slashes_around_names_do_not_matter(tmp_path: Path) -> None:
     async def work(scene: Scene) -> None:
         await send(scene, "PUT", "wakes", [])
@@ -215,6 +220,7 @@ def test_slashes_around_names_do_not_matter(tmp_path: Path) -> None:
     with_node(tmp_path, work)
 
 
+@pytest.mark.slow
 def test_timers_are_listed_only_for_their_service(tmp_path: Path) -> None:
     async def work(scene: Scene) -> None:
         async def scheduled(query: str = "") -> int:
@@ -235,6 +241,7 @@ def test_timers_are_listed_only_for_their_service(tmp_path: Path) -> None:
     with_node(tmp_path, work)
 
 
+@pytest.mark.slow
 def test_older_nodes_are_named(tmp_path: Path) -> None:
     async def work(scene: Scene) -> None:
         def check_version(version: int, feature: str) -> None:
@@ -248,6 +255,7 @@ def test_older_nodes_are_named(tmp_path: Path) -> None:
     with_node(tmp_path, work)
 
 
+@pytest.mark.slow
 def test_only_allowed_servers_are_called(tmp_path: Path) -> None:
     async def work(scene: Scene) -> None:
         receiver, other = Receiver([204]), Receiver([204])
@@ -276,6 +284,7 @@ def test_only_allowed_servers_are_called(tmp_path: Path) -> None:
     with_node(tmp_path, work)
 
 
+@pytest.mark.slow
 def test_worker_needs_no_key_at_a_closed_port(tmp_path: Path) -> None:
     def close(config: Config) -> Config:
         return replace(config, ingress=replace(config.ingress, access=AuthMode.CLOSED))
@@ -298,6 +307,7 @@ def test_worker_needs_no_key_at_a_closed_port(tmp_path: Path) -> None:
     with_node(tmp_path, work, close)
 
 
+@pytest.mark.slow
 def test_bad_requests_name_what_is_wrong(tmp_path: Path) -> None:
     async def work(scene: Scene) -> None:
         async with serving(Receiver([204])) as address:

@@ -59,6 +59,7 @@ def test_signed_event_arrives_once_accepted(
     with_node(tmp_path / "data", work)
 
 
+@pytest.mark.slow
 def test_repeated_failures_are_one_event(tmp_path: Path) -> None:
     async def work(scene: Scene) -> None:
         await scene.put_hook("all", to=f"service://{SAMPLE}/take", events=["retrying", "failed"])
@@ -71,6 +72,7 @@ def test_repeated_failures_are_one_event(tmp_path: Path) -> None:
     with_node(tmp_path, work)
 
 
+@pytest.mark.slow
 def test_handler_gets_events(tmp_path: Path) -> None:
     async def work(scene: Scene) -> None:
         await scene.put_hook(
@@ -159,6 +161,7 @@ def test_receiver_that_redirects_or_is_gone(tmp_path: Path) -> None:
     with_node(tmp_path, work)
 
 
+@pytest.mark.slow
 def test_delivery_is_paused_after_days(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(delivery, "HOOK_RETRIES_MS_MAX", -1)
 
@@ -177,6 +180,7 @@ def test_delivery_is_paused_after_days(tmp_path: Path, monkeypatch: pytest.Monke
     with_node(tmp_path, work)
 
 
+@pytest.mark.slow
 def test_command_line(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     async def work(scene: Scene) -> None:
         async def perdure(*words: str) -> tuple[int, str, str]:

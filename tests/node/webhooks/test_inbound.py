@@ -65,6 +65,7 @@ def test_delivery_calls_once(tmp_path: Path) -> None:
     with_node(tmp_path, work)
 
 
+@pytest.mark.slow
 def test_event_in_a_form_is_unpacked(tmp_path: Path) -> None:
     """GitHub sends forms, unless it is set up for JSON."""
 
@@ -89,6 +90,7 @@ def test_event_in_a_form_is_unpacked(tmp_path: Path) -> None:
     with_node(tmp_path, work)
 
 
+@pytest.mark.slow
 def test_wrong_requests_leave_no_trace(tmp_path: Path) -> None:
     async def work(scene: Scene) -> None:
         await put(scene, "shop")
@@ -108,6 +110,7 @@ def test_wrong_requests_leave_no_trace(tmp_path: Path) -> None:
     with_node(tmp_path, work)
 
 
+@pytest.mark.slow
 def test_closed_port_takes_signed_webhooks_only(tmp_path: Path) -> None:
     async def work(scene: Scene) -> None:
         await put(scene, "signed")
@@ -122,6 +125,7 @@ def test_closed_port_takes_signed_webhooks_only(tmp_path: Path) -> None:
     with_node(tmp_path, work)
 
 
+@pytest.mark.slow
 def test_webhook_completes_awakeable(tmp_path: Path) -> None:
     async def work(scene: Scene) -> None:
         await put(scene, "approvals", to="awakeable:{input:/callback/id}")
@@ -139,6 +143,7 @@ def test_webhook_completes_awakeable(tmp_path: Path) -> None:
     with_node(tmp_path, work)
 
 
+@pytest.mark.slow
 def test_command_line_and_plain_hmac(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     async def work(scene: Scene) -> None:
         async def perdure(*words: str) -> tuple[int, str, str]:
@@ -182,6 +187,7 @@ WRONG = [
 ]
 
 
+@pytest.mark.slow
 def test_wrong_settings(tmp_path: Path) -> None:
     async def work(scene: Scene) -> None:
         right = {"verify": "standard", "secrets": ["env:HOOK_SECRET"], "to": TAKE}

@@ -92,6 +92,7 @@ def test_retry_keeps_its_timed_key_and_an_older_server_gets_no_more(proxy: Proxy
     assert proxy.keys[1] == proxy.keys[2]
 
 
+@pytest.mark.slow
 def test_an_absent_server_is_no_result(proxy: Proxy) -> None:
     with pytest.raises(Unreachable, match="status 504"):
         _count(proxy, (504, {}, b""))

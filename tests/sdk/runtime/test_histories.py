@@ -22,6 +22,7 @@ from perdure.sdk.runtime.loop import DurableTask, NumberedFuture
 _SEEDS = 60
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [5, 6, 7])
 def test_random_histories_replay(version: int) -> None:
     attempts = sum(run_and_replay(seed, version) for seed in range(_SEEDS))

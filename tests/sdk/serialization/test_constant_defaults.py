@@ -92,6 +92,7 @@ def _draw_model(dice: random.Random) -> tuple[Any, dict[str, Any]]:
     return model, fields
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_both_codecs_agree(seed: int) -> None:
     dice, stored = random.Random(seed), []

@@ -90,6 +90,7 @@ def test_function_of_a_library_is_a_step(library: Any, site: Any, durable: Any) 
     assert site.asked == ["/new", "/gone"]
 
 
+@pytest.mark.slow
 def test_status_is_tried_again_if_the_step_raises_it(site: Any, durable: Any) -> None:
     pages = Service("Pages")
 

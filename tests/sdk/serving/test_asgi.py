@@ -50,6 +50,7 @@ async def _serving(app: App) -> AsyncIterator[int]:
     await serving
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("use_http_11", [True, False])
 def test_mounted_app_is_called(tmp_path: Path, use_http_11: bool) -> None:
     async def work() -> None:

@@ -69,6 +69,7 @@ def test_type_that_cannot_be_described_is_named() -> None:
         Connector(App(odd), Endpoint(App(odd)), program, "http://127.0.0.1:0", print)
 
 
+@pytest.mark.slow
 def test_wait_after_a_recorded_step_is_announced() -> None:
     """While the server records the result, nothing is announced, and the endpoint looks away."""
     waiting = Service("Waiting", elsewhere=True)

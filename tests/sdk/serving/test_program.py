@@ -99,6 +99,7 @@ def test_program_is_found(
     assert len(service.handlers) == 1 + any("sell" in text for text in files.values())
 
 
+@pytest.mark.slow
 def test_program_may_have_the_name_of_a_library_that_it_imports(tmp_path: Path) -> None:
     (tmp_path / "iniconfig.py").write_text(f"from iniconfig import IniConfig{_SERVICE}")
     code = "from perdure.sdk.serving.program import load_app\n"

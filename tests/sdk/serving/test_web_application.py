@@ -165,6 +165,7 @@ def test_mistakes_are_errors_at_the_start(monkeypatch: pytest.MonkeyPatch) -> No
         perdure.connected()
 
 
+@pytest.mark.slow
 def test_nothing_is_left_after_the_block() -> None:
     async def serve() -> int:
         async with perdure.connected(letters, url=f"http://127.0.0.1:{free_port()}"):
