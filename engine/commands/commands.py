@@ -322,7 +322,7 @@ class Rerun(msgspec.Struct, frozen=True, array_like=True, tag=57, gc=False):
     interrupts: bool = False
     # Replaces the original input. Requires apply version 7.
     input: bytes | None = None
-    # True if the first discarded command may depend on a cancel signal. Requires apply version 8.
+    # True if the rerun only finishes the cleanup of a cancelled run. Requires apply version 8.
     keeps_cancellation: bool = False
 
 

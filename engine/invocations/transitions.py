@@ -85,6 +85,9 @@ class Resource(msgspec.Struct, frozen=True, kw_only=True):
 
 # --- Cells of resources that have no module of their own ------------------------------------------
 
+# A limit for ``Run.earlier_cancels`` that no journal reaches.
+_NEVER_IGNORED = (1 << 32) - 1
+
 
 def _abort_attempt(end: Termination) -> None:
     if end.status not in _UNSTARTED:
@@ -120,14 +123,19 @@ def _drop_deadline(rerun: RerunHandover) -> None:
 def _withdraw_cancellation(rerun: RerunHandover) -> None:
     # Kept commands may be the cleanup that an earlier signal caused, so their replay needs it.
     entries, last = rerun.entries, rerun.last_command
+    earlier = rerun.run.earlier_cancels
     if rerun.command.keeps_cancellation:
         last += 1
+        if not any(map(is_cancel_signal, entries)):  # It arrived during the compensations.
+            entries += [entry for entry in rerun.journal if is_cancel_signal(entry)][:1]
     else:
         end = max(index for index, entry in enumerate(entries) if is_command(entry.type))
         entries[end:] = [entry for entry in entries[end:] if not is_cancel_signal(entry)]
     count = sum(map(is_cancel_signal, entries))
-    limits = (*rerun.run.earlier_cancels, *[last] * count)[:count]
-    rerun.set_run(earlier_cancels=tuple(min(limit, last) for limit in limits))
+    limits = [min(limit, last) for limit in (*earlier, *[last] * count)[:count]]
+    if rerun.command.keeps_cancellation and limits and earlier[:1] in ((), (_NEVER_IGNORED,)):
+        limits[0] = _NEVER_IGNORED
+    rerun.set_run(earlier_cancels=tuple(limits))
     rerun.cancellation = None
 
 

@@ -74,13 +74,17 @@ def find_cut(journal: Sequence[Entry], index: int) -> int:
 
 
 def keeps_cancellation(journal: Sequence[Entry], cut: int) -> bool:
-    """Returns whether a rerun starts at a first compensation that a cancellation may have caused.
+    """Returns whether a rerun starts at a compensation of a run that was cancelled.
 
-    Without the cancellation, the saga's block would carry on as if nothing had been undone.
+    Without the cancellation, the saga's block could carry on as if nothing had been undone, and a
+    bulk retry would repeat work that has been called off.
     """
     number = sum(is_command(entry.type) for entry in journal[:cut])
     is_compensation = any(number == compensation for _, compensation in _undone_blocks(journal))
-    return is_compensation and any(map(is_cancel_signal, journal[:cut]))
+    if cut < len(journal) and _names_of(entry := journal[cut]):
+        message: Any = decode_entry(entry.type, entry.payload)
+        is_compensation |= bool(message.undoes_from)
+    return is_compensation and any(map(is_cancel_signal, journal))
 
 
 def keeps_all_undone_work(journal: Sequence[Entry], cut: int) -> bool:
