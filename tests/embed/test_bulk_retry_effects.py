@@ -351,12 +351,13 @@ def test_cancelled_order_is_placed_again_if_selected_by_id(durable, way):
     assert effects == ["charge", "refund", "charge", "ship"]
 
 
-def test_deadline_that_passed_during_the_compensations_does_not_prevent_a_retry(durable):
+def test_missed_deadline_counts_as_a_cancellation(durable):
     broken.add("ship")
     durable.client.using(deadline=10).send(buy, "slow")
     durable.advance(minutes=2)
     broken.clear()
-    assert retry(durable).done == 1
+    assert codes(retry(durable).skips) == {"cancelled"}
+    assert retry(durable, include=["cancelled"]).done == 1
 
 
 def test_compensation_after_an_in_place_change_can_be_repeated_twice(durable):

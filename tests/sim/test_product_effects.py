@@ -93,3 +93,22 @@ def test_a_write_in_a_rerun_loses_no_update(body: t.Nodes, is_lazy: bool) -> Non
     report = simulate(s.Scenario((first, second), has_lazy_state=is_lazy))
     assert not report.violations, report.ledger.format()
     assert report.cases["state-keeps-every-change"]
+
+
+def test_a_failed_call_is_not_retried_for_a_cancelled_caller() -> None:
+    saga = t.Saga(3, (t.Call(4, (t.Book(5), BUG), is_undone_by_caller=True),))
+    call = t.Call(1, (t.Try(2, (saga,), fallback=(t.Sleep(6, 9),)),))
+    assert play(call, s.Manage("cancel", 1, after=4)) == ["book", "refund"]
+
+
+@pytest.mark.parametrize("target", ["service", "workflow"])
+@pytest.mark.parametrize("others", [(), (t.Book(4),)], ids=["first refund", "second refund"])
+def test_a_cancellation_during_a_failing_refund_outlasts_a_retry(target, others) -> None:
+    saga = t.Saga(2, (t.Book(3, refund=t.Step(3, "broken")), *others, BUG))
+    effects = play(t.Call(1, (saga,), target), s.Manage("cancel", 1, after=2))
+    assert effects.count("book") == effects.count("refund") == 1 + len(others)
+
+
+def test_a_call_that_crosses_a_cancellation_does_not_block_a_retry() -> None:
+    race = t.Wait(2, (t.Call(3, (t.Call(4, (t.Sleep(5, 3),)),)), t.Draw(6)))
+    assert play(t.Call(1, (race, BUG, t.Book(7)))) == ["book"]

@@ -27,6 +27,7 @@ from perdure.core.errors import PartitionUnavailable, PerdureError
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of, partition_of
 from perdure.engine.tables.calls import REPEATED
 from perdure.engine.tables.invocations import (
+    CancelReason,
     Completed,
     HandlerKind,
     Invocation,
@@ -50,6 +51,7 @@ class InvocationWork(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
 
     - `has_started_step` is true if it has started an at-most-once step.
     - `has_full_journal` is false if part of its work is no longer, or not yet, in its journal.
+    - `is_withdrawn` is true if its callers have cancelled it.
     - `calls` maps the ID of each callee to the purpose of the call.
     - `origin_id` is the first invocation in its chain of reruns, and `rerun_id` is the next one.
     """
@@ -59,6 +61,7 @@ class InvocationWork(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     has_started_step: bool = False
     has_full_journal: bool = False
     is_cleanup: bool = False
+    is_withdrawn: bool = False
     saga: SagaState = "done"
     calls: dict[str, _Role] = {}
     origin_id: str = ""
@@ -121,7 +124,9 @@ async def survey(context: Context, target: str, kept_ids: Container[str] = ()) -
 def _add(found: Survey, visit: _Visit, work: InvocationWork, target: str) -> list[_Visit]:
     """Adds one invocation to ``found``, and returns the invocations to visit next."""
     is_target, role = visit.id == target, visit.role
-    if role == "call" and work.is_cleanup and not (visit.is_caller_cleanup or is_target):
+    # A handler can make an ordinary call before it notices its cancellation, and then withdraws it.
+    is_cleanup = work.is_cleanup and not work.is_withdrawn
+    if role == "call" and is_cleanup and not (visit.is_caller_cleanup or is_target):
         role = "compensation"  # The caller has cleaned up after a cancellation, without a saga.
     if not (work.rerun_id or is_target):
         _add_cleanup(found, visit.id, role, work)
@@ -196,6 +201,7 @@ def _read_local(store: PartitionStore, id: InvocationId) -> InvocationWork:
         has_started_step=has_started_step(journal),
         has_full_journal=isinstance(row, Completed) and bool(journal) and not has_lost_runs,
         is_cleanup=row.spec.source.is_cleanup,
+        is_withdrawn=_is_withdrawn(row),
         saga="resumed" if is_taken_over else saga.state,
         calls=calls,
         origin_id=format_invocation_id(origin_of(id, row.spec)),
@@ -205,6 +211,11 @@ def _read_local(store: PartitionStore, id: InvocationId) -> InvocationWork:
         return work
     kind = "reusable_workflow" if store.workflow_uses.get(id) else "workflow"
     return msgspec.structs.replace(work, kind=kind)
+
+
+def _is_withdrawn(row: Invocation) -> bool:
+    request = row.progress.cancellation if isinstance(row, Started | Completed) else None
+    return request is not None and request.reason in (CancelReason.PARENT, CancelReason.ABANDONED)
 
 
 def _state_of(store: PartitionStore, id: InvocationId, row: Invocation) -> _State:

@@ -78,6 +78,7 @@ class Repetition(msgspec.Struct, frozen=True):
     - `done`: A retry that repeats the call has already started.
 
     `is_handled` is true if the call was awaited, and a caller has carried on after its failure.
+    `is_called_off` is true if it was awaited, and its caller was stopped or superseded.
     `saga` is set if the call is a compensation that has to be repeated by resuming that saga.
     `is_overtaken` is true if it is a compensation whose caller may have started over.
     """
@@ -87,6 +88,7 @@ class Repetition(msgspec.Struct, frozen=True):
     is_handled: bool = False
     saga: Cleanup | None = None
     is_overtaken: bool = False
+    is_called_off: bool = False
 
 
 NEVER, DONE = Repetition("never"), Repetition("done")
@@ -264,11 +266,13 @@ async def _examine_caller(context: Context, query: _Query) -> Repetition:
     if own == DONE:
         return own
     is_handled = query.call.is_awaited and _has_carried_on(store, row, query)
+    if query.call.is_awaited and _is_called_off(store, row, query):
+        own = replace(own, is_called_off=True)
     # A rerun from the start has no callers, unlike one that only continues from a step.
     is_restarted = any(not kept_commands(each) for _, each in _reruns(store, row))
     id, original = find_original(store, caller, row)
     calls, has_no_others = calls_of(context, id, original)
-    if not has_no_others or query.depth == _DEPTH_MAX or (is_restarted and own != NEVER):
+    if not has_no_others or query.depth == _DEPTH_MAX or (is_restarted and own.state != "never"):
         return replace(own, is_handled=is_handled)
     repetitions = []
     for call in calls:
@@ -278,7 +282,9 @@ async def _examine_caller(context: Context, query: _Query) -> Repetition:
         repetitions.append(above)
     # The failure may have passed through the caller, and been handled further up.
     is_handled |= query.call.is_awaited and all(each.is_handled for each in repetitions)
-    is_dropped = all(each.is_handled and each.state == "never" for each in repetitions)
+    is_dropped = all(
+        (each.is_handled or each.is_called_off) and each.state == "never" for each in repetitions
+    )
     if is_dropped and not query.call.is_awaited:
         return NEVER  # The sender won't be retried, and a send is still wanted.
     # If the caller is itself called again, it starts from its first input and repeats everything.
@@ -350,6 +356,14 @@ def _has_carried_on(store: PartitionStore, row: Invocation, query: _Query) -> bo
     return any(isinstance(each, Completed) and each.is_success for each in runs)
 
 
+def _is_called_off(store: PartitionStore, row: Invocation, query: _Query) -> bool:
+    """Returns whether a caller was stopped or superseded, so that nobody would use a new result."""
+    if query.is_workflow or query.has_fixed_id:
+        return False  # ``BulkRetry`` checks whether the callers of these will be retried.
+    *_, (id, latest) = (query.call.caller, row), *_reruns(store, row)
+    return isinstance(latest, Completed) and _is_unwanted(store, id, latest, query)
+
+
 def _by_own_retry(store: PartitionStore, row: Invocation, query: _Query) -> Repetition:
     """Determines whether a retry of the invocation that made a call repeats that call.
 
@@ -369,7 +383,7 @@ def _by_own_retry(store: PartitionStore, row: Invocation, query: _Query) -> Repe
     latest_id, latest = reruns[-1] if reruns else (caller, row)
     if not isinstance(latest, Completed) or latest.is_success:
         return DONE if is_discarded else NEVER
-    if _can_retry(store, latest_id, latest, query):
+    if latest.progress.journal_length and not _is_unwanted(store, latest_id, latest, query):
         return Repetition("pending", (format_invocation_id(latest_id),))
     # The rerun may have been stopped before it got as far as the call.
     return DONE if is_discarded and _has_called(store, latest_id, query.handler) else NEVER
@@ -423,12 +437,9 @@ def _is_discarded_in_place(store: PartitionStore, row: Invocation, query: _Query
     return is_rerun and query.called_at_ms < spec.created_at_ms
 
 
-def _can_retry(store: PartitionStore, id: InvocationId, row: Completed, query: _Query) -> bool:
-    return (
-        row.progress.journal_length > 0
-        and (query.is_stopped or not has_been_stopped(store, id))
-        and not is_superseded(store, id, row.spec)
-    )
+def _is_unwanted(store: PartitionStore, id: InvocationId, row: Completed, query: _Query) -> bool:
+    is_unselected = has_been_stopped(store, id) and not query.is_stopped
+    return is_unselected or is_superseded(store, id, row.spec)
 
 
 def _has_called(store: PartitionStore, id: InvocationId, handler: str) -> bool:

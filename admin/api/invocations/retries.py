@@ -48,7 +48,6 @@ from perdure.engine.invocations import workflow_uses
 from perdure.engine.invocations.shared_calls import find_summary, is_superseded
 from perdure.engine.tables.calls import HandlerCall
 from perdure.engine.tables.invocations import (
-    CancelReason,
     Completed,
     HandlerKind,
     Invocation,
@@ -168,7 +167,7 @@ async def _retry(context: Context, id: str, options: RetryOptions) -> RetryVerdi
     if id in options.wanted_ids:
         facts = replace(facts, is_cleanup_only=False)
     verdict.caller_ids = combine([*repeated.values()]).caller_ids
-    if (skip := decide(facts, options.include).skip) not in (None, "cancelled"):
+    if (skip := decide(facts, options.include).skip) not in (None, "cancelled", "caller_skipped"):
         return _with_owed_cleanup(replace(verdict, skip=skip), read_saga(store, target, row).state)
     # These facts are expensive, so they come last.
     found = await survey(context, id)
@@ -179,7 +178,7 @@ async def _retry(context: Context, id: str, options: RetryOptions) -> RetryVerdi
         has_started_step=found.has_started_step,
         may_hide_step=found.has_gaps and options.uses_at_most_once,
         cleanup=found.cleanup,
-        is_caller_skipped=id in options.orphan_ids,
+        is_caller_skipped=facts.is_caller_skipped or id in options.orphan_ids,
     )
     decision = decide(facts, options.include)
     if options.dry_run and decision.skip == "compensating" and verdict.due:
@@ -281,9 +280,8 @@ async def _read_facts(
     repeated = {call: each for call, each in found.items() if each.state != "never"}
     is_repeated = is_complete and len(repeated) == len(calls)
     handled = sum(each.is_handled for each in found.values())
-    is_unwanted = is_complete and all(
-        each.is_handled or call in repeated for call, each in found.items()
-    )
+    others = [each for call, each in found.items() if not (each.is_handled or call in repeated)]
+    is_unwanted = is_complete and not others
     is_workflow = spec.target.kind == HandlerKind.WORKFLOW_RUN
     facts = Facts(
         repetition=combine([*repeated.values()]).state if is_repeated else "never",
@@ -292,6 +290,7 @@ async def _read_facts(
         is_key_reused=is_workflow and workflow_uses.is_superseded(store, target, spec),
         is_superseded=is_superseded(store, target, spec),
         is_cancelled=is_cancelled,
+        is_caller_skipped=is_complete and {each.is_called_off for each in others} == {True},
         is_overtaken=await _is_overtaken(context, target, row),
     )
     sagas = [each.saga for each in found.values() if each.saga is not None]
@@ -302,8 +301,8 @@ def _is_cancelled(row: Completed) -> bool:
     """Returns whether a run received a cancellation, or retained one, and wasn't then killed."""
     if row.outcome == InvocationOutcome.KILLED:
         return False
-    if (cancellation := row.progress.cancellation) is not None:
-        return cancellation.reason != CancelReason.DEADLINE  # Nobody has called the work off.
+    if row.progress.cancellation is not None:
+        return True
     return row.spec.run is not None and bool(row.spec.run.earlier_cancels)
 
 

@@ -108,7 +108,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     is_overtaken: bool = False
     is_key_reused: bool = False
     is_superseded: bool = False
-    # It has to be retried before the caller that awaits it, but that caller will be skipped.
+    # The caller that awaited it won't be retried.
     is_caller_skipped: bool = False
     has_newer_calls: bool = False
     # The remaining fields also cover the descendants that a retry would repeat.

@@ -355,7 +355,7 @@ def backoffs_delay_nothing(history: History) -> Verdicts:
             is_on_time = received[0].at <= due + _SLACK_S
             yield is_on_time or _has_lost_slot(history, failure, due), (due, received[0])
         elif not _may_be_interrupted(history, failure.token):
-            yield False, (due, failure)
+            yield history.is_resumed(failure, due + _SLACK_S), (due, failure)  # the step has won
 
 
 def _has_lost_slot(history: History, failure: Event, due: float) -> bool:

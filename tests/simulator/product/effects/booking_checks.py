@@ -120,7 +120,7 @@ def _find_debtor(history: History, booking: Effect) -> Run | None:
         if run.invocation == booking.work.invocation and run.when("book", item) < booking.work.began
     ]
     run = runs[-1] if history.sites[saga].handler == booker else _find_caller(history, runs[-1])
-    return None if run.when("ended", saga) < inf or _was_interrupted(history, run, saga) else run
+    return None if run.when("ended", saga) < inf or was_interrupted(history, run, saga) else run
 
 
 def _find_caller(history: History, callee: Run) -> Run:
@@ -136,7 +136,7 @@ def _find_caller(history: History, callee: Run) -> Run:
     return latest
 
 
-def _was_interrupted(history: History, run: Run, saga: str) -> bool:
+def was_interrupted(history: History, run: Run, saga: str) -> bool:
     """Returns whether the operator or the program has chosen to stop a saga's compensations."""
     if history.was_cut_short(run):
         return True

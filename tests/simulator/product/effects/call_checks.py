@@ -5,6 +5,7 @@ from itertools import combinations
 from math import inf
 
 from tests.simulator.product.effects import tree as t
+from tests.simulator.product.effects.booking_checks import was_interrupted
 from tests.simulator.product.effects.history import CANCELLED, RERUNS, SLACK_S, History, Verdicts
 from tests.simulator.product.effects.services import key_of
 from tests.simulator.product.effects.world import Run
@@ -141,7 +142,10 @@ def retries_repeat_what_is_wanted(history: History) -> Verdicts:
                 may_be_unwanted = call.target == "debounced" or history.may_be_cancelled_indirectly(
                     place
                 )
-                if retry.status == 200 and not (may_be_unwanted or _may_have_dependencies(call)):
+                may_be_unsafe = _may_have_dependencies(call) or _has_interrupted_saga(
+                    history, place
+                )
+                if retry.status == 200 and not (may_be_unwanted or may_be_unsafe):
                     yield runs != before, (place, "not retried", retry.response)
             elif all(
                 history.sites[at].node.mode == "await"
@@ -175,7 +179,19 @@ def _was_called_off(history: History, run: Run) -> bool:
 
 def _has_new_work(history: History, run: Run, since: float) -> bool:
     steps = (each for each in history.world.work if each.invocation == run.invocation)
-    return any(each.began > since and each.action != "refund" for each in steps)
+    return any(
+        each.began > since and each.action != "refund" and not history.places.is_cleanup(each.place)
+        for each in steps
+    )
+
+
+def _has_interrupted_saga(history: History, root: str) -> bool:
+    """Returns whether a call or its descendants may owe a refund that only a person can make."""
+    return any(
+        run.detail("raised", saga) == CANCELLED and was_interrupted(history, run, saga)
+        for run, saga, _ in history.visits(t.Saga)
+        if root in history.places.lineage(run.place)
+    )
 
 
 def _find_callers(history: History, callee: str) -> list[tuple[Run, str]]:

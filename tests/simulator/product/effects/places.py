@@ -63,6 +63,14 @@ class Places:
         blocks = self.sites[place].blocks
         return [each for each in blocks if isinstance(self.sites[each].node, kinds)]
 
+    def is_cleanup(self, place: str) -> bool:
+        """Returns whether a node runs only in response to a cancellation."""
+        return any(
+            f"{place}.".startswith(f"{block}.{node.token}.")
+            for block in self.enclosing(place, t.OnCancel)
+            for node in self.sites[block].node.fallback
+        )
+
     def saga_of(self, item: str) -> str | None:
         """Returns the saga that is responsible for refunding an item."""
         site = self.sites[item]
