@@ -74,6 +74,8 @@ class Player:
         except (Unreachable, InvocationPaused, TimeoutError):
             return
         except TerminalError as error:
+            if "there is no job" in str(error):
+                return  # A job that was lost with its node may have done some of its work.
             request.status, request.response = error.code, str(error)
         else:
             request.status = 200
