@@ -100,6 +100,9 @@ class SealResult(msgspec.Struct, frozen=True):
 CompareTables = Callable[[int], Awaitable[TablesComparison]]
 """Compares the tables of a partition's replicas. May raise PerdureError."""
 
+ReloadMeta = Callable[[], Awaitable[PartitionMeta]]
+"""Returns a partition's current metadata. May raise PerdureError."""
+
 
 class LogMaintenance:
     """Checks that the replicas of a log agree, and seals log segments at an operator's request.
@@ -129,7 +132,7 @@ class LogMaintenance:
         self._under_way: dict[int, asyncio.Task[None]] = {}
         self._results: dict[int, Verification] = {}
 
-    def verify(self, partition: int, meta: PartitionMeta) -> Verification:
+    def verify(self, partition: int, meta: PartitionMeta, reload: ReloadMeta) -> Verification:
         """Starts verifying a partition's log in the background, and returns the current status.
 
         If an earlier request for this partition is still in progress, no new verification starts.
@@ -139,7 +142,7 @@ class LogMaintenance:
                 partition=partition, began_at_ms=self._clock.now_ms()
             )
             task = asyncio.get_running_loop().create_task(
-                self._verify(partition, meta), name=f"verify.{partition}"
+                self._verify(partition, meta, reload), name=f"verify.{partition}"
             )
             self._under_way[partition] = task
             task.add_done_callback(lambda _: self._under_way.pop(partition, None))
@@ -236,11 +239,7 @@ class LogMaintenance:
         meta = led().get(partition)
         if meta is None or partition in self._under_way:
             return False
-        reports = tuple(
-            restricted
-            for report in raw_reports
-            if (restricted := restrict_to_log(report, meta)) is not None
-        )
+        reports = _without_trimmed(raw_reports, meta)
         if any(report.absent for report in reports) and not any(r.diverging for r in reports):
             return False
         self._record(
@@ -257,13 +256,17 @@ class LogMaintenance:
         """Cancels the verifications started by ``verify``, and waits for them to stop."""
         await cancel_and_wait(*self._under_way.values())
 
-    async def _verify(self, partition: int, meta: PartitionMeta) -> None:
+    async def _verify(self, partition: int, meta: PartitionMeta, reload: ReloadMeta) -> None:
         async with self._one_at_a_time:
+            verification = self._results[partition]
             try:
                 reports = await self._verifier.verify(partition, meta)
-                verification = replace(self._results[partition], reports=tuple(reports))
+                verification = replace(verification, reports=tuple(reports))
+                if not all(report.is_sound for report in reports):
+                    remaining = _without_trimmed(reports, await reload())
+                    verification = replace(verification, reports=remaining)
             except PerdureError as failure:
-                verification = replace(self._results[partition], failure=str(failure))
+                verification = replace(verification, failure=str(failure))
             if self._compare_tables is not None:
                 try:
                     verification = replace(
@@ -304,3 +307,11 @@ class LogMaintenance:
         return (
             response is not None and response.reply is not None and response.reply.member == member
         )
+
+
+def _without_trimmed(
+    reports: list[SegmentReport], meta: PartitionMeta
+) -> tuple[SegmentReport, ...]:
+    """Discards the findings about records that were trimmed while the log was being read."""
+    restricted = (restrict_to_log(report, meta) for report in reports)
+    return tuple(report for report in restricted if report is not None)

@@ -32,7 +32,7 @@ from perdure.admin.maintenance.cluster_status import PartitionStatus
 from perdure.admin.maintenance.log_maintenance import LogMaintenance
 from perdure.admin.maintenance.recovery import replica_reports
 from perdure.cluster.protocol.log_types import NodeId
-from perdure.cluster.protocol.segment_chain import open_segment, unsafe_close_of
+from perdure.cluster.protocol.segment_chain import PartitionMeta, open_segment, unsafe_close_of
 from perdure.cluster.protocol.unsafe_close import UnsafeCloseAssessment
 from perdure.core.errors import BadRequest, MembershipRefused, NotFound, PartitionUnavailable
 from perdure.core.limits import FD_TICK_MS, HAND_OVER_MS
@@ -78,8 +78,13 @@ async def verify_log(context: Context, request: Request) -> LogVerification:
 
     If a verification is already running, its progress is returned instead.
     """
+
+    async def reload() -> PartitionMeta:
+        _, part = await _refreshed(context, request)
+        return part.meta
+
     logs, part = await _refreshed(context, request)
-    verification = logs.verify(part.partition, part.meta)
+    verification = logs.verify(part.partition, part.meta, reload)
     return verification_json(verification, context.cluster.status())
 
 

@@ -107,7 +107,7 @@ def test_unreadable_sector_is_reported(
         running = one.start(maintenance.run(INTERVAL_MS, lambda: {0: meta}))
         await world.until(lambda: len(reads) > 1)
         assert not running.done()
-        maintenance.verify(0, meta)
+        maintenance.verify(0, meta, lambda: _meta(world))
         await world.until(maintenance.verifications)
         (found,) = maintenance.verifications()
         assert found.failure is not None and "bad sector" in found.failure
@@ -184,5 +184,25 @@ def test_trimmed_records_are_not_reported() -> None:
         assert kept is not None
         assert (kept.missing, kept.under_replicated) == ((LsnRange(9, 20),), ())
         assert restrict_to_log(report, PartitionMeta(meta.epoch, meta.claim, 30, ())) is None
+
+    simulate(body)
+
+
+@pytest.mark.parametrize("is_trimmed", [True, False])
+def test_dropped_segment_is_missing_unless_it_was_trimmed(is_trimmed: bool) -> None:
+    async def body(world: SimulatedNodes) -> None:
+        await _written(world)
+        two = world.nodes[1].running
+        await two.lead()
+        meta = await _meta(world)
+        trimmed = PartitionMeta(meta.epoch, meta.claim, meta.chain[-1].base_lsn, meta.chain[-1:])
+        for node in world.nodes:
+            node.running.server.on_chain(0, trimmed, 1_000)
+        await asyncio.sleep(1)
+        maintenance = LogMaintenance(two.server, two.fabric, SimClock(world.loop))
+        maintenance.verify(0, meta, lambda: asyncio.sleep(0, trimmed if is_trimmed else meta))
+        await world.until(maintenance.verifications)
+        (found,) = maintenance.verifications()
+        assert (found.is_sound, found.count("missing") > 0) == (is_trimmed, not is_trimmed)
 
     simulate(body)
