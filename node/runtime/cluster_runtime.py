@@ -117,6 +117,7 @@ class ClusterRuntime(Runtime):
         self.plane: ControlPlane
         self.gateway: RoutedGateway
         self._trimmer: LogTrimmer
+        self._storage_tasks: list[asyncio.Task[None]] = []
         self._log_mover: LogMover
         self.table_comparer: TableComparer
         self._snapshot_barrier: SnapshotBarrier | None = None
@@ -180,8 +181,10 @@ class ClusterRuntime(Runtime):
         await self.plane.start()
         for callback in (self._raise_apply_version, self._measure_load, self._log_mover.check):
             self.plane.gossiper.on_tick(callback)
-        cluster.supervisor.start("trim", self._trimmer.run(self.recycle))
-        cluster.supervisor.start("comparison", self.table_comparer.run())
+        self._storage_tasks = [
+            cluster.supervisor.start("trim", self._trimmer.run(self.recycle)),
+            cluster.supervisor.start("comparison", self.table_comparer.run()),
+        ]
 
     def _watch_registers(self) -> None:
         membership = self.plane.membership
@@ -542,7 +545,9 @@ class ClusterRuntime(Runtime):
         self._close_storage()
 
     def _stop_parts(self) -> None:
-        """Stops the snapshot barrier, all partitions, replication and the log writer."""
+        """Stops everything that uses the log or the tables."""
+        for task in self._storage_tasks:  # The supervisor stops its tasks after storage is closed.
+            task.cancel()
         if self._snapshot_barrier is not None:
             self._snapshot_barrier.close()
         for replica in self._replicas.values():
