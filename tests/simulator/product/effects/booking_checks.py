@@ -130,7 +130,7 @@ def _find_caller(history: History, callee: Run) -> Run:
     began = max((each.began for each in firsts if each.began <= callee.began), default=callee.began)
     callers = [run for run in history.runs if ("began", place) in run.notes]
     latest = [run for run in callers if run.when("began", place) < began][-1]
-    if any(latest.began < each.sent < began for each in history.requests("retry")):
+    if any(callers[0].began < each.sent < began for each in history.requests("retry")):
         has_left = min(latest.when("raised", place), history.end_of(latest)) < began
         return next((run for run in callers if has_left and run.began > latest.began), latest)
     return latest

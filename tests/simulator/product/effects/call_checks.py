@@ -78,7 +78,8 @@ def stops_reach_callees(history: History) -> Verdicts:
         if not callees or not history.is_original(callees[-1]) or not history.is_original(run):
             continue
         callee = history.record(callees[0])
-        if history.outcome(run) == "killed":
+        # A kill doesn't reach the calls of earlier runs, even if the next run has yet to start.
+        if history.outcome(run) == "killed" and run.when("continued", run.place) == inf:
             stopped_at = history.record(run).completed
             yield callee.completed < stopped_at + history.slack_s, (place, callee)
         is_cancelled = call.mode == "await" and run.detail("raised", place) == CANCELLED
