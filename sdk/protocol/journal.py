@@ -362,6 +362,10 @@ class Journal:
                 return self._take_early(notification)
         return None
 
+    def has_cancel(self) -> bool:
+        """Returns whether a cancel signal is queued."""
+        return any(each.signal == CANCEL_SIGNAL for each in self.notifications)
+
     def take_cancel(self) -> bool:
         """Removes the first queued cancellation, and returns whether there was one."""
         for notification in self.notifications:

@@ -36,9 +36,7 @@ class GroupFaults:
         if journal.peek() is not None:
             self._is_handled = bool(attempt.record_if_new(SAGA_ERROR_HANDLED, lambda: b"true"))
             return
-        is_cancelled = attempt.cancellation.is_requested or any(
-            each.signal == commands.CANCEL_SIGNAL for each in journal.notifications
-        )
+        is_cancelled = attempt.cancellation.is_requested or journal.has_cancel()
         # The dry run has to finish within one turn of the event loop.
         if not (is_cancelled or attempt.threads or attempt.loop.is_held):
             self._completion, journal.is_ended = journal.last_completion + 1, True

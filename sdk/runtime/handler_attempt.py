@@ -631,7 +631,7 @@ class HandlerAttempt:
                 self.run.enter_part(self.journal, self.start.run)
             self._task = loop.create_task(self._main(self), context=self.context)
         while True:
-            loop.run_until_idle()
+            loop.run_until_idle(self._task)
             if loop.is_paused or loop.is_held:
                 return
             if loop.sagas is not None and loop.sagas.group_faults.is_dry_run:

@@ -303,18 +303,24 @@ class DurableLoop(asyncio.AbstractEventLoop):
             if is_watched:
                 set_profile(self.watch)
 
-    def run_until_idle(self) -> None:
+    def run_until_idle(self, main: "asyncio.Task[Any] | None" = None) -> None:
         """Runs the loop until all tasks are waiting.
 
         It returns early if a synchronous handler's thread starts running, or if ``hold`` is called.
 
         Raises:
             RuntimeError: A task is in a busy loop.
+            Exception: The handler's task, ``main``, has failed with this retryable error. If other
+                tasks kept running, their commands would take the place of the retry's next ones.
         """
         ready = self._ready
         for _ in range(HANDLER_CALLBACKS_MAX):
             if not ready or self.is_paused or self.is_held:
                 return
+            if main is not None and main._exception is not None and len(self.tasks) > 1:
+                if self._fails_attempt(main._exception):
+                    raise main._exception
+                main = None
             handle = ready.popleft()
             if not handle._cancelled:
                 try:
@@ -327,6 +333,14 @@ class DurableLoop(asyncio.AbstractEventLoop):
             f"{line} is in a busy loop, so the result that it is polling for can never arrive. "
             "Await the result itself, or use `asyncio.sleep(1)` instead of `asyncio.sleep(0)`"
         )
+
+    def _fails_attempt(self, error: BaseException) -> bool:
+        """Returns whether a handler's error is retryable, and nothing can take its place."""
+        attempt = self.invocation
+        if attempt is None or attempt.is_over or attempt.journal.mismatch is not None:
+            return False
+        is_retryable = isinstance(error, Exception) and not isinstance(error, TerminalError)
+        return is_retryable and not (self.sagas is not None and self.sagas.may_take_cancel)
 
     def end_tasks(self) -> bool:
         """Raises ``AttemptOver`` in all tasks, and runs the loop so that they can clean up.

@@ -231,6 +231,11 @@ class SagaScopes:
                 self.tree.unshield(block)
         return True
 
+    @property
+    def may_take_cancel(self) -> bool:
+        """True if a cancellation may replace the handler's retryable error, or already has."""
+        return self.has_taken_cancel or self._attempt.journal.has_cancel()
+
     def _take_cancel(self, error: BaseException) -> bool:
         """Returns whether the handler was cancelled while it kept failing with a retryable error.
 

@@ -112,3 +112,8 @@ def test_a_cancellation_during_a_failing_refund_outlasts_a_retry(target, others)
 def test_a_call_that_crosses_a_cancellation_does_not_block_a_retry() -> None:
     race = t.Wait(2, (t.Call(3, (t.Call(4, (t.Sleep(5, 3),)),)), t.Draw(6)))
     assert play(t.Call(1, (race, BUG, t.Book(7)))) == ["book"]
+
+
+def test_other_tasks_record_nothing_after_a_retryable_error() -> None:
+    race = t.Wait(2, (HOTEL, t.Sleep(3, 1)))
+    assert play(t.Call(1, (race, t.Stumble(4), t.Check(5)))) == ["book", "refund"]
