@@ -373,6 +373,10 @@ class DurableLoop(asyncio.AbstractEventLoop):
         location = find_user_code()
         return location if location != "?" else find_waiting_line(reversed(self.tasks.values()))
 
+    def run_latest_first(self) -> None:
+        """Moves the callback that was scheduled last to the front of the queue."""
+        self._ready.rotate()
+
     def hold(self) -> None:
         """Stops ``run_until_idle`` after the current callback, so that output can be flushed."""
         self.is_held = True

@@ -19,6 +19,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from perdure.core.limits import HANDLER_THREADS_MAX
 from perdure.sdk.errors import AttemptOver, OutsideHandler
+from perdure.sdk.runtime.causes import find_result
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt, is_in_handler
 from perdure.sdk.runtime.profile_function import set_profile
 from perdure.sdk.source_location import find_user_code
@@ -94,7 +95,15 @@ class HandlerThread:
     def _resume(self, request: Awaitable[Any] | _Outcome) -> None:
         _computing.discard(self)
         self._turn.set_result(request)
+        if isinstance(request, _Outcome) and self._is_retryable(request.error):
+            # As in an async handler, the error must end the attempt before other tasks can run.
+            self._invocation.loop.run_latest_first()
         self._invocation.resume()
+
+    def _is_retryable(self, error: BaseException | None) -> bool:
+        handler = self._invocation.handler
+        final = handler.final if handler is not None else ()
+        return isinstance(error, Exception) and find_result(error, final, is_replayed=True) is None
 
     # --- In the thread ----------------------------------------------------------------------------
 

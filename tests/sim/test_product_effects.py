@@ -13,9 +13,9 @@ BUG = t.Check(20, t.Step(1, "broken"))
 HOTEL = t.Saga(21, (t.Book(22), t.Sleep(23, 6)))
 
 
-def play(call: t.Call, *actions: Action) -> list[str]:
+def play(call: t.Call, *actions: Action, is_sync: bool = False) -> list[str]:
     """Asserts that all invariants hold, and returns the bookings and refunds in order."""
-    report = simulate(s.Scenario((s.Story(call, actions),)))
+    report = simulate(s.Scenario((s.Story(call, actions),), has_sync_handlers=is_sync))
     assert not report.violations, report.ledger.format()
     effects = (each.work.action for each in report.ledger.effects.values())
     return [each for each in effects if each != "check"]
@@ -114,6 +114,7 @@ def test_a_call_that_crosses_a_cancellation_does_not_block_a_retry() -> None:
     assert play(t.Call(1, (race, BUG, t.Book(7)))) == ["book"]
 
 
-def test_other_tasks_record_nothing_after_a_retryable_error() -> None:
+@pytest.mark.parametrize("is_sync", [False, True])
+def test_other_tasks_record_nothing_after_a_retryable_error(is_sync: bool) -> None:
     race = t.Wait(2, (HOTEL, t.Sleep(3, 1)))
-    assert play(t.Call(1, (race, t.Stumble(4), t.Check(5)))) == ["book", "refund"]
+    assert play(t.Call(1, (race, t.Stumble(4), t.Check(5))), is_sync=is_sync) == ["book", "refund"]
