@@ -761,6 +761,7 @@ def retries_repeat_every_failure(history: History) -> Verdicts:
             or history.requests(each, "purge-journal")
             for each in site.lineage()
         )
+        is_excused |= _was_refused_as_undone(history, site)
         if not (is_excused or _caller_fell_short(history, site) or _has_posted(history, site)):
             yield bool(_since_retry(history, Kind.ENTERED, site)), (site.token, record)
 
@@ -785,6 +786,16 @@ def _has_newer_use(history: History, site: Site, record: Record) -> bool:
 def _since_retry(history: History, kind: Kind, site: Site) -> list[Event]:
     events = history.find(kind, token=site.token)
     return [event for event in events if event.at >= history.retried_at]
+
+
+def _was_refused_as_undone(history: History, site: Site) -> bool:
+    """Returns whether a retry may have been refused because a saga has compensated a workflow."""
+    return history.ledger.has_refused_undone_work and any(
+        ancestor.contains(s.Compensated)
+        for each in history.tree.sites_of(site.story)
+        if each.call.target == "workflow" and each.parent is not None
+        for ancestor in each.parent.lineage()
+    )
 
 
 def _caller_fell_short(history: History, site: Site) -> bool:

@@ -127,6 +127,8 @@ class Ledger:
     before_retry: dict[str, Record] = field(default_factory=dict)
     # The reason for which the final bulk retries first skipped each invocation.
     skipped: dict[str, str] = field(default_factory=dict)
+    # Whether they refused to rerun an invocation that would have attached to compensated work.
+    has_refused_undone_work: bool = False
     at_end: dict[str, Record] = field(default_factory=dict)
 
     def __post_init__(self) -> None:

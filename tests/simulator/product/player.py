@@ -115,6 +115,8 @@ class _Repair:
             result = await self._operator.client.list(status="failed").retry()
             skipped = {id: skip.code for skip in result.skips for id in skip.ids}
             self._ledger.skipped = skipped | self._ledger.skipped
+            if any("a saga has compensated" in each.reason for each in result.failures):
+                self._ledger.has_refused_undone_work = True
             return result.done > 0
         return True
 

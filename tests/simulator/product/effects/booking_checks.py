@@ -29,14 +29,19 @@ def failure_means_refunded(history: History) -> Verdicts:
 
 
 def failed_refunds_are_visible(history: History) -> Verdicts:
-    """If a failed invocation leaves a refund to a person, its error mentions the compensation."""
-    errors = {
-        r.invocation: r.response for r in history.world.requests if r.verb == "result" and r.status
-    }
+    """If a failed invocation leaves a refund to a person, its error mentions the compensation.
+
+    Clients recognize errors with status 409 by their text, so a bulk retry has to report those.
+    """
+    results = {r.invocation: r for r in history.world.requests if r.verb == "result" and r.status}
+    reports = (each.response for each in history.requests("retry") if each.status == 200)
+    notes = (note for each in reports for note in each.skips + each.warnings if note.needs_review)
+    reported = {id for note in notes for id in note.ids}
     for booking in history.world.bookings():
         run = _find_debtor(history, booking) if booking.refunded == inf else None
-        if run and run.invocation in errors and history.outcome(run) == "failed":
-            yield "compensation" in errors[run.invocation], (booking, errors[run.invocation])
+        if run and (result := results.get(run.invocation)) and history.outcome(run) == "failed":
+            is_reported = result.status == 409 and run.invocation in reported
+            yield is_reported or "compensation" in result.response, (booking, result.response)
 
 
 def refunds_precede_new_bookings(history: History) -> Verdicts:
