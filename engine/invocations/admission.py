@@ -11,6 +11,7 @@ from perdure.engine.commands.apply_version import (
     CALL_OWNERSHIP,
     HOST_QUEUES,
     LABELS,
+    RETRY_FACTS,
     SEEDS_BY_TIME,
     UNIQUE_KEYS,
 )
@@ -21,6 +22,7 @@ from perdure.engine.invocations.journal_writer import JournalWriter, run_session
 from perdure.engine.invocations.keyed_calls import one_way_sink
 from perdure.engine.invocations.repeated_starts import attach_or_refuse
 from perdure.engine.pools.shared_pools import request_first_slot
+from perdure.engine.tables.calls import OTHER_CALLERS, Mark
 from perdure.engine.tables.invocations import (
     FROM_SERVICES,
     CallerSink,
@@ -33,6 +35,7 @@ from perdure.engine.tables.invocations import (
     Prefix,
     Progress,
     Scheduled,
+    SinkType,
     SourceKind,
     Spec,
     Status,
@@ -258,6 +261,9 @@ def add_attacher(
 ) -> None:
     """Registers an additional caller to receive the invocation's result."""
     context.store.attachers.put(target, attacher_suffix(sink.caller, sink.completion_id), sink)
+    is_keyed_call = row.spec.idempotency_key is not None and sink.type != SinkType.CLEANUP
+    if is_keyed_call and context.store.apply_version >= RETRY_FACTS:
+        context.store.calls.put(target, OTHER_CALLERS, Mark())  # Attachers are deleted at the end.
     invariant(not isinstance(row, Completed), "completed invocations have no attachers", id=target)
     expect_end(context, target, row)
 

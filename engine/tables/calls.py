@@ -7,6 +7,7 @@
 | | id, ``CLEANUP``, u32 number | ``AwaitedCleanup`` of a rerun that hasn't run yet |
 | | id, ``REPEATED``, call ID | ``Mark``: a rerun of this workflow makes the call again |
 | | id, ``STARTER_LEFT`` | ``Mark``: the call that started the invocation has been withdrawn |
+| | id, ``OTHER_CALLERS`` | ``Mark``: an invocation with an idempotency key has had other callers |
 | | id, ``CANCELLED``, caller, its accepted LSN | ``CancelCount`` |
 | | id, ``SIGNAL``, digest of an idempotency key | ``Mark`` or ``SignalReceipt``: it was delivered |
 | | id, ``SIGNAL_QUEUE`` | ``SignalQueue`` of the automatic keys, which expire in order |
@@ -25,6 +26,7 @@ SUMMARY = b"a"
 CALLER = b"c"
 CLAIM = b"k"
 STARTER_LEFT = b"l"
+OTHER_CALLERS = b"o"
 CLEANUP = b"w"
 REPEATED = b"r"
 SIGNAL = b"s"

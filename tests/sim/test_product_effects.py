@@ -118,3 +118,12 @@ def test_a_call_that_crosses_a_cancellation_does_not_block_a_retry() -> None:
 def test_other_tasks_record_nothing_after_a_retryable_error(is_sync: bool) -> None:
     race = t.Wait(2, (HOTEL, t.Sleep(3, 1)))
     assert play(t.Call(1, (race, t.Stumble(4), t.Check(5))), is_sync=is_sync) == ["book", "refund"]
+
+
+@pytest.mark.parametrize("has_client", [False, True])
+def test_a_handled_call_is_retried_only_if_it_has_another_caller(has_client: bool) -> None:
+    call = t.Call(3, (t.Receive(4), BUG, t.Book(5)), sharing="idempotency")
+    stories = s.Story(t.Call(1, (t.Try(2, (call,)),))), *[s.Story(call, at=1)] * has_client
+    report = simulate(s.Scenario(stories))
+    assert not report.violations, report.ledger.format()
+    assert len(report.ledger.bookings()) == has_client

@@ -30,7 +30,7 @@ from perdure.core.errors import NotImplementedHere
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of, partition_of
 from perdure.engine.invocations.shared_calls import call_in, find_summary, is_superseded
 from perdure.engine.outcomes import outcome_of
-from perdure.engine.tables.calls import CALLER, REPEATED, HandlerCall
+from perdure.engine.tables.calls import CALLER, OTHER_CALLERS, REPEATED, HandlerCall
 from perdure.engine.tables.invocations import (
     FROM_SERVICES,
     Completed,
@@ -179,8 +179,7 @@ def calls_of(context: Context, id: InvocationId, row: Invocation) -> tuple[list[
         return [], False
     lsn = spec.sink.accepted_lsn if spec.sink else 0
     call = HandlerCall(id, caller, lsn, None, spec.sink is not None, spec.source.is_cleanup)
-    has_attachers = isinstance(row, Completed) and row.progress.has_attachers
-    return [call], spec.idempotency_key is None or not has_attachers
+    return [call], store.calls.get(id, OTHER_CALLERS) is None
 
 
 def _has_fixed_id(store: PartitionStore, id: InvocationId, row: Invocation) -> bool:
