@@ -122,7 +122,7 @@ def test_other_tasks_record_nothing_after_a_retryable_error(is_sync: bool) -> No
 
 @pytest.mark.parametrize("has_client", [False, True])
 def test_a_handled_call_is_retried_only_if_it_has_another_caller(has_client: bool) -> None:
-    call = t.Call(3, (t.Receive(4), BUG, t.Book(5)), sharing="idempotency")
+    call = t.Call(3, (t.Receive(4), BUG, t.Book(5)), key=1, sharing="idempotency")
     stories = s.Story(t.Call(1, (t.Try(2, (call,)),))), *[s.Story(call, at=1)] * has_client
     report = simulate(s.Scenario(stories))
     assert not report.violations, report.ledger.format()

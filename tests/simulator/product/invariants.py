@@ -363,11 +363,16 @@ def _has_lost_slot(history: History, failure: Event, due: float) -> bool:
     pool = _pool_of(history, history.site_of(failure.token))
     # An invocation that waits for a missing host has its slot long before its handler is entered.
     hostless = {each.invocation for each in history.find(Kind.PLACED) if each.detail == "late"}
+    # The slot of a killed invocation isn't usable until its steps have stopped.
+    stopping = {step.invocation for step in history.steps if step.interrupted <= due < step.ended}
     return pool is not None and any(
         (failure.at <= event.at <= due + _SLACK_S or event.invocation in hostless)
         and event.invocation != failure.invocation
         and _pool_of(history, history.site_of(event.token)) == pool
-        and getattr(history.records.get(event.invocation), "completed", inf) > due
+        and (
+            getattr(history.records.get(event.invocation), "completed", inf) > due
+            or event.invocation in stopping
+        )
         for event in history.find(Kind.ENTERED)
     )
 

@@ -124,7 +124,7 @@ class Saga:
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         if kind is GeneratorExit:
             return
-        _SAGAS.set(self._outer)
+        _SAGAS.set(())  # no enclosing saga owns the compensations
         is_cancelled = kind is asyncio.CancelledError and self.is_failing
         self.is_cleaning_up = self.task.is_cleaning_up = True
         try:
@@ -132,6 +132,7 @@ class Saga:
                 await _stop(self.owned, self.task)
                 await self._compensate()
         finally:
+            _SAGAS.set(self._outer)
             self.task.end_cleanup(is_cancelled=is_cancelled)
             self._siblings.sagas.remove(self)
             self.closed.set()
