@@ -127,3 +127,12 @@ def test_a_handled_call_is_retried_only_if_it_has_another_caller(has_client: boo
     report = simulate(s.Scenario(stories))
     assert not report.violations, report.ledger.format()
     assert len(report.ledger.bookings()) == has_client
+
+
+def test_only_the_latest_rerun_of_an_invocation_is_retried() -> None:
+    failing = s.Story(t.Call(1, (BUG, t.Book(2)), "object", key=1), (s.Rerun(1, after=7),))
+    # This call holds back the first retry, so that the operator reruns the original again.
+    blocker = s.Story(t.Call(3, (t.Sleep(4, 6),), "object", key=1), at=3)
+    report = simulate(s.Scenario((failing, blocker), (s.Retry(after=5),)))
+    assert not report.violations, report.ledger.format()
+    assert len(report.ledger.bookings()) == 1

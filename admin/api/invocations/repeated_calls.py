@@ -159,6 +159,19 @@ def find_original(
     return id, row
 
 
+def has_newer_rerun(store: PartitionStore, id: InvocationId, row: Invocation) -> bool:
+    """Returns whether a rerun has been replaced by another rerun of one of its predecessors."""
+    while row.spec.source.kind == SourceKind.RESTART:
+        earlier_id = row.spec.source.invocation or id
+        earlier = store.invocations.get(earlier_id)
+        if not isinstance(earlier, Completed) or earlier.spec.accepted_lsn >= row.spec.accepted_lsn:
+            break
+        if earlier.rerun_as not in (None, id):
+            return True
+        id, row = earlier_id, earlier
+    return False
+
+
 def calls_of(context: Context, id: InvocationId, row: Invocation) -> tuple[list[HandlerCall], bool]:
     """Returns the calls that handlers have made to an invocation.
 
@@ -438,7 +451,7 @@ def _is_discarded_in_place(store: PartitionStore, row: Invocation, query: _Query
 
 def _is_unwanted(store: PartitionStore, id: InvocationId, row: Completed, query: _Query) -> bool:
     is_unselected = has_been_stopped(store, id) and not query.is_stopped
-    return is_unselected or is_superseded(store, id, row.spec)
+    return is_unselected or is_superseded(store, id, row.spec) or has_newer_rerun(store, id, row)
 
 
 def _has_called(store: PartitionStore, id: InvocationId, handler: str) -> bool:

@@ -31,6 +31,7 @@ from perdure.admin.api.invocations.repeated_calls import (
     find_original,
     find_repetition,
     has_been_stopped,
+    has_newer_rerun,
 )
 from perdure.admin.api.invocations.retry_decision import (
     Facts,
@@ -161,6 +162,9 @@ async def _retry(context: Context, id: str, options: RetryOptions) -> RetryVerdi
     verdict = RetryVerdict(id, row.spec.target.text(), origin_id)
     if (state := _state_of(row)) != "failed" or not isinstance(row, Completed):
         return replace(verdict, skip=decide(Facts(state=state)).skip)
+    if has_newer_rerun(store, target, row):
+        owes_cleanup = read_saga(store, target, row).state != "done"
+        return replace(verdict, skip="overtaken" if owes_cleanup else "retried")
     if options.resumes:
         return await _resume(context, target, row, verdict, options)
     facts, repeated, sagas = await _read_facts(context, target, row, options)
