@@ -234,7 +234,8 @@ class HttpServer:
             idle_seconds = max(idle_seconds, LAST_REQUEST_MS / 1000)
         used_since = asyncio.get_running_loop().time() - idle_seconds
         self._is_empty.clear()
-        used = [each for each in list(self.connections) if each.drain(used_since)]
+        # A request whose body is still arriving hasn't reached the application yet.
+        used = [each for each in list(self.connections) if each.drain(used_since) or each.incoming]
         if used:
             with suppress(TimeoutError):
                 async with asyncio.timeout(idle_seconds):

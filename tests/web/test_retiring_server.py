@@ -103,3 +103,21 @@ def test_new_connection_may_send_its_first_request(monkeypatch: pytest.MonkeyPat
             await retiring
 
     run(work)
+
+
+def test_retiring_waits_for_a_body_that_is_arriving() -> None:
+    async def work() -> None:
+        async with serving(Echo()) as (server, port):
+            reader, writer = await connect(port)
+            writer.write(REQUEST[:-1])
+            await until(lambda: any(each.incoming for each in server.connections))
+            retiring = asyncio.create_task(server.retire(DEADLINE_SECONDS))
+            for _ in range(20):
+                await asyncio.sleep(0)
+            assert not retiring.done()
+            writer.write(REQUEST[-1:])
+            assert (await reader.read()).startswith(b"HTTP/1.1 200")
+            writer.close()
+            await retiring
+
+    run(work)
