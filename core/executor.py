@@ -223,4 +223,5 @@ async def wait_for_answer(answer: Future[T]) -> T:
     """
     future = asyncio.wrap_future(answer)
     future.add_done_callback(lambda done: done.cancelled() or done.exception())
-    return await asyncio.shield(future)
+    await asyncio.wait([future])  # Since Python 3.14, ``shield`` would log the exception anyway.
+    return future.result()

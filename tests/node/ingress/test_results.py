@@ -199,7 +199,7 @@ def test_rejected_awakeable_fails_its_invocation(runner: ScenarioRunner, client:
         ("application/json", b'"yes"', b'"yes"'),
         ("Application/JSON; charset=utf-8", b'\xef\xbb\xbf {"a": 1}', b' {"a": 1}'),
         ("application/json", b"", b""),
-        ("application/json", b"[" * 100_000, b"[" * 100_000),
+        ("application/json", b"[" * 100_000 + b"]" * 100_000, b"[" * 100_000 + b"]" * 100_000),
         ("application/json", b"yes", None),
         ("application/json", b"{'a': 1}", None),
         ("application/json", b'"yes" "no"', None),
