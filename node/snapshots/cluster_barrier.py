@@ -76,6 +76,8 @@ class SnapshotBarrier:
         self._writer = writer
         self._partition_count = partition_count
         self._cut: _Cut | None = None
+        # The tokens of steps whose tasks haven't started yet. A release can overtake them.
+        self._queued: set[int] = set()
         self._is_closed = False
         self._replies = DeferredResponses()
         transport.serve(CutStep, self._serve_step)
@@ -130,6 +132,7 @@ class SnapshotBarrier:
 
         Does nothing unless that snapshot is in progress.
         """
+        self._queued.discard(token)
         if self._cut is not None and self._cut.token == token:
             self._end(self._cut)
 
@@ -261,8 +264,12 @@ class SnapshotBarrier:
 
     def _serve_step(self, _: Peer, request: CutStep, respond: Respond) -> None:
         async def work() -> CutDone:
+            if request.token not in self._queued:
+                raise SnapshotsUnavailable("snapshot aborted by the node that requested it")
+            self._queued.remove(request.token)
             return CutDone(await self.step(request.token, request.step, request.partitions))
 
+        self._queued.add(request.token)
         self._replies.start(work(), respond)
 
     def _serve_store(self, _: Peer, request: StoreCut, respond: Respond) -> None:

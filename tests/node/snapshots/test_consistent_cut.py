@@ -22,6 +22,7 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import Outgoing, inbound_counter, outbox_counter
 from perdure.node.snapshots.cluster_barrier import FREEZE, HOLD, PAUSE, SnapshotBarrier
 from perdure.node.snapshots.consistent_cut import MessageCounters, check_cut, read_counters
+from perdure.node.snapshots.messages import CutStep
 
 
 def counters(partition: int, sent: int, waiting: int, received: int) -> MessageCounters:
@@ -178,6 +179,19 @@ def test_one_cut_at_a_time_with_timeout() -> None:
             await barrier.step(4, HOLD, others)
         await barrier.step(5, HOLD, led)
         barrier.release(5)
+
+    play(body)
+
+
+@pytest.mark.slow
+def test_release_aborts_a_hold_that_has_not_started() -> None:
+    async def body(cluster: ClusterWithSnapshots, life: ClusterLife, led: list[int]) -> None:
+        barrier, peer = ClusterWithoutSchedule.barrier(life), life.host.plane.transport.me
+        barrier._serve_step(peer, CutStep(1, HOLD, tuple(led)), lambda _: None)
+        barrier.release(1)
+        await asyncio.sleep(0.1)  # virtual time
+        assert await barrier.step(2, HOLD, leads(life)) == ()
+        barrier.release(2)
 
     play(body)
 
