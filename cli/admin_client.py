@@ -37,8 +37,13 @@ Behind a proxy that adds a ``/perdure`` prefix, the unversioned path would match
 # Long enough for service discovery with retries, and for the node's own SQL statement timeout.
 _TIMEOUT_S = 75.0
 _READ_TIMEOUT_S = 15.0  # for reads that a healthy node serves immediately
-# These reads may scan all invocations, or wait for a partition to elect a new leader.
-_SLOW_READS = ("/perdure/invocations", "/perdure/state/", "/perdure/deployments/")
+# These reads may scan all invocations, or wait for a partition or the metadata to elect a leader.
+_SLOW_READS = (
+    "/perdure/invocations",
+    "/perdure/state/",
+    "/perdure/deployments/",
+    "/perdure/nodes/",
+)
 _CONNECT_TIMEOUT_S = 5.0
 _RECONNECT_S = 1.0
 _NOTHING_MORE = 204
