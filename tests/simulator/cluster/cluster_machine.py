@@ -102,6 +102,12 @@ class Machine:
             life.die(is_power_lost=how == "power")
             await life.run_inside(life.host.abandon())
         await life.run_inside(life.fabric.aclose())
+        running = {
+            name
+            for task, name in life.supervisor._tasks.items()
+            if not (task.done() or task.cancelling())
+        }
+        assert running.isdisjoint(("trim", "comparison")), "a task has outlived its storage"
         await life.run_inside(life.supervisor.aclose())
         if failure is not None and not life.may_fail:
             raise failure
