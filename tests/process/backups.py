@@ -11,7 +11,7 @@ from tests.process.ledger import LedgerReader
 from tests.process.model import Observed, check_outcome
 from tests.process.programs import FLOW, awakeable_value
 from tests.support.child_process import ROOT
-from tests.support.polling import DEADLINE_SECONDS
+from tests.support.polling import DEADLINE_SECONDS, until
 from tests.support.server_process import ServerProcess
 
 _UNFINISHED = "scheduled,pending,ready,running,backing-off,suspended,paused"
@@ -30,6 +30,29 @@ def perdure(*arguments: str, environment: dict[str, str] | None = None) -> str:
     )
     assert done.returncode == 0, (arguments, done.stdout, done.stderr)
     return done.stdout
+
+
+async def create_cluster_snapshots(admin_port: int) -> dict:
+    """Creates a set and returns its description. Tries again while leaders are changing."""
+
+    async def read_status() -> dict:
+        return (await request(admin_port, "GET", "/perdure/snapshots")).json()
+
+    async def wait_idle() -> dict:
+        return await until(read_status, lambda status: not status["is_taking"])
+
+    async def create() -> dict | None:
+        before = await wait_idle()
+        response = await post_json(admin_port, "/perdure/snapshots", {})
+        assert response.status in (200, 202, 503), response
+        if response.status == 200:
+            return response.json()
+        # Another request would queue behind this one, and also take too long for a response.
+        after = await wait_idle()
+        has_succeeded = response.status == 202 and after["failures"] == before["failures"]
+        return after["sets"][0] if has_succeeded else None
+
+    return await until(create, timeout=3 * DEADLINE_SECONDS)
 
 
 async def create_snapshots(server: ServerProcess) -> str:

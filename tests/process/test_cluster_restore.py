@@ -12,12 +12,12 @@ import shutil
 from pathlib import Path
 
 import pytest
-from tests.process.backups import check_kept, perdure
-from tests.process.calls import post_json, request
+from tests.process.backups import check_kept, create_cluster_snapshots, perdure
+from tests.process.calls import request
 from tests.process.cluster import PARTITIONS, ClusterRun, ClusterServers
 from tests.process.driver import RunOptions, Submission
 from tests.storage.s3_bucket import CREDENTIALS, make_bucket, moto_server
-from tests.support.polling import DEADLINE_SECONDS, until
+from tests.support.polling import until
 
 pytestmark = pytest.mark.long
 
@@ -27,14 +27,7 @@ _ACKNOWLEDGED = 30
 
 async def create_snapshots(run: ClusterRun) -> str:
     """Creates a set through a node that leads some of the partitions, and returns its name."""
-    async with asyncio.timeout(DEADLINE_SECONDS):
-        while True:
-            response = await post_json(run.cluster.nodes[1].admin_port, "/perdure/snapshots", {})
-            if response.status == 200:
-                break
-            assert response.status in (202, 503), (response, run.cluster.nodes[1].log_tail())
-            await run.wait_briefly()
-    document = response.json()
+    document = await create_cluster_snapshots(run.cluster.nodes[1].admin_port)
     assert [row["partition"] for row in document["partitions"]] == list(range(PARTITIONS))
     return str(document["name"])
 

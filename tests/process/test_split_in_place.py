@@ -16,6 +16,7 @@ from types import SimpleNamespace
 
 import pytest
 from tests.process import dying_server
+from tests.process.backups import create_cluster_snapshots
 from tests.process.calls import request
 from tests.process.cluster import ClusterRun, ClusterServers
 from tests.process.crash import load, run_round
@@ -77,12 +78,7 @@ class Operator:
         await self.wait_for_programs()
 
     async def take_snapshot(self) -> None:
-        """Retries while leaders are being rebalanced."""
-
-        async def create() -> int:
-            return (await request(self.nodes[0].admin_port, "POST", "/perdure/snapshots")).status
-
-        await until(create, (200).__eq__, timeout=_DEADLINE_SECONDS)
+        await create_cluster_snapshots(self.nodes[0].admin_port)
 
     async def count_partitions(self) -> int:
         response = await request(self.nodes[0].admin_port, "GET", "/perdure/partitions")
