@@ -426,11 +426,18 @@ def _wait_for_new(context: CliContext, before: set[object]) -> Document:
     )
     while True:
         threading.Event().wait(_POLL_SECONDS)
-        status = context.client.get("/perdure/snapshots")
-        fresh = [row for row in rows_of(status, "sets") if row.get("name") not in before]
-        if fresh:
-            return fresh[0]
-        if not status.get("is_taking"):
-            raise click.ClickException(
-                str(status.get("last_failure") or "no snapshot set was created")
-            )
+        if found := _find_requested(context.client.get("/perdure/snapshots"), before):
+            return found
+
+
+def _find_requested(status: Document, before: set[object]) -> Document | None:
+    """Returns the set that was requested, or None while it is still in progress."""
+    fresh = [row for row in rows_of(status, "sets") if row.get("name") not in before]
+    # The first new set may have been in progress before the request, and lack later writes.
+    if len(fresh) > 1:
+        return fresh[0]
+    if status.get("is_taking"):
+        return None
+    if (failure := status.get("last_failure")) or not fresh:
+        raise click.ClickException(str(failure or "no snapshot set was created"))
+    return fresh[0]

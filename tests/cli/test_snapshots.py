@@ -2,12 +2,14 @@
 
 from pathlib import Path
 
+import click
 import pytest
 from msgspec.structs import replace
 from tests.cli.terminal import Done, Terminal
 from tests.support.snapshot_sets import OWNER, add_member, make_set
 
 from perdure.cli import exit_codes
+from perdure.cli.snapshots import _find_requested
 from perdure.node.config.model import SnapshotsConfig
 from perdure.node.runtime.snapshot_setup import open_store
 from perdure.node.snapshots import snapshot_files
@@ -143,3 +145,12 @@ def test_older_set_needs_accepted_loss(terminal: Terminal, bucket: str, tmp_path
     assert restore(terminal, bucket, tmp_path / "data", *own, "--accept-data-loss").code == 0
     elsewhere = restore(terminal, bucket, tmp_path / "copy", older.name)
     assert (elsewhere.code, "another snapshots.destination" in elsewhere.err) == (0, True)
+
+
+def test_create_does_not_report_a_set_that_was_already_in_progress() -> None:
+    old, scheduled, requested = ({"name": name} for name in ("a", "b", "c"))
+    assert _find_requested({"sets": [scheduled, old], "is_taking": True}, {"a"}) is None
+    assert _find_requested({"sets": [requested, scheduled], "is_taking": True}, {"a"}) is requested
+    assert _find_requested({"sets": [requested, old]}, {"a"}) is requested
+    with pytest.raises(click.ClickException, match="disk full"):
+        _find_requested({"sets": [scheduled, old], "last_failure": "disk full"}, {"a"})
