@@ -598,10 +598,12 @@ INSPECTED_JOURNAL_BYTES_MAX = 32 * MIB
 # node waits for the worker.
 INSPECTION_REPLAY_MS = 20_000
 INSPECTION_WAIT_MS = 24_000
+# How much of a replay's time may be spent waiting for the program's import.
+INSPECTION_IMPORT_MS = 15_000
 # Each worker's concurrency and rate limits for replays.
 INSPECTION_REPLAYS_MAX = 2
 INSPECTION_REPLAYS_PER_MINUTE_MAX = 60
-# Memory that a replay may allocate, in addition to what it shares with its worker.
+# Memory that a replay may allocate, in addition to what the program's import needs.
 INSPECTION_REPLAY_MEMORY_BYTES_MAX = 2048 * MIB
 # Maximum number of invocations that one request can look up by id.
 LOOKUP_INVOCATIONS_MAX = 200
@@ -833,7 +835,7 @@ assert FUNCTION_BODY_BYTES_MAX > FRAME_BYTES_MAX
 assert INGRESS_BUFFERED_BYTES_MAX > 2 * MESSAGE_BYTES_MAX
 assert INSPECTION_BYTES_MAX < ADMIN_FORWARD_BYTES_MAX < FABRIC_MESSAGE_BYTES_MAX - MIB
 assert INSPECTED_JOURNAL_BYTES_MAX <= ADMIN_FORWARD_BYTES_MAX <= FRAME_BYTES_MAX
-assert INSPECTION_REPLAY_MS < INSPECTION_WAIT_MS
+assert INSPECTION_IMPORT_MS < INSPECTION_REPLAY_MS < INSPECTION_WAIT_MS
 assert STATE_SHOWN_BYTES_MAX < ADMIN_FORWARD_BYTES_MAX
 # SQL queries
 assert QUERY_CHUNK_BYTES < RESPONSE_PENDING_BYTES_HIGH < INGRESS_BUFFERED_BYTES_MAX

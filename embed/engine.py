@@ -29,6 +29,7 @@ from perdure.sdk.client.sync_client import SyncClient
 from perdure.sdk.errors import Unreachable
 from perdure.sdk.serving.app import App
 from perdure.sdk.serving.endpoint import Endpoint
+from perdure.sdk.serving.loaded_code import check_may_serve
 from perdure.sdk.steps.django_tests import check_data_directory, embedded_urls
 from perdure.sdk.steps.step_loops import step_loops
 from perdure.server.first_start import has_data
@@ -89,8 +90,9 @@ class Embedded(Client):
         self.on_failure = on_failure
         ports = {Listener.INGRESS: ingress, Listener.ADMIN: admin}
         enabled = frozenset(name for name, address in ports.items() if address is not None)
+        app._remember_sources()
         self._endpoint = Endpoint(app)
-        self._endpoint.is_worker = True
+        self._endpoint.is_worker = self._endpoint.is_embedded = True
         self._engine = EmbeddedNode(
             replace(self._configure(folder, ingress, admin), shutdown_timeout_ms=_CALLS_END_MS),
             InProcessServer(self._endpoint, self._endpoint.on_head),
@@ -144,6 +146,7 @@ class Embedded(Client):
             PerdureError: The data directory can't be used, for example because another process has
                 locked it.
         """
+        check_may_serve()
         for name, bound in self._shared.items():
             await self._engine.share(name, bound)
         # This must come first, because the engine resumes steps as soon as it starts.

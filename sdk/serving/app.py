@@ -20,6 +20,7 @@ from perdure.sdk.serialization.payloads import PayloadCodec
 from perdure.sdk.serving.asgi import AsgiAdapter
 from perdure.sdk.serving.endpoint import Endpoint
 from perdure.sdk.serving.identity import RequestVerifier
+from perdure.sdk.serving.loaded_code import find_origin, remember_sources
 from perdure.sdk.serving.manifest import (
     CONTENT_TYPE,
     choose_version,
@@ -91,6 +92,8 @@ class App:
         self.verifier = RequestVerifier(identity_keys) if identity_keys else None
         self._asgi: AsgiAdapter | None = None
         self.context = copy_context()  # so that handlers don't inherit their callers' context
+        self._origin = find_origin()
+        self._remember_sources()
         if log_lines := os.environ.get(FAILURE_LINES_VARIABLE):
             from perdure.sdk.api import log_capture  # rarely needed
 
@@ -104,6 +107,7 @@ class App:
     async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
         """Serves the application in an ASGI server: ``uvicorn shop:app``."""
         if self._asgi is None:
+            self._remember_sources()
             self._asgi = AsgiAdapter(Endpoint(self))
         await self._asgi(scope, receive, send)
 
@@ -159,6 +163,11 @@ class App:
         if slots is not None:
             slots.attempts += 1
         return invocation
+
+    def _remember_sources(self) -> None:
+        """Retains the code for inspections. Call this again once the program's import has ended."""
+        if self.inspection != "off":
+            remember_sources(self.services.values())
 
 
 def find_app(module: Any) -> App:

@@ -113,6 +113,8 @@ class Endpoint:
         self.step_hooks = DEFAULT_HOOKS
         self.is_worker = False
         """True if requests arrive only over outbound connections, rather than on a port."""
+        self.is_embedded = False
+        """True if the engine runs in this process too."""
         self.on_drain: Callable[[bool], None] | None = None
         """Called with True when the endpoint starts to drain, and with False when it is done."""
         self.routes: dict[str, Callable[[Exchange], None]] = {}
@@ -131,7 +133,12 @@ class Endpoint:
     def _inspections(self) -> "InspectionRoute":
         from perdure.sdk.serving.inspection.route import InspectionRoute  # rarely needed
 
-        return InspectionRoute(cast("App", self._app), self._clock, is_worker=self.is_worker)
+        return InspectionRoute(
+            cast("App", self._app),
+            self._clock,
+            is_worker=self.is_worker,
+            is_embedded=self.is_embedded,
+        )
 
     async def listen(self, host: str, port: int) -> int:
         """Starts serving, and returns the bound port. If ``port`` is 0, a free port is chosen."""
@@ -157,6 +164,8 @@ class Endpoint:
                     await self._wait_until_idle()
                     # A worker has reconnected in the meantime, and may get more attempts.
                     await self._wait_for_attempts_in_transit(self._drain(server))
+        if "_inspections" in vars(self):
+            await self._inspections.aclose()
         # Cancel while still connected, or the server would assume that the steps have already
         # stopped.
         if self.is_worker:

@@ -1,12 +1,15 @@
 """Imports a Python program and finds its services."""
 
 import importlib
+import os
 import sys
 import traceback
 from pathlib import Path
+from types import ModuleType
 
 from perdure.sdk.runtime.logs import filter_all_handlers
 from perdure.sdk.serving.app import App, find_app
+from perdure.sdk.serving.loaded_code import Origin
 from perdure.sdk.serving.program_finder import ProgramFinder
 from perdure.sdk.source_location import find_raising_line
 
@@ -32,6 +35,7 @@ def load_app(program: str) -> App:
             during the import, or applies gevent's monkey patches.
     """
     path, _, name = program.partition(":")
+    directory, environment = os.getcwd(), dict(os.environ)
     finder = ProgramFinder()
     finder.install()
     finder.add_folder(Path.cwd())
@@ -59,6 +63,8 @@ def load_app(program: str) -> App:
             f'{path} declares no services: create one with shop = Service("Shop"), and decorate a '
             "function with @shop.handler"
         )
+    app._origin = Origin(module.__name__, directory, environment)
+    app._remember_sources()
     return app
 
 
@@ -98,7 +104,7 @@ def _check_not_patched(path: str) -> None:
         )
 
 
-def _import_module(name: str) -> object:
+def _import_module(name: str) -> ModuleType:
     try:
         return importlib.import_module(name)
     except ModuleNotFoundError as error:

@@ -20,6 +20,7 @@ from perdure.sdk.runtime.logs import filter_all_handlers
 from perdure.sdk.serving.app import App
 from perdure.sdk.serving.connecting import Connector, Program, check_url
 from perdure.sdk.serving.endpoint import Endpoint
+from perdure.sdk.serving.loaded_code import Origin, check_may_serve
 from perdure.sdk.serving.program_version import find_module, name_of_module, version_of
 
 URL_VARIABLE, DEFAULT_URL = "PERDURE_INGRESS_URL", "http://localhost:8080"
@@ -108,12 +109,16 @@ def lifespan(application: Any) -> AbstractAsyncContextManager[None]:
             "can't derive the program's name, because the application is not a global variable of "
             "any module: write your own lifespan that contains `async with perdure.connected():`"
         ) from None
-    return connected(name=name_of_module(module))
+    app = App()
+    app._origin = Origin(module["__name__"])
+    return connected(app, name=name_of_module(module))
 
 
 @asynccontextmanager
 async def _serve(app: App, program: Program, url: str) -> AsyncIterator[None]:
     filter_all_handlers()
+    check_may_serve()
+    app._remember_sources()
     endpoint = Endpoint(app)
     connector = Connector(app, endpoint, program, url, _log.log)
     connecting = asyncio.create_task(connector.run())

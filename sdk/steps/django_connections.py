@@ -5,6 +5,7 @@ Without this module, a step's thread would keep a broken connection forever. Dja
 only if the program has already imported it.
 """
 
+import os
 import sys
 from collections.abc import Coroutine
 from typing import Any
@@ -19,6 +20,12 @@ def is_django_used() -> bool:
     from django.conf import settings
 
     return bool(settings.configured)
+
+
+def is_django_set_up() -> bool:
+    """Returns whether ``django.setup`` has run, with settings that a new process can load too."""
+    registry = getattr(sys.modules.get("django.apps"), "apps", None)
+    return registry is not None and registry.ready and "DJANGO_SETTINGS_MODULE" in os.environ
 
 
 def isolate_in_test(attempt: Any) -> None:

@@ -7,7 +7,6 @@ threads and open connections. On Linux, new processes come from a fork server (s
 
 import asyncio
 import inspect
-import os
 import pickle
 import signal
 import socket
@@ -24,6 +23,7 @@ from perdure.sdk.errors import PauseForPeople
 from perdure.sdk.runtime import shutdown
 from perdure.sdk.runtime.propagation import add_context
 from perdure.sdk.steps import django_tests
+from perdure.sdk.steps.django_connections import is_django_set_up
 from perdure.sdk.steps.process_context import read_context
 from perdure.sdk.steps.process_errors import make_exit_error, unpack_error
 from perdure.sdk.steps.process_functions import locate, split_call
@@ -99,7 +99,7 @@ def _make_job(attempt: StepAttempt, function: Callable[..., Any], call: partial[
         sys.path,
         sys.argv,
         [each for each in sys.meta_path if getattr(each, "is_inherited_by_steps", False)],
-        _is_django_set_up(),
+        is_django_set_up(),
         location.module,
         getattr(module, "__package__", None),
         getattr(module, "__file__", None),
@@ -111,11 +111,6 @@ def _make_job(attempt: StepAttempt, function: Callable[..., Any], call: partial[
         read_settings(),
         read_context(),
     )
-
-
-def _is_django_set_up() -> bool:
-    registry = getattr(sys.modules.get("django.apps"), "apps", None)
-    return registry is not None and registry.ready and "DJANGO_SETTINGS_MODULE" in os.environ
 
 
 async def _run(attempt: StepAttempt, job: Job, is_preloaded: bool) -> Any:

@@ -3,7 +3,6 @@
 import asyncio
 import importlib.util
 import inspect
-import logging
 import random
 import sqlite3
 import sys
@@ -545,19 +544,14 @@ def test_side_effects_are_blocked_even_in_cleanup(
     assert [*tmp_path.iterdir()] == []
 
 
-def test_middleware_and_logs_are_silent(program: Program, monkeypatch, caplog, capsys) -> None:
-    async def body() -> None:
-        logging.getLogger("shop").error("logged")
-        print("printed")
+def test_middleware_is_skipped(program: Program, monkeypatch) -> None:
+    async def body() -> None: ...
 
     program.start(body)
     recording = program.fetch()
-    caplog.clear()
-    capsys.readouterr()
     monkeypatch.setattr(handlers, "around_handlers", [None])
     monkeypatch.setattr(middleware, "around_handlers", [None])  # calling it would fail
     assert asyncio.run(inspect_recording(program.app, recording)).stacks == ()
-    assert (caplog.records, capsys.readouterr().out) == ([], "")
 
 
 def test_installed_program_has_frames_and_notices_edits(

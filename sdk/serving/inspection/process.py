@@ -1,144 +1,158 @@
-"""Replays a journal for inspection, using a separate process with a time limit."""
+"""Runs each inspection in a new interpreter, which shares no memory or connection with the worker.
+
+The worker is never forked: libraries such as OpenBLAS can deadlock it in their fork handlers.
+"""
 
 import asyncio
-import os
+import pickle
+import socket
 import sys
-from collections.abc import Iterator
-from concurrent.futures import Future
 from contextlib import suppress
-from functools import partial
-from traceback import walk_stack
-from typing import TYPE_CHECKING
+from pathlib import Path
+from subprocess import DEVNULL
+from typing import TYPE_CHECKING, Any
 
-import msgspec
-
+import perdure
 from perdure.core import limits
-from perdure.core.child_process import describe_exit
-from perdure.core.executor import start_thread
-from perdure.proto.inspection import InspectionReport
-from perdure.proto.inspection_exchange import (
-    InspectionRequest,
-    NoReport,
-    WorkerReply,
-    suggest_debugger,
-)
-from perdure.sdk.serving.inspection.forking import Fork
-from perdure.sdk.serving.inspection.reporting import inspect_recording
-from perdure.sdk.serving.replay import Recording
-from perdure.sdk.source_location import describe_line, find_raising_line, is_users
+from perdure.core.child_process import describe_exit, start_child
+from perdure.proto.inspection_exchange import InspectionRequest, NoReport, WorkerReply
+from perdure.sdk.api.handlers import Handler
+from perdure.sdk.serving.inspection.loading import CannotLoad, describe_program
+from perdure.sdk.serving.inspection.messages import LENGTH, Message, Replay, pack
+from perdure.sdk.serving.inspection.replies import failed, timed_out
+from perdure.sdk.steps.process_errors import pack_error
 
 if TYPE_CHECKING:  # avoids an import cycle
     from perdure.sdk.serving.app import App
 
+_MAIN = (
+    f"import sys; sys.path.append({str(Path(perdure.__file__).parents[1])!r}); "
+    "from perdure.sdk.serving.inspection.child import main; main()"
+)
 # After the time limit, the process has this long to report where the replay is stuck.
 _LAST_WORDS_S = 1.0
+# How long a process with a slow import waits for the user to try again.
+_SPARE_S = 300
+_STILL_LOADING = NoReport(
+    "busy", "The program is still being imported for this inspection.", "Try again in a moment."
+)
 
 
-class ReplayProcess:
-    """A forked process that replays an invocation's journal to answer one inspection request.
+class ReplayProcesses:
+    """Starts and stops the processes of a worker's inspections.
 
-    Raises:
-        OSError: The process can't be started.
+    If an import outlasts its request, the process is retained as the *spare* for the next request.
+    Otherwise, a program that loads slowly could never be inspected.
     """
 
-    def __init__(self, app: "App", request: InspectionRequest) -> None:
-        self._invocation = request.invocation
-        self._fork = Fork(partial(_main, app, request), limits.INSPECTION_REPLAY_MEMORY_BYTES_MAX)
+    def __init__(self, app: "App") -> None:
+        self._app = app
+        self._spare: tuple[_Process, asyncio.TimerHandle] | None = None
 
-    def read_reply(self) -> WorkerReply:
-        """Blocks until the process exits, and returns the reply for the server.
+    async def replay(self, handler: Handler[..., Any], request: InspectionRequest) -> WorkerReply:
+        """Returns the reply for the server. Its report hasn't passed through the codec yet.
 
-        The reply contains either a report or the reason for a failure. The report hasn't been
-        passed through the application's payload codec yet.
+        Raises:
+            CannotLoad: A new process can't load the handler.
+            OSError: The process can't be started.
         """
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + limits.INSPECTION_REPLAY_MS / 1000
+        process = self._take_spare(handler) or _Process(self._app, handler)
         try:
-            result = self._fork.read_result(limits.INSPECTION_REPLAY_MS / 1000 + _LAST_WORDS_S)
-        except TimeoutError:
-            return _timed_out(self._invocation, "")
-        if isinstance(result, int):
-            return _failed(self._invocation, f"its process ended with {describe_exit(result)}")
+            await asyncio.wait([process.loading], timeout=limits.INSPECTION_IMPORT_MS / 1000)
+            if process.loading.done():
+                return await process.replay(request, deadline - loop.time())
+            self.close()
+            self._spare = process, loop.call_later(_SPARE_S, self.close)
+            return WorkerReply(refusal=_STILL_LOADING)
+        finally:
+            if self._spare is None or self._spare[0] is not process:
+                process.kill()
+
+    def close(self) -> None:
+        """Kills the spare process, if there is one."""
+        self._take_spare(None)
+
+    def _take_spare(self, handler: Handler[..., Any] | None) -> "_Process | None":
+        """Returns the spare process if it was started for ``handler``, and otherwise kills it."""
+        if self._spare is not None:
+            (process, expiry), self._spare = self._spare, None
+            expiry.cancel()
+            if process.handler is handler:
+                return process
+            process.kill()
+        return None
+
+
+class _Process:
+    """The worker's handle on a process that runs the ``child`` module."""
+
+    def __init__(self, app: "App", handler: Handler[..., Any]) -> None:
+        self.handler = handler
+        self._app = app
+        program = pack(describe_program(app, handler))
+        self._socket, theirs = socket.socketpair()
+        flags = ["-P", *["-O"] * sys.flags.optimize]
         try:
-            return msgspec.msgpack.decode(result, type=WorkerReply)
-        except msgspec.DecodeError:
-            return _failed(self._invocation, "its process ended while sending the report")
-
-
-def _main(app: "App", request: InspectionRequest) -> bytes:
-    """The entry point of the forked process. Runs the replay, and returns the serialized reply.
-
-    The replay needs a new thread, because the worker was forked from inside its event loop, and a
-    thread can't run two loops at once.
-    """
-    finished = Future[WorkerReply]()
-    start_thread("inspection", lambda: finished.set_result(_replay(app, request)))
-    try:
-        reply = finished.result(limits.INSPECTION_REPLAY_MS / 1000)
-    except TimeoutError:
-        reply = _timed_out(request.invocation, _find_running_line())
-    return msgspec.msgpack.encode(reply)
-
-
-def _replay(app: "App", request: InspectionRequest) -> WorkerReply:
-    recording = Recording(
-        request.service, request.handler, request.protocol_version, request.frames, request.failure
-    )
-    try:
-        # The copy has none of the worker's running steps. The loop is never closed, because the
-        # process is about to exit.
-        replaying = inspect_recording(app.copy(), recording, request.first, request.limit)
-        report = asyncio.SelectorEventLoop().run_until_complete(replaying)
-        edits = _describe_edits(report, app.loaded_at_ms, request.started_at_ms)
-        report = msgspec.structs.replace(report, warnings=(*report.warnings, *edits))
-        content = msgspec.json.encode(report)
-    except BaseException as error:  # bulkhead: the replay runs the program's code
-        # Omit the message, because it may contain values and refusals aren't encrypted.
-        line = find_raising_line(error)
-        cause = f"it raised {type(error).__name__}" + (f" at {line}" if line else "")
-        return _failed(request.invocation, cause)
-    if len(content) > limits.INSPECTION_BYTES_MAX:
-        message = (
-            f"The report exceeds the limit of {limits.INSPECTION_BYTES_MAX // limits.MIB} MiB."
-        )
-        return WorkerReply(refusal=NoReport("replay-failed", message, "Request a smaller page."))
-    return WorkerReply(report=content)
-
-
-def _describe_edits(
-    report: InspectionReport, loaded_at_ms: int, started_at_ms: int
-) -> Iterator[str]:
-    """Yields a warning for each source file that changed after the invocation started.
-
-    Only the files in ``report`` are checked. A file is skipped if it was last edited after this
-    worker loaded the program, because the replay didn't run that edit.
-    """
-    locations = [frame for stack in report.stacks for frame in stack.frames]
-    locations += [command.location for command in report.commands if command.location]
-    for file in sorted({location.file for location in locations}):
-        with suppress(OSError):
-            if 0 < started_at_ms < os.stat(file).st_mtime_ns // 1_000_000 <= loaded_at_ms:
-                yield (
-                    f"{file} was modified after this invocation started, so the values may differ "
-                    "from the original ones."
+            with theirs:
+                self._child = start_child(
+                    [sys.executable, *flags, "-c", _MAIN, str(theirs.fileno())],
+                    pass_fds=[theirs.fileno()],
+                    stdout=DEVNULL,
+                    stderr=DEVNULL,
+                    env=app._origin.environment,
                 )
+        except OSError:
+            self._socket.close()
+            raise
+        self._writer: asyncio.StreamWriter | None = None
+        self._exited = asyncio.create_task(self._child.wait())
+        self.loading = asyncio.create_task(self._load(program))
 
+    async def replay(self, request: InspectionRequest, seconds: float) -> WorkerReply:
+        if (problem := self.loading.result()) is not None:
+            raise CannotLoad(problem)
+        payloads = self._app.payloads
+        replay = Replay(request, seconds, payloads.codec is not None, payloads.covers_text)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds + _LAST_WORDS_S):
+                message, value = await self._exchange(pack(replay))
+                while message in (Message.ENCODE, Message.DECODE):
+                    message, value = await self._exchange(pack(self._call_codec(message, value)))
+                reply: WorkerReply = value if message else failed(request.invocation, value)
+                return reply
+        return timed_out(request.invocation, "")
 
-def _find_running_line() -> str:
-    """Returns the location in user code where a timed-out replay is stuck, or ``""`` if unknown."""
-    own = sys._getframe()
-    for top in sys._current_frames().values():
-        for frame, _ in walk_stack(top) if top is not own else ():
-            if is_users(frame.f_code.co_filename):
-                return describe_line(frame)
-    return ""
+    def kill(self) -> None:
+        self._child.kill()
+        self.loading.cancel()
+        self._socket.close()
+        if self._writer is not None:
+            self._writer.transport.abort()
 
+    async def _load(self, program: bytes) -> str | None:
+        """Waits until the program has loaded. Returns None, or the reason for a failure."""
+        self._reader, self._writer = await asyncio.open_unix_connection(sock=self._socket.dup())
+        problem: str | None = (await self._exchange(program))[1]
+        return problem
 
-def _timed_out(invocation: str, line: str) -> WorkerReply:
-    message = f"The replay didn't finish within {limits.INSPECTION_REPLAY_MS / 1000:g} seconds."
-    message += f" It was stopped at {line}." if line else ""
-    message += " The handler may be in an endless loop, or its journal may be too long."
-    return WorkerReply(refusal=NoReport("timed-out", message, suggest_debugger(invocation)))
+    async def _exchange(self, content: bytes) -> tuple[Message | None, Any]:
+        """Sends a message and returns the next one, or None and a reason if the process died."""
+        assert self._writer is not None
+        with suppress(asyncio.IncompleteReadError, ConnectionError):
+            if not self._writer.is_closing():
+                self._writer.write(content)
+            [length] = LENGTH.unpack(await self._reader.readexactly(LENGTH.size))
+            message: tuple[Message, Any] = pickle.loads(await self._reader.readexactly(length))
+            return message
+        return None, f"its process ended with {describe_exit(await self._exited)}"
 
-
-def _failed(invocation: str, cause: str) -> WorkerReply:
-    message = f"The replay failed: {cause}."
-    return WorkerReply(refusal=NoReport("replay-failed", message, suggest_debugger(invocation)))
+    def _call_codec(self, message: Message, content: bytes) -> object:
+        codec = self._app.payloads.codec
+        assert codec is not None
+        function = codec.encode if message is Message.ENCODE else codec.decode
+        try:
+            return bytes(self._app.context.copy().run(function, content))
+        except Exception as error:  # bulkhead: the replay raises it
+            return pack_error(error)

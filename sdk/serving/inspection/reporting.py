@@ -3,11 +3,8 @@
 The report shows the arguments of each step and call, and where the handler failed or is waiting.
 """
 
-import logging
-import os
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from typing import TYPE_CHECKING
 
 from perdure.proto.inspection import (
@@ -51,19 +48,17 @@ async def inspect_recording(
     The page starts at the journal index ``first``, and has at most ``limit`` items. If the journal
     can't be replayed at all, the report contains only a warning.
 
-    Call this function in a separate process. The program's code runs without a time limit, and all
-    logs and standard streams are silenced in the meantime.
+    The program's code runs without a time limit.
     """
     reporter = _Reporter(recording, first, limit)
     try:
-        with _silenced():
-            return await replay_and_halt(
-                app,
-                recording,
-                reporter.make_report,
-                on_start=reporter.on_start,
-                on_command=reporter.on_command,
-            )
+        return await replay_and_halt(
+            app,
+            recording,
+            reporter.make_report,
+            on_start=reporter.on_start,
+            on_command=reporter.on_command,
+        )
     except CannotReplay as error:
         return InspectionReport(commands=(), stacks=(), warnings=(str(error),))
 
@@ -178,18 +173,3 @@ class _Reporter:
             yield f"Only the first {STACKS_MAX} of {len(halted.stacks):,} stacks are shown."
         if any(len(stack.frames) > STACK_FRAMES_MAX for stack in halted.stacks[:STACKS_MAX]):
             yield f"Only the innermost {STACK_FRAMES_MAX} frames of each stack are shown."
-
-
-@contextmanager
-def _silenced() -> Iterator[None]:
-    level = logging.root.manager.disable
-    logging.disable(sys.maxsize)
-    try:
-        with (
-            open(os.devnull, "w", encoding="utf-8", errors="ignore") as sink,
-            redirect_stdout(sink),
-            redirect_stderr(sink),
-        ):
-            yield
-    finally:
-        logging.disable(level)

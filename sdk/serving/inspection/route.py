@@ -1,15 +1,16 @@
 """Handles inspection requests from the server, with authorization and rate limiting."""
 
+import asyncio
 import os
 from collections import deque
-from functools import partial
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import msgspec
 
 from perdure.core import limits
 from perdure.core.clock import Clock, SystemClock
-from perdure.core.executor import PoolExecutor
+from perdure.core.executor import wait_for_answer
 from perdure.proto.inspection_exchange import (
     INSPECT_PATH,
     MEDIA_TYPE,
@@ -18,10 +19,14 @@ from perdure.proto.inspection_exchange import (
     WorkerReply,
     suggest_debugger,
 )
+from perdure.sdk.serving.inspection.loading import CannotLoad
+from perdure.sdk.serving.inspection.replies import start_replay, timed_out
+from perdure.sdk.steps.django_tests import is_django_test
 from perdure.web.exchange import Exchange
 
 if TYPE_CHECKING:  # avoids an import cycle
     from perdure.sdk.serving.app import App
+    from perdure.sdk.serving.inspection.process import ReplayProcesses
 
 _MINUTE_S = 60
 _RETRY = "Try again in a moment."
@@ -45,16 +50,18 @@ class InspectionRoute:
     """Handles the server's requests to inspect an invocation by replaying it.
 
     Set ``is_worker`` if this process only receives requests over its own outgoing connections. Such
-    requests are known to come from the server.
+    requests are known to come from the server. With ``is_embedded``, a handler that a new process
+    can't load is replayed in this one.
     """
 
-    def __init__(self, app: "App", clock: Clock, *, is_worker: bool) -> None:
+    def __init__(self, app: "App", clock: Clock, *, is_worker: bool, is_embedded: bool) -> None:
         self._app = app
         self._clock = clock
         self._is_worker = is_worker
-        self._running_count = 0
+        self._is_embedded = is_embedded
+        self._running = set[asyncio.Task[None]]()
         self._recent_starts = deque[float]()
-        self._readers = PoolExecutor("inspection", limits.INSPECTION_REPLAYS_MAX)
+        self._processes: ReplayProcesses | None = None
 
     def on_request(self, exchange: Exchange) -> None:
         """Validates an inspection request, and either starts its replay or rejects it."""
@@ -66,8 +73,22 @@ class InspectionRoute:
         except msgspec.DecodeError:
             exchange.reject(400, "the body is not a valid inspection request")
             return
-        if (refusal := self._check_request(request) or self._start(exchange, request)) is not None:
+        if (refusal := self._check_request(request)) is not None:
             _respond(exchange, WorkerReply(refusal=refusal))
+            return
+        self._recent_starts.append(self._clock.monotonic())
+        task = asyncio.create_task(self._inspect(exchange, request))
+        self._running.add(task)
+        task.add_done_callback(self._running.discard)
+
+    async def aclose(self) -> None:
+        """Stops all inspections, and kills their processes."""
+        if self._processes is not None:
+            self._processes.close()
+        for task in self._running:
+            task.cancel()
+        if self._running:
+            await asyncio.wait(self._running)
 
     def _check_sender(self, exchange: Exchange) -> NoReport | None:
         """Checks that a request comes from the server.
@@ -98,11 +119,11 @@ class InspectionRoute:
             return _TURNED_OFF
         if not request.is_authenticated and self._app.inspection != "open":
             return _NEEDS_KEY
-        if not hasattr(os, "fork"):
+        if os.name != "posix":
             message = "Inspection requires a worker on Linux or macOS."
             return NoReport("unsupported", message, suggest_debugger(request.invocation))
-        if self._running_count >= limits.INSPECTION_REPLAYS_MAX:
-            message = f"The worker is already running {self._running_count} inspections."
+        if len(self._running) >= limits.INSPECTION_REPLAYS_MAX:
+            message = f"The worker is already running {len(self._running)} inspections."
             return NoReport("busy", message, _RETRY)
         while self._recent_starts and self._recent_starts[0] <= self._clock.monotonic() - _MINUTE_S:
             self._recent_starts.popleft()
@@ -111,34 +132,51 @@ class InspectionRoute:
             return NoReport("busy", message, "Try again in a minute.")
         return None
 
-    def _start(self, exchange: Exchange, request: InspectionRequest) -> NoReport | None:
-        from perdure.sdk.serving.inspection.process import ReplayProcess  # needs Unix
-
+    async def _inspect(self, exchange: Exchange, request: InspectionRequest) -> None:
+        reply = WorkerReply(refusal=NoReport("busy", "The worker is stopping.", _RETRY))
         try:
-            process = ReplayProcess(self._app, request)
+            reply = await self._replay(request)
         except OSError as error:
-            return NoReport("busy", f"The worker can't start a process: {error.strerror}.", _RETRY)
-        self._recent_starts.append(self._clock.monotonic())
-        self._running_count += 1
-        finish = partial(self._finish, exchange)
-        if isinstance(self._clock, SystemClock):
-            self._readers.submit(process.read_reply, finish, finish)
-        else:  # block, because a test's virtual time would skip to the server's timeout
-            finish(process.read_reply())
-        return None
+            message = f"The worker can't start a process: {error.strerror}."
+            reply = WorkerReply(refusal=NoReport("busy", message, _RETRY))
+        except Exception as error:  # bulkhead: the user sees it, and the worker continues
+            reply = _failed(f"The worker couldn't run the replay: {type(error).__name__}.")
+        finally:
+            _respond(exchange, self._encode(reply))
 
-    def _finish(self, exchange: Exchange, outcome: WorkerReply | BaseException) -> None:
-        self._running_count -= 1
-        if isinstance(outcome, BaseException):
-            outcome = _failed(f"The worker couldn't read the report: {type(outcome).__name__}.")
-        _respond(exchange, self._encode(outcome))
+    async def _replay(self, request: InspectionRequest) -> WorkerReply:
+        from perdure.sdk.serving.inspection.process import ReplayProcesses  # needs Unix
+
+        handler = self._app.find(request.service, request.handler)
+        # Without a handler, no code runs. A test's mocks and databases exist only in its process.
+        if handler is None or not isinstance(self._clock, SystemClock) or is_django_test():
+            return await self._replay_here(request)
+        self._processes = self._processes or ReplayProcesses(self._app)
+        try:
+            return await self._processes.replay(handler, request)
+        except CannotLoad as error:
+            problem = f"A new process can't load this handler, because {error}."
+        if self._is_embedded:
+            warning = f"{problem} It was replayed in the application's own process instead."
+            return await self._replay_here(request, warning)
+        advice = suggest_debugger(request.invocation)
+        return WorkerReply(refusal=NoReport("replay-failed", problem, advice))
+
+    async def _replay_here(self, request: InspectionRequest, *warnings: str) -> WorkerReply:
+        app = self._app.copy()  # which has none of the running steps
+        app.loaded_at_ms = self._app.loaded_at_ms
+        finished = start_replay(app, request, warnings)
+        seconds = limits.INSPECTION_REPLAY_MS / 1000
+        with suppress(TimeoutError):
+            if isinstance(self._clock, SystemClock):
+                return await asyncio.wait_for(wait_for_answer(finished), seconds)
+            return finished.result(seconds)  # a test's virtual time would skip to the timeout
+        return timed_out(request.invocation, "")
 
     def _encode(self, reply: WorkerReply) -> WorkerReply:
         """Passes a reply's report through the payload codec.
 
-        If the codec raises an exception, returns a failure reply. This method must run in the
-        worker. A forked replay process has a copy of the codec's state, and could reuse the
-        worker's encryption nonces.
+        If the codec raises an exception, returns a failure reply.
         """
         if reply.refusal is not None:
             return reply

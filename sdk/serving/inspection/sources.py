@@ -35,7 +35,9 @@ class Sources:
             SourceLine(number, shorten(text.rstrip(), _LINE_CHARACTERS_MAX))
             for number, text in enumerate(lines, first)
         )
-        return CodeLocation(file=_display(path), line=line, function=code.co_name, source=source)
+        return CodeLocation(
+            file=display_path(path), line=line, function=code.co_name, source=source
+        )
 
     def find_changed_files(self) -> list[str]:
         """Returns the source files that no longer match the loaded code.
@@ -43,7 +45,7 @@ class Sources:
         Only the functions that appear in the report are compared.
         """
         paths = self._functions.items()
-        return [_display(path) for path, functions in paths if _has_changed(path, functions)]
+        return [display_path(path) for path, functions in paths if _has_changed(path, functions)]
 
 
 def _has_changed(path: str, functions: set[CodeType]) -> bool:
@@ -75,7 +77,7 @@ def _walk_code(code: CodeType) -> Iterator[CodeType]:
             yield from _walk_code(constant)
 
 
-def _display(path: str) -> str:
+def display_path(path: str) -> str:
     """Makes a path relative to the working directory, if the path is inside that directory."""
     file, directory = Path(path), Path.cwd()
     is_inside = file.is_relative_to(directory) and directory != directory.parent

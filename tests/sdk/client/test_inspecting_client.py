@@ -1,6 +1,5 @@
-"""Inspection from a client's handle, through the admin API and a fork of the worker."""
+"""Inspection from a client's handle, through the admin API and a new process."""
 
-import os
 from concurrent.futures import ThreadPoolExecutor
 
 import msgspec
@@ -23,10 +22,10 @@ from perdure import (
 )
 from perdure.core import limits
 from perdure.proto.inspection import InspectedArgument, InspectedCommand
+from perdure.sdk.serving import loaded_code
 
 pytestmark = pytest.mark.slow
 
-PID = os.getpid()
 desk = Service("InspectedDesk")
 charged = []
 
@@ -46,7 +45,7 @@ def ship(card: str) -> int:
 async def buy(card: str) -> str:
     await charge(f"{card}-1")
     await charge(f"{card}-2")
-    while card == "loop" and os.getpid() != PID:
+    while card == "loop" and loaded_code.is_inspecting:
         pass
     if card == "again":
         await continue_as_new("next")

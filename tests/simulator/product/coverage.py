@@ -53,7 +53,7 @@ NOT_GENERATED = {
     "rerun.force": "only overrides refusals that protect the ledger",
     "app.identity_keys": _CONNECTION,
     "app.inspection": "only decides who may use `single.inspect`",
-    "single.inspect": "changes nothing, and forks a process, which doesn't run in virtual time",
+    "single.inspect": "changes nothing, and replays in a thread, which doesn't run in virtual time",
     "single.move": "only changes a host: see tests/sdk/api/test_named_hosts.py",
     "bulk.purge-journal": _SAME_ROUTINE,
     "bulk.restart-as-new": _SAME_ROUTINE,

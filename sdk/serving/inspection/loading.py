@@ -1,0 +1,234 @@
+"""Describes a worker's program, and loads the same version of it in another process."""
+
+import ast
+import inspect
+import linecache
+import marshal
+import os
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from importlib import import_module
+from importlib.machinery import ModuleSpec, SourceFileLoader
+from importlib.util import decode_source, spec_from_file_location
+from pathlib import Path
+from types import CodeType, ModuleType
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from perdure.sdk import strict_mode
+from perdure.sdk.api.handlers import Handler, Object, Service, ServiceLike, declared
+from perdure.sdk.runtime import guard
+from perdure.sdk.serving import loaded_code
+from perdure.sdk.serving.inspection.sources import display_path
+from perdure.sdk.serving.loaded_code import Source
+from perdure.sdk.source_location import find_raising_line
+from perdure.sdk.steps.django_connections import is_django_set_up
+
+if TYPE_CHECKING:  # avoids an import cycle
+    from perdure.sdk.serving.app import App
+
+_MAIN = "__main__"
+_NAMED_FILES_MAX = 3  # in one warning
+
+
+class CannotLoad(Exception):
+    """A new process can't load the handler. The message can follow the word "because"."""
+
+
+class Program(NamedTuple):
+    """Everything that a new process needs in order to load one of a worker's handlers."""
+
+    sys_path: list[str]
+    argv: list[str]
+    finders: list[Any]  # for sys.meta_path
+    directory: str | None  # in which to import
+    needs_django: bool
+    is_strict: bool
+    sources: dict[str, Source]
+    loaded_at_ms: int
+    main_module: str
+    handler_module: str
+    service: str
+    handler: str
+    code: bytes  # the handler's marshalled code, or empty if an import hook may have rewritten it
+
+
+def describe_program(app: "App", handler: Handler[..., Any]) -> Program:
+    module = _module_of(handler)
+    is_verbatim = type(getattr(sys.modules.get(module), "__loader__", None)) is SourceFileLoader
+    return Program(
+        sys_path=sys.path,
+        argv=sys.argv,
+        finders=[each for each in sys.meta_path if getattr(each, "is_inherited_by_steps", False)],
+        directory=app._origin.directory,
+        # A program that perdure has imported sets Django up itself.
+        needs_django=app._origin.directory is None and is_django_set_up(),
+        is_strict=strict_mode.is_enabled,
+        sources=loaded_code.sources.copy(),
+        loaded_at_ms=app.loaded_at_ms,
+        main_module=app._origin.module,
+        handler_module=module,
+        service=handler.service_name,
+        handler=handler.name,
+        code=marshal.dumps(_code_of(handler)) if is_verbatim else b"",
+    )
+
+
+def load_handler(program: Program) -> Handler[..., Any]:
+    """Imports the worker's version of a program into this process, and returns the handler.
+
+    Raises:
+        CannotLoad: The import is unsafe, fails, or doesn't declare the handler.
+    """
+    loaded_code.is_inspecting = True
+    sys.path[:], sys.argv[:] = program.sys_path, program.argv
+    sys.meta_path[:0] = [_RememberedFinder(program.sources), *program.finders]
+    try:
+        os.chdir(program.directory or os.getcwd())
+    except OSError:  # a deployment has deleted it
+        os.chdir("/")
+    if program.is_strict:
+        guard.install()
+    try:
+        modules = [*_import_modules(program)]
+    except CannotLoad:
+        raise
+    except BaseException as error:  # bulkhead: the import runs the program's code
+        raise CannotLoad(f"importing the program raised {name_failure(error)}") from error
+    for service in _list_services(modules):
+        for handler in service.handlers.values():
+            identity = handler.service_name, handler.name, _module_of(handler)
+            if identity == (program.service, program.handler, program.handler_module):
+                return handler
+    raise CannotLoad(f"importing the program doesn't declare {program.service}/{program.handler}")
+
+
+def describe_changes(program: Program, handler: Handler[..., Any]) -> Iterator[str]:
+    """Yields warnings about the loaded files that have changed since the worker started."""
+    restored, newer = set[str](), set[str]()
+    for module in sys.modules.copy().values():
+        with suppress(AttributeError, KeyError, TypeError, OSError):  # it has no file
+            members = object.__getattribute__(module, "__dict__")
+            loader, path = members["__loader__"], members["__file__"]
+            if isinstance(loader, _RememberedLoader):
+                if loader.has_changed:
+                    restored.add(path)
+            elif _changed_at_ms(path) > program.loaded_at_ms:
+                newer.add(path)
+    if program.code and (code := _code_of(handler)) and marshal.loads(program.code) != code:
+        newer.add(code.co_filename)  # it was edited before the worker could remember it
+    if newer:
+        yield (
+            f"{_list_files(newer)} changed after the worker started. The replay used the new "
+            "version, so the values may differ from the original ones."
+        )
+    if restored := restored - newer:
+        yield f"{_list_files(restored)} changed on disk. This report shows the worker's version."
+
+
+def name_failure(error: BaseException) -> str:
+    """Returns an exception's class and line, but not its message: refusals aren't encrypted."""
+    line = find_raising_line(error)
+    return type(error).__name__ + (f" at {line}" if line else "")
+
+
+class _RememberedFinder:
+    """An import hook that prefers the worker's sources to the files on disk."""
+
+    def __init__(self, sources: dict[str, Source]) -> None:
+        self._sources = sources
+
+    def find_spec(
+        self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        if (source := self._sources.get(name)) is None:
+            return None
+        return spec_from_file_location(name, source.path, loader=_RememberedLoader(name, source))
+
+
+class _RememberedLoader(SourceFileLoader):
+    def __init__(self, name: str, source: Source) -> None:
+        super().__init__(name, source.path)
+        self._content = source.content
+        self.has_changed = True
+        with suppress(OSError):
+            self.has_changed = Path(source.path).read_bytes() != source.content
+        if self.has_changed:  # an entry without a modification time is never refreshed
+            lines = [f"{line}\n" for line in decode_source(source.content).split("\n")]
+            linecache.cache[source.path] = len(source.content), None, lines, source.path
+
+    def get_code(self, fullname: str) -> CodeType | None:
+        if self.has_changed:  # the cached bytecode belongs to the new version
+            return self.source_to_code(self._content, self.path)
+        return super().get_code(fullname)
+
+
+def _import_modules(program: Program) -> Iterator[ModuleType]:
+    if program.needs_django:
+        import_module("django").setup()
+    for name in dict.fromkeys((program.main_module, program.handler_module)):
+        if name != _MAIN:
+            yield import_module(name)
+        elif name in program.sources and (script := _import_script(program.sources[name])):
+            yield script
+        elif name == program.handler_module:
+            raise CannotLoad(
+                "the handler is defined interactively, or in a script without an "
+                '`if __name__ == "__main__":` guard'
+            )
+
+
+def _import_script(source: Source) -> ModuleType | None:
+    """Runs a script without its main block. If it has none, runs nothing and returns None.
+
+    The script keeps the name ``__main__``, because journals refer to classes by module.
+    """
+    tree = ast.parse(source.content, source.path)
+    if not any(isinstance(each, ast.If) and _find_main_tests(each.test) for each in tree.body):
+        return None
+    for constant in _find_main_tests(tree):
+        constant.value = ""
+    module = sys.modules[_MAIN] = ModuleType(_MAIN)
+    loader = _RememberedLoader(_MAIN, source)
+    vars(module).update(__file__=source.path, __package__=source.package, __loader__=loader)
+    exec(compile(tree, source.path, "exec", dont_inherit=True), vars(module))
+    return module
+
+
+def _find_main_tests(tree: ast.AST) -> list[ast.Constant]:
+    """Returns every literal ``"__main__"`` that is part of a comparison."""
+    nodes = (
+        node for each in ast.walk(tree) if type(each) is ast.Compare for node in ast.walk(each)
+    )
+    return [node for node in nodes if isinstance(node, ast.Constant) and node.value == _MAIN]
+
+
+def _list_services(modules: list[ModuleType]) -> Iterator[ServiceLike]:
+    """Yields the modules' global services, which may have ``elsewhere=True``, then all others."""
+    for value in [value for module in modules for value in vars(module).values()]:
+        kind = type(value)  # `isinstance` would evaluate a lazy proxy
+        is_object = issubclass(kind, type) and issubclass(value, Object)
+        if issubclass(kind, Service) or (is_object and hasattr(value, "handlers")):
+            yield value
+    yield from declared
+
+
+def _module_of(handler: Handler[..., Any]) -> str:
+    """Returns the module that defines a handler's function or, for a method, its class."""
+    return (handler.service if isinstance(handler.service, type) else handler.function).__module__
+
+
+def _code_of(handler: Handler[..., Any]) -> CodeType | None:
+    return getattr(inspect.unwrap(handler.function), "__code__", None)
+
+
+def _changed_at_ms(path: str) -> int:
+    # Deployments may preserve a file's mtime. Its ctime also changes when it gains a hard link.
+    status = os.stat(path)
+    return (status.st_ctime_ns if status.st_nlink == 1 else status.st_mtime_ns) // 1_000_000
+
+
+def _list_files(paths: set[str]) -> str:
+    text = ", ".join(map(display_path, sorted(paths)[:_NAMED_FILES_MAX]))
+    others = len(paths) - _NAMED_FILES_MAX
+    return f"{text} and {others:,} more" if others > 0 else text
