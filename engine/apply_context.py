@@ -184,6 +184,9 @@ class ApplyContext:
 
     def leave_pools(self, target: InvocationId, flow: FlowControl) -> None:
         """Releases all slots of an invocation that has stopped running."""
+        if self.store.released_slots.get(target):
+            self.store.released_slots.delete(target)
+            return
         if flow.scope:
             tree, pools = self.pool_tree(), pools_of(flow)
             tree.withdraw_permit_request(pools[0], target)

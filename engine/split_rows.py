@@ -314,6 +314,7 @@ DIVISIONS: dict[int, Division] = {
     TableId.PARKED: _by(_source_partition),
     TableId.INVOKED_ORDER: _by(_trailing_invocation),
     TableId.INVOKED_COUNTS: _count_invoked,
+    TableId.RELEASED_SLOTS: _by(_leading_invocation),
     TableId.INVOKED_HOSTS: _by(_leading_invocation),
     TableId.GATHERING: _by_stored_invocation,
     TableId.UNIQUE: _by_stored_invocation,

@@ -26,6 +26,7 @@ from perdure.engine.commands.apply_version import (
     FLOW_CONTROL,
     HANDLER_TIMERS,
     HOST_QUEUES,
+    HOST_WAITS,
     INVOKED_INDEX,
     LIFECYCLE,
     check_known,
@@ -355,7 +356,9 @@ def _raise_apply_version(context: ApplyContext, command: RaiseApplyVersion) -> N
         store.timers.begin_queues(context.lsn)
     if store.apply_version < INVOKED_INDEX <= command.version:
         build_invoked_index(store)
-    lacks_host_queues = store.apply_version < HOST_QUEUES <= command.version
+    lacks_host_queues = any(
+        store.apply_version < version <= command.version for version in (HOST_QUEUES, HOST_WAITS)
+    )
     if command.version > store.apply_version:
         store.apply_version, store.apply_release = command.version, command.release
     # This must come last, because ``update_queue`` does nothing under the old version.

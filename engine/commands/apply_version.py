@@ -149,6 +149,8 @@ RETRY_FACTS = 8
 This includes the latest invocation of a debounced group, the purpose of each call to a shared
 invocation, and whether any at-most-once step has started.
 """
+HOST_WAITS = 8
+"""An invocation can release its slots in pools and scopes while its host is missing."""
 
 
 def version_of_release(release: str) -> int:

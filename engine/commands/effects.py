@@ -169,6 +169,24 @@ class RecordRetry(msgspec.Struct, frozen=True, array_like=True, tag=18, gc=False
     started_at_ms: int
 
 
+class AwaitHost(msgspec.Struct, frozen=True, array_like=True, tag=19, gc=False):
+    """Reports that the host of an invocation in a pool or scope is missing.
+
+    The session continues. If it releases its slots, it must end with ``RejoinPools`` instead of
+    starting an attempt.
+    """
+
+    releases_slots: bool
+
+
+class RejoinPools(msgspec.Struct, frozen=True, array_like=True, tag=20, gc=False):
+    """Ends the session, and queues the invocation for the slots that ``AwaitHost`` released."""
+
+    # The retry and failure counts carry over to the next session.
+    retries: int
+    failures: int
+
+
 Effect = (
     Append
     | CompleteRun
@@ -187,4 +205,6 @@ Effect = (
     | RequestPermit
     | RecordAttempt
     | RecordRetry
+    | AwaitHost
+    | RejoinPools
 )

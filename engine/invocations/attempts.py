@@ -22,6 +22,7 @@ from perdure.engine.commands.effects import (
     Append,
     Attempted,
     AttemptFailed,
+    AwaitHost,
     BackOff,
     BindHost,
     CompleteRun,
@@ -31,6 +32,7 @@ from perdure.engine.commands.effects import (
     PauseAttempt,
     RecordAttempt,
     RecordRetry,
+    RejoinPools,
     ReportSteps,
     RequestPermit,
     SetLabels,
@@ -44,7 +46,7 @@ from perdure.engine.invocations.child_workflows import identify_start
 from perdure.engine.invocations.children import unfinished_cancelled_calls
 from perdure.engine.invocations.continuation import continue_as_new
 from perdure.engine.invocations.ending import end
-from perdure.engine.invocations.host_queues import update_queue
+from perdure.engine.invocations.host_queues import await_host, update_queue
 from perdure.engine.invocations.journal_commands import EFFECTS, CommandContext
 from perdure.engine.invocations.journal_writer import (
     JournalWriter,
@@ -54,7 +56,7 @@ from perdure.engine.invocations.journal_writer import (
     update_indexes,
 )
 from perdure.engine.invocations.pausing import set_paused
-from perdure.engine.invocations.pools import back_off
+from perdure.engine.invocations.pools import back_off, rejoin_pools
 from perdure.engine.invocations.workflow_uses import group_of
 from perdure.engine.outcomes import DEADLINE_EXCEEDED, cancellation_of, guess_outcome
 from perdure.engine.pools.shared_pools import request_hold
@@ -125,10 +127,10 @@ def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale |
                 journal.steps = effect.steps
             case BindHost():
                 _bind_host(context, command.id, row, journal, effect.host)
+            case AwaitHost():
+                await_host(context, command.id, row, effect.releases_slots)
             case SetLabels():
-                labels = merge_labels(row.spec.labels, effect.changes)
-                spec = relabel(context.store, command.id, row.spec, labels)
-                row = Invoked(spec, row.progress, row.session, row.is_pausing)
+                row = _set_labels(context, command.id, row, effect)
             case HoldBack():
                 request_hold(context, row.spec, effect)
             case RequestPermit():
@@ -153,6 +155,13 @@ def _note_step_mark(context: ApplyContext) -> None:
         store.sequences.put(HAS_STEP_MARKS, 1)
 
 
+def _set_labels(
+    context: ApplyContext, target: InvocationId, row: Invoked, effect: SetLabels
+) -> Invoked:
+    spec = relabel(context.store, target, row.spec, merge_labels(row.spec.labels, effect.changes))
+    return Invoked(spec, row.progress, row.session, row.is_pausing)
+
+
 def _bind_host(
     context: ApplyContext, target: InvocationId, row: Invoked, journal: JournalWriter, host: str
 ) -> None:
@@ -171,7 +180,7 @@ def _terminate(
     command: Effects,
     row: Invoked,
     journal: JournalWriter,
-    effect: Suspend | End | Fail | PauseAttempt | Yield | BackOff,
+    effect: Suspend | End | Fail | PauseAttempt | Yield | BackOff | RejoinPools,
     recorded: Recorded,
 ) -> Recorded | NoOutput:
     target, spec = command.id, row.spec
@@ -194,6 +203,10 @@ def _terminate(
             _suspend(context, target, row, journal, effect)
         case BackOff():
             back_off(context, target, spec, journal.progress(), effect)
+        case RejoinPools() if row.is_pausing:
+            set_paused(context, target, spec, journal, None)
+        case RejoinPools():
+            rejoin_pools(context, target, spec, journal.progress(), effect)
     return recorded
 
 

@@ -6,9 +6,9 @@ The queues are part of the ``invoked`` index.
 from perdure.core.ids import InvocationId
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import QueueChanged
-from perdure.engine.commands.apply_version import HOST_QUEUES
+from perdure.engine.commands.apply_version import HOST_QUEUES, HOST_WAITS
 from perdure.engine.tables.invocations import Invoked, Started, Status, split_status_key
-from perdure.engine.tables.invoked_index import CANCELLED_QUEUE
+from perdure.engine.tables.invoked_index import CANCELLED_QUEUE, POOLED_MARK
 from perdure.engine.tables.journal import EventKind
 from perdure.engine.tables.partition_store import PartitionStore
 
@@ -19,7 +19,7 @@ def update_queue(context: ApplyContext, target: InvocationId, row: Invoked) -> N
     """Moves a sticky invocation to the queue of its current host.
 
     An invocation that was cancelled before doing any work can end without waiting for its host, so
-    it goes to ``CANCELLED_QUEUE`` instead.
+    it goes to ``CANCELLED_QUEUE`` instead. One that holds slots goes to the host's pooled queue.
     """
     store = context.store
     if store.apply_version < HOST_QUEUES:
@@ -27,10 +27,26 @@ def update_queue(context: ApplyContext, target: InvocationId, row: Invoked) -> N
     host = row.progress.host
     if host and row.progress.cancellation is not None and not has_begun(store, target, row):
         host = CANCELLED_QUEUE
-    if host != store.invoked.host_of(target):
-        store.invoked.remove(row.spec, target)
-        store.invoked.add(row.spec, row.session, target, host)
-        context.actions.append(QueueChanged(target))
+    elif host and store.apply_version >= HOST_WAITS and _holds_slots(store, target, row):
+        host = POOLED_MARK + host
+    _move(context, target, row, host)
+
+
+def await_host(
+    context: ApplyContext, target: InvocationId, row: Invoked, releases_slots: bool
+) -> None:
+    """Moves an invocation from its host's pooled queue to the queue that waits for the host."""
+    if not is_in_pooled_queue(context.store, target):  # It has just been cancelled or moved.
+        return
+    if releases_slots:
+        assert row.spec.flow is not None
+        context.leave_pools(target, row.spec.flow)
+        context.store.released_slots.put(target, 1)
+    _move(context, target, row, row.progress.host)
+
+
+def is_in_pooled_queue(store: PartitionStore, target: InvocationId) -> bool:
+    return store.invoked.host_of(target).startswith(POOLED_MARK)
 
 
 def build_host_queues(context: ApplyContext) -> None:
@@ -55,3 +71,16 @@ def has_begun(store: PartitionStore, target: InvocationId, row: Started) -> bool
         return True
     events = store.events.scan(target) if row.progress.event_count else ()
     return any(event.kind == EventKind.SUSPENDED for _, event in events)
+
+
+def _holds_slots(store: PartitionStore, target: InvocationId, row: Invoked) -> bool:
+    flow = row.spec.flow
+    return bool(flow and (flow.scope or flow.pools)) and not store.released_slots.get(target)
+
+
+def _move(context: ApplyContext, target: InvocationId, row: Invoked, host: str) -> None:
+    index = context.store.invoked
+    if host != index.host_of(target):
+        index.remove(row.spec, target)
+        index.add(row.spec, row.session, target, host)
+        context.actions.append(QueueChanged(target))

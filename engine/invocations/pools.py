@@ -13,7 +13,7 @@ from perdure.core.limits import POOL_STARTS_PER_RECORD_MAX, POOLS_PER_RECORD_MAX
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import CheckBackOff, ScanPools
 from perdure.engine.commands.apply_version import RATE_LIMITED_RETRIES
-from perdure.engine.commands.effects import BackOff
+from perdure.engine.commands.effects import BackOff, RejoinPools
 from perdure.engine.commands.pool_commands import RefreshPools
 from perdure.engine.invocations.admission import run_first_session, start
 from perdure.engine.invocations.journal_writer import (
@@ -76,6 +76,21 @@ def back_off(
         context.actions.append(CheckBackOff(target))
     assert spec.flow is not None
     context.leave_pools(target, spec.flow)
+
+
+def rejoin_pools(
+    context: ApplyContext, target: InvocationId, spec: Spec, progress: Progress, effect: RejoinPools
+) -> None:
+    """Queues an invocation for the slots that it released while its host was missing.
+
+    This counts towards rate limits, or a returning host would start its whole backlog in a burst.
+    """
+    assert spec.flow is not None
+    context.leave_pools(target, spec.flow)
+    update_indexes(context.store, target, spec, Status.INVOKED, Status.QUEUED)
+    needs_start = progress.cancellation is None
+    row = Queued(spec, progress, 0, 0, effect.retries, effect.failures, needs_start)
+    _join_queue(context, target, row)
 
 
 def end_retry_delay(context: ApplyContext, target: InvocationId, accepted_lsn: int) -> None:

@@ -333,7 +333,10 @@ RESOURCES = (
     ),
     Resource(
         name="pools",
-        tables=(TableId.POOLS, TableId.POOL_TIMES, TableId.POOL_TICKETS, TableId.POOL_MEMBERS),
+        tables=(
+            *(TableId.POOLS, TableId.POOL_TIMES, TableId.POOL_TICKETS),
+            *(TableId.POOL_MEMBERS, TableId.RELEASED_SLOTS),
+        ),
         on_continue="The invocation keeps its slots.",
         on_rerun=_change_pools,
         on_end=If("spec.flow", _release_slots),

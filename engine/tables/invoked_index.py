@@ -41,6 +41,13 @@ CANCELLED_QUEUE = "*"
 Such an invocation can end without its host, so it must not wait in that host's queue.
 """
 
+POOLED_MARK = ","
+"""The prefix of a host's second queue, which is for invocations that hold slots in pools.
+
+The leader keeps reading this queue while the host is missing, so that it can release those slots.
+No host name contains the mark.
+"""
+
 
 def queue_name(handler: str, host: str) -> str:
     return f"{handler}@{host}" if host else handler
@@ -49,7 +56,7 @@ def queue_name(handler: str, host: str) -> str:
 def split_queue(queue: str) -> tuple[str, str]:
     """Splits a queue name into its handler and host. The host may be empty."""
     handler, _, host = queue.partition("@")
-    return handler, host
+    return handler, host.removeprefix(POOLED_MARK)
 
 
 class InvokedIndex:
@@ -69,7 +76,7 @@ class InvokedIndex:
         self._store.active.unindexed[id] = spec, session, host
 
     def host_of(self, id: InvocationId) -> str:
-        """Returns the host that a runnable invocation is bound to, or ``""`` if it has none."""
+        """Returns the part of an invocation's queue name after the ``@``, which may be empty."""
         if (noted := self._store.active.unindexed.get(id)) is not None:
             return noted[2]
         return self._hosts.get(id) or ""

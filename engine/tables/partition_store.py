@@ -168,6 +168,7 @@ class PartitionStore(Layers):
         self.sources: Rows[SourcePartition] = Rows(self, TableId.SOURCES, SourcePartition)
         self.parked: Groups[ParkedRecord] = Groups(self, TableId.PARKED, ParkedRecord)
         self.pool_tickets: Rows[PoolTicket] = Rows(self, TableId.POOL_TICKETS, PoolTicket)
+        self.released_slots: Rows[int] = Rows(self, TableId.RELEASED_SLOTS, int)
         self.pool_members: Rows[PoolMember] = Rows(self, TableId.POOL_MEMBERS, PoolMember)
 
     def reset(self) -> None:

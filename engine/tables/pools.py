@@ -7,6 +7,7 @@
 | ``pool_times`` | wake-up time in ms, rate-limited pool | 0 |
 | ``pool_tickets`` | invocation id | ``PoolTicket`` |
 | ``pool_members`` | shared pool and invocation id, or a ``permit_key`` | ``PoolMember`` |
+| ``released_slots`` | id of an ``Invoked`` invocation that holds no slots | 1 |
 
 A scope and a limit key identify up to three nested pools, such as ``acme``, ``acme/growth`` and
 ``acme/growth/alice``. An invocation waits in a queue under its innermost pool. There is one queue

@@ -80,6 +80,7 @@ class TableId(IntEnum):
     WORKFLOW_USES = 58
     ATTEMPT_HISTORIES = 60
     INVOKED_HOSTS = 64
+    RELEASED_SLOTS = 65
 
 
 # Tables whose keys or groups are invocation ids.
@@ -95,6 +96,7 @@ _OF_INVOCATIONS = frozenset(
         TableId.GATHERED,
         TableId.POOL_TICKETS,
         TableId.INVOKED_HOSTS,
+        TableId.RELEASED_SLOTS,
         TableId.JOINED,
         TableId.CALLS,
         TableId.CHUNK_ROOTS,

@@ -29,6 +29,7 @@ from perdure.engine.commands.effects import (
     End,
     Fail,
     RecordRetry,
+    RejoinPools,
     Suspend,
     Yield,
 )
@@ -269,8 +270,12 @@ class InvocationSession:
         """Opens an attempt, or queues it until the service has capacity.
 
         The attempt may have to wait for a connected worker, the concurrency limiter or a free
-        worker slot.
+        worker slot. An invocation that has left its pools must rejoin them first.
         """
+        if plan.row.spec.flow is not None and self.ports.store.released_slots.get(self.id):
+            counters = self.retry_state
+            self.record_and_retry(RejoinPools(counters.retries, counters.failures_since_command))
+            return
         limiters = self.ports.limiters
         limiter = limiters.of(plan.route)
         if not limiter.has_worker:
@@ -578,7 +583,11 @@ class InvocationSession:
     def _yield(self) -> None:
         """Records that no attempt is running, so that an operator's pause can take effect."""
         failure = self.last_failure.failure if self.last_failure is not None else None
-        self._record_end(AttemptEnd.RETRIED, [Yield(failure)], 0.0)
+        self.record_and_retry(Yield(failure))
+
+    def record_and_retry(self, effect: Effect) -> None:
+        """Records an effect between attempts, and starts over unless it has ended the session."""
+        self._record_end(AttemptEnd.RETRIED, [effect], 0.0)
 
     def _record_end(self, end: AttemptEnd, effects: list[Effect], retry_ms: float | None) -> None:
         """Records ``effects``, and then retries after ``retry_ms`` or, if it is None, ends."""

@@ -353,7 +353,8 @@ class Invoker:
         now_ms = self._ports.clock.now_ms()
         for name, since_ms in since:
             if not self.lacks_worker(name):
-                yield name, now_ms - max(since_ms or now_ms, self._took_over_at_ms)
+                waited_ms = now_ms - max(since_ms or now_ms, self._took_over_at_ms)
+                yield queue_name(*split_queue(name)), waited_ms
 
     def on_catalogue_change(self) -> None:
         """Retries the invocations that a new or changed deployment may have unblocked.

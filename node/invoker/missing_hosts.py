@@ -36,12 +36,12 @@ class HostWait(msgspec.Struct, frozen=True):
     def read_example(self) -> tuple[InvocationId, FlowControl | None]:
         """Returns the ID and flow control settings of the oldest waiting invocation.
 
-        The settings give the scope and pools. They are None if the invocation has no such settings
-        or no longer exists.
+        The settings give the scope and pools. They are None if the invocation holds no slots or no
+        longer exists.
         """
         id = self.id or self.store.invoked.first(self.queue)
         row = self.store.invocations.get(id)
-        return id, row.spec.flow if row is not None else None
+        return id, None if row is None or self.store.released_slots.get(id) else row.spec.flow
 
 
 class MissingHosts:

@@ -21,8 +21,9 @@ from perdure.core.ids import format_invocation_id
 from perdure.core.structured_logging import logger
 from perdure.engine.commands.actions import Outcome
 from perdure.engine.commands.apply_version import STICKY_HOSTS
-from perdure.engine.commands.effects import Attempted, BindHost, CompleteRun, Effect
+from perdure.engine.commands.effects import Attempted, AwaitHost, BindHost, CompleteRun, Effect
 from perdure.engine.hook_events import RETRYING
+from perdure.engine.invocations.host_queues import is_in_pooled_queue
 from perdure.engine.tables.invocations import Invoked, RunningSteps, Worker
 from perdure.engine.tables.journal import AttemptFailure
 from perdure.node.invoker.attempt_protocol import Behavior, Failed, fail
@@ -407,8 +408,19 @@ class WorkerPlacement(Placement):
                 plan.route, plan.version, plan.host = route, version, host
                 return True
         missing_host = "" if routes else host
-        session.wait_for_worker(row, partial(workers.wait_for_host, host), missing_host)
+        if missing_host and is_in_pooled_queue(session.ports.store, session.id):
+            session.record_and_retry(AwaitHost(releases_slots=not self._was_interrupted(row)))
+        else:
+            session.wait_for_worker(row, partial(workers.wait_for_host, host), missing_host)
         return False
+
+    def _was_interrupted(self, row: Invoked) -> bool:
+        """Returns whether the invocation was running when its host went missing.
+
+        Its steps may still be running there, and ending the session would lose its crash count.
+        """
+        steps = row.progress.steps
+        return bool(self._session.attempt_count or self._deaths or (steps and steps.worker))
 
     def _on_host_recorded(self, _: Outcome) -> None:
         self._unrecorded_host = ""

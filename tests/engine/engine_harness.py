@@ -79,7 +79,7 @@ from perdure.engine.tables.invocations import (
     status_key,
     target_key,
 )
-from perdure.engine.tables.invoked_index import CANCELLED_QUEUE, queue_name
+from perdure.engine.tables.invoked_index import CANCELLED_QUEUE, POOLED_MARK, queue_name
 from perdure.engine.tables.journal import Entry, Event
 from perdure.engine.tables.keys import index_suffix, outbox_key, split_timer_key
 from perdure.engine.tables.labels import label_key
@@ -443,10 +443,13 @@ def check_indexes(store: PartitionStore) -> None:
         if isinstance(row, Invoked) and store.apply_version >= INVOKED_INDEX:
             host = store.invoked.host_of(id)
             expected = row.progress.host if store.apply_version >= HOST_QUEUES else ""
-            assert host == expected or (host == CANCELLED_QUEUE and row.progress.cancellation)
+            is_cancelled = host == CANCELLED_QUEUE and row.progress.cancellation
+            assert host.removeprefix(POOLED_MARK) == expected or is_cancelled
             invoked.setdefault(queue_name(row.spec.target.handler_name(), host), []).append(
                 (row.session, id)
             )
+    for key, _ in store.released_slots.scan(b"", 100_000):
+        assert isinstance(store.invocations.get(key), Invoked)
     assert sorted(store.invoked.oldest()) == sorted(map(min, invoked.values()))
     for handler, positions in invoked.items():
         assert store.invoked.read(handler, (0, InvocationId(b"")), 100_000) == sorted(positions)

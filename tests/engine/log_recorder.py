@@ -46,6 +46,7 @@ _AT_LATEST_VERSION = (
 _AS_WRITTEN = (
     "test_attach.py",
     "test_early_signals.py",
+    "test_host_waits.py",
     "test_idempotent_signals.py",
     "test_ownership.py",
     "test_purged_promises.py",

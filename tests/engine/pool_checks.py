@@ -30,8 +30,8 @@ def check_pools(store: PartitionStore) -> dict[bytes, int]:
     rows = store.invocations.scan(b"", 10_000)
     usage: Counter[bytes] = Counter()
     waiting: Counter[bytes] = Counter()
-    for _, row in rows:
-        if row.spec.flow is not None:
+    for key, row in rows:
+        if row.spec.flow is not None and not store.released_slots.get(key):
             counter = usage if isinstance(row, Invoked) else waiting if _waits(row) else None
             if counter is not None:
                 counter.update(pools_of(row.spec.flow))

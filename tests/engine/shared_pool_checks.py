@@ -40,7 +40,8 @@ def check_shared_pools(harness: EngineHarness) -> None:
             ticket = store.pool_tickets.get(id)
             if flow is None or not flow.pools or ticket is None:
                 assert ticket is None
-                assert not isinstance(row, Invoked) or flow is None or not flow.pools
+                is_running = isinstance(row, Invoked) and not store.released_slots.get(id)
+                assert not is_running or flow is None or not flow.pools
                 continue
             assert isinstance(row, Invoked | Inboxed | Queued)
             pools = ticket.pools(flow)

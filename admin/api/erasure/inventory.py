@@ -90,6 +90,7 @@ TABLES: dict[TableId, Treatment] = {
     TableId.POOL_TURNS: _WITH_POOL,
     TableId.POOL_TIMES: _WITH_POOL,
     TableId.POOL_TICKETS: _WITH_INVOCATION,
+    TableId.RELEASED_SLOTS: _WITH_INVOCATION,
     TableId.POOL_MEMBERS: _WITH_POOL,
     TableId.SCHEDULES: Searched(searches.find_schedules),
     TableId.SCHEDULE_RUNS: Erased("deleted with its schedule, which is reported"),

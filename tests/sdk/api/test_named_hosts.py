@@ -99,12 +99,14 @@ def _check_pool_per_host(node: Server, client: SyncClient) -> None:
     holder, queued = (client.using(host="gone").send(scan) for _ in range(2))
     delayed = client.using(host="gone", delay=3600).send(scan)
     assert client.using(host="one").call(scan) == "One"
-    wait_for(
-        lambda: json.dumps(node.admin("GET", "perdure/cluster")["problems"]),
-        lambda problems: "slots in @disk/gone" in problems,
-    )
-    with urlopen(node.node_url + "metrics") as response:
-        assert re.search(rb'host_waiting_invocations{.*host="gone".*} 1', response.read())
+
+    def read_metrics() -> bytes:
+        with urlopen(node.node_url + "metrics") as response:
+            return response.read()
+
+    # The pool has one slot, so the first call must have released it.
+    wait_for(lambda: re.search(rb'host_waiting_invocations{.*host="gone".*} 2', read_metrics()))
+    assert "slots in" not in json.dumps(node.admin("GET", "perdure/cluster")["problems"])
     for started in (delayed, queued, holder):
         node.admin("PATCH", f"perdure/invocations/{started.id}/move?host=one")
     node.admin("PATCH", f"perdure/invocations/{delayed.id}/start")

@@ -168,17 +168,11 @@ def named_hosts_are_respected(history: History) -> Verdicts:
             yield event.detail == host, event
 
 
-@invariant(
-    "Calls that wait for a missing host don't delay other calls, unless they share a pool, a scope "
-    "or a key."
-)
+@invariant("Calls that wait for a missing host don't delay other calls, unless they share a key.")
 def missing_hosts_delay_nothing(history: History) -> Verdicts:
-    def is_limited(site: Site) -> bool:
-        return site.call.is_scoped or _pool_of(history, site) is not None
-
     def may_wait(story: s.Story) -> bool:
         sites = history.tree.sites_of(story)
-        return any(site.call.host == "late" or is_limited(site) for site in sites)
+        return any(site.call.host == "late" for site in sites)
 
     for event in history.find(Kind.CONNECTED):
         for id, record in event.detail.items():
@@ -361,12 +355,10 @@ def backoffs_delay_nothing(history: History) -> Verdicts:
 def _has_lost_slot(history: History, failure: Event, due: float) -> bool:
     """Returns whether a backoff has let another invocation into its pool, which is still there."""
     pool = _pool_of(history, history.site_of(failure.token))
-    # An invocation that waits for a missing host has its slot long before its handler is entered.
-    hostless = {each.invocation for each in history.find(Kind.PLACED) if each.detail == "late"}
     # The slot of a killed invocation isn't usable until its steps have stopped.
     stopping = {step.invocation for step in history.steps if step.interrupted <= due < step.ended}
     return pool is not None and any(
-        (failure.at <= event.at <= due + _SLACK_S or event.invocation in hostless)
+        failure.at <= event.at <= due + _SLACK_S
         and event.invocation != failure.invocation
         and _pool_of(history, history.site_of(event.token)) == pool
         and (
@@ -909,9 +901,7 @@ def pools_limit_rates(history: History) -> Verdicts:
         sites = [
             site
             for site in history.tree.sites_of(story)
-            if site.call.target == "metered"
-            and not site.call.is_shared
-            and site.call.host != "late"  # a missing host holds them up too
+            if site.call.target == "metered" and not site.call.is_shared
         ]
         starts = _first_entries(history, *sites)
         # Resuming a paused invocation retries its step without waiting for the rate limit.

@@ -24,6 +24,7 @@ from perdure.engine.invocations import (
     cancellation,
     ending,
     journal_commands,
+    pools,
     repeated_starts,
     transitions,
     unique_keys,
@@ -37,6 +38,7 @@ from perdure.engine.tables.invoked_index import InvokedIndex
 from perdure.engine.tables.timers import TimerKind
 from perdure.node.invoker import retries as invoker_retries
 from perdure.node.invoker import step_owners
+from perdure.node.invoker.placement import WorkerPlacement
 from perdure.node.invoker.retry_permits import RetryPermits
 from perdure.node.partition import pending_admissions
 from perdure.node.registry import call_options, calls
@@ -200,6 +202,23 @@ _CALLS = [
                 s.Story(s.Call(2, host="main"), (s.Start(copies=4, after=1),)),
             )
         ),
+    ),
+    Mutation(
+        "missing-hosts-delay-nothing",
+        "a call releases its slots while its host is missing",
+        patch.object(WorkerPlacement, "_was_interrupted", _returning(True)),
+        s.Scenario(
+            (
+                s.Story(s.Call(1, "pooled", is_scoped=True, host="late"), (s.Start(),)),
+                s.Story(s.Call(2, "pooled", is_scoped=True), (s.Start(after=1),)),
+            )
+        ),
+    ),
+    Mutation(
+        "pools-limit-rates",
+        "the backlog of a returning host is rate limited",
+        patch.object(pools, "is_rate_limited", _returning(False)),
+        _scenario(s.Call(1, "metered", host="late"), s.Start(copies=5)),
     ),
     Mutation(
         "idempotent-calls-run-once",
