@@ -24,7 +24,9 @@ from typing import Any
 from perdure.core.child_process import Lifeline, start_child
 from perdure.core.executor import start_thread
 from perdure.core.limits import STEP_PROCESS_EXIT_MS
+from perdure.sdk.own_log import log as _log
 from perdure.sdk.runtime import shutdown
+from perdure.sdk.steps.import_leftovers import UnsafeToFork
 from perdure.sdk.steps.process_errors import make_exit_error, unpack_error
 from perdure.sdk.steps.step_child import LENGTH, Job
 from perdure.sdk.steps.step_parent import Notice, Preparation
@@ -35,6 +37,7 @@ _POLL_S = 0.02
 
 _lock = threading.RLock()  # event loops in several threads share the prepared processes
 _prepared = dict[str | None, "_Prepared"]()  # keyed by the preloaded module, if any
+_unsafe_modules = set[str]()  # their imports leave threads or connections
 
 
 class Fork:
@@ -175,9 +178,12 @@ async def fork(connection: socket.socket, program: Job | None) -> AsyncIterator[
     """Yields a new process from a fork server.
 
     The process waits for a ``Job`` on ``connection``, and is killed when the ``async with`` block
-    exits. If ``program`` is given, the fork server imports ``program.module`` in advance.
+    exits. If ``program`` is given, the fork server imports ``program.module`` in advance, unless
+    that import turns out to be unsafe to fork.
     """
     while True:
+        if program is not None and program.module in _unsafe_modules:
+            program = None
         with ExitStack() as stack:
             lifeline = stack.enter_context(closing(Lifeline()))
             with ExitStack() as sent:
@@ -187,7 +193,13 @@ async def fork(connection: socket.socket, program: Job | None) -> AsyncIterator[
                 descriptors = [connection.fileno(), sent.enter_context(theirs).fileno()]
                 prepared = stack.enter_context(_request([*descriptors, lifeline.theirs], program))
             process = Fork(notices)
-            if await process.start():
+            try:
+                has_started = await process.start()
+            except UnsafeToFork as error:
+                assert program is not None
+                _stop_preloading(program, error)
+                continue
+            if has_started:
                 assert process.pid is not None
                 prepared.has_forked = True
                 lifeline.attach(process.pid)
@@ -198,6 +210,20 @@ async def fork(connection: socket.socket, program: Job | None) -> AsyncIterator[
                 while not prepared.exited.is_set():  # noqa: ASYNC110 - a thread sets it
                     await asyncio.sleep(_POLL_S)
                 raise make_exit_error(prepared.child.exit_code)
+
+
+def _stop_preloading(program: Job, reason: UnsafeToFork) -> None:
+    with _lock:
+        if program.module in _unsafe_modules:
+            return
+        _unsafe_modules.add(program.module)
+    _log.warning(
+        'process="fork" behaves like process=True for %s and the other steps of %s: %s. For a '
+        "faster start, open connections and start threads on first use",
+        program.step["name"],
+        program.module,
+        str(reason),
+    )
 
 
 @contextmanager
@@ -254,6 +280,7 @@ def stop_prepared() -> None:
     with _lock:
         stopping = [*_prepared.values()]
         _prepared.clear()
+        _unsafe_modules.clear()
     for each in stopping:
         each.retire()
     for each in stopping:

@@ -1,6 +1,6 @@
 """The fork server (or "prepared process") that starts the processes of ``process=True`` steps.
 
-It has no threads and no event loop, so it is safe to fork. It never runs a step itself.
+It has no threads, connections or event loop, so it is safe to fork. It never runs a step itself.
 
 Each request from the worker carries three file descriptors:
 
@@ -25,15 +25,15 @@ import threading
 import weakref
 from contextlib import suppress
 from importlib import import_module
-from pathlib import Path
 from types import ModuleType
 from typing import Any, NamedTuple, NoReturn
 
 from perdure.core.child_process import Child, arm_lifeline, fork_with_lifeline
 from perdure.core.limits import STEP_PROCESS_EXIT_MS
-from perdure.sdk.errors import PauseForPeople
 from perdure.sdk.runtime.shutdown import STOP_SIGNALS
+from perdure.sdk.steps.descriptors import list_descriptors
 from perdure.sdk.steps.django_connections import close_connections
+from perdure.sdk.steps.import_leftovers import check_leftovers
 from perdure.sdk.steps.process_errors import pack_error
 from perdure.sdk.steps.step_child import LENGTH, Job, load_program, run_job
 
@@ -41,8 +41,6 @@ _BUFFERED_FILES = (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)
 # Unlike `random`, these modules don't reseed after a fork, so every fork would get the same
 # numbers.
 _SEEDED_MODULES = ("numpy.random", "torch.random")
-_FORK_SAFE_THREADS = ("jemalloc_bg_thd",)  # started by Arrow, which pandas imports
-_THREAD_CHECKS, _THREAD_CHECK_S = 50, 0.01
 
 
 class Preparation(NamedTuple):
@@ -102,46 +100,13 @@ def _prepare(preparation: Preparation) -> ModuleType | None:
         getattr(import_module("perdure"), name)
     if preparation.program is None:
         return None
+    inherited = list_descriptors()
     module = load_program(preparation.program)
     if hasattr(module, "_import_before_fork"):  # its steps import more code when they run
         module._import_before_fork()
     close_connections()
-    if names := _find_lasting_threads():
-        raise PauseForPeople(
-            f'step {preparation.program.step["name"]} has process="fork", but importing its '
-            f"program starts threads ({', '.join(names)}), which a fork would lose. Start them "
-            "on first use, or use process=True"
-        )
+    check_leftovers(inherited)
     return module
-
-
-def _find_lasting_threads() -> list[str]:
-    """Waits briefly for other threads to exit, and returns the names of any that remain.
-
-    Native threads are included.
-    """
-    names, has_forked = list[str](), False
-    for _ in range(_THREAD_CHECKS):
-        names = [each.name for each in threading.enumerate() if each is not threading.main_thread()]
-        if not (names or has_forked) and _list_native_threads():
-            if (pid := os.fork()) == 0:  # libraries such as OpenBLAS stop their threads for a fork
-                os._exit(0)
-            has_forked = True
-            with suppress(ChildProcessError):
-                os.waitpid(pid, 0)
-        if not (names := names or _list_native_threads()):
-            break
-        threading.Event().wait(_THREAD_CHECK_S)
-    return sorted(set(names))
-
-
-def _list_native_threads() -> list[str]:
-    names = list[str]()
-    for folder in Path("/proc/self/task").glob("*"):
-        with suppress(OSError):  # the thread has just ended
-            if folder.name != str(os.getpid()):
-                names.append((folder / "comm").read_text(errors="replace").strip())
-    return [name for name in names if name not in _FORK_SAFE_THREADS]
 
 
 class _Server:

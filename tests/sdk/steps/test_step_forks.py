@@ -14,7 +14,7 @@ from tests.support.step_timeouts import start_timeouts_when
 
 from perdure import Embedded, Service, TerminalError, step
 from perdure.sdk.steps import step_forks
-from perdure.testing import Durable, Stuck
+from perdure.testing import Durable
 
 pytestmark = [
     pytest.mark.slow,
@@ -176,19 +176,13 @@ def test_request_to_a_dying_prepared_process_is_repeated(durable, load):
 
 
 @pytest.mark.parametrize(
-    ("statement", "kind", "message"),
+    ("statement", "message"),
     [
-        ("raise OSError('no licence')", TerminalError, "no licence"),
-        ("os._exit(3)", TerminalError, "exit code 3"),
-        (
-            "threading.Thread(target=signal.pause, name='poller').start()",
-            Stuck,
-            r"starts threads \(poller\).*process=True",
-        ),
-        ("import _thread; _thread.start_new_thread(signal.pause, ())", Stuck, "starts threads"),
+        ("raise OSError('no licence')", "no licence"),
+        ("os._exit(3)", "exit code 3"),
     ],
 )
-def test_failed_import_is_reported_and_repeated(durable, load, tmp_path, statement, kind, message):
+def test_failed_import_is_reported_and_repeated(durable, load, tmp_path, statement, message):
     handler = make_handler(
         load(f"""
         if not IS_WORKER and not (HERE / "fixed").exists():
@@ -199,10 +193,54 @@ def test_failed_import_is_reported_and_repeated(durable, load, tmp_path, stateme
             return []
         """)
     )
-    with pytest.raises(kind, match=message):
+    with pytest.raises(TerminalError, match=message):
         _ = durable.run(handler).result
     (tmp_path / "fixed").touch()
     assert durable.run(handler).result == []
+
+
+def test_import_with_leftovers_is_repeated_for_each_attempt(durable, load, caplog):
+    leftovers = """
+    if not IS_WORKER:
+        import socket, sqlite3
+        threading.Thread(target=signal.pause, name="poller", daemon=True).start()
+        kept = socket.socketpair(), os.pipe(), sqlite3.connect(HERE / "shop.db"), open(__file__)
+    """
+    work = load(leftovers + IDENTIFY)
+
+    async def three_times():
+        return [*await asyncio.gather(work(), work()), await work()]
+
+    [results] = run(durable, three_times)
+    assert all(pid == importer for pid, _, importer, *_ in results)
+    [warning] = [each for each in caplog.messages if "like process=True" in each]
+    for name in ("thread poller", "socket", "pipe", "shop.db", "forked_program.py"):
+        assert name in warning
+
+
+def test_native_thread_is_a_leftover(durable, load):
+    leftover = """
+    if not IS_WORKER:
+        import _thread
+        _thread.start_new_thread(signal.pause, ())
+    """
+    [[pid, _, importer, *_]] = run(durable, load(leftover + IDENTIFY))
+    assert pid == importer
+
+
+def test_logs_mapped_files_and_garbage_are_not_leftovers(durable, load):
+    harmless = """
+    if not IS_WORKER:
+        import mmap, socket
+        log, output = open(HERE / "log", "w"), os.dup(1)
+        with open(__file__) as file:
+            weights = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
+        cycle = [socket.socket()]
+        cycle.append(cycle)
+        del cycle
+    """
+    [[_, parent, importer, *_]] = run(durable, load(harmless + IDENTIFY))
+    assert parent == importer
 
 
 def test_fork_cleans_up_after_itself_but_not_after_the_import(load, tmp_path):
