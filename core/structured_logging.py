@@ -12,6 +12,7 @@ from typing import Final, Literal
 
 from perdure.core.colours import is_coloured
 from perdure.core.escaping import escape, format_traceback
+from perdure.core.loggers import get_logger
 
 ROOT: Final = "perdure"
 LogFormat = Literal["pretty", "compact", "json"]
@@ -25,7 +26,7 @@ class EventLogger:
     __slots__ = ("_logger",)
 
     def __init__(self, area: str) -> None:
-        self._logger = logging.getLogger(f"{ROOT}.{area}")
+        self._logger = get_logger(f"{ROOT}.{area}")
 
     def is_debug(self) -> bool:
         """Returns whether debug events are written. Check it before computing expensive fields."""

@@ -8,6 +8,7 @@ import logging
 from functools import cache
 
 from perdure.core.escaping import escape, format_traceback
+from perdure.core.loggers import get_logger
 
 
 def _escape_record(record: logging.LogRecord) -> bool:
@@ -46,7 +47,7 @@ class _EscapedError:
         return escape(repr(self._error))
 
 
-log = logging.getLogger("perdure.handlers")
+log = get_logger("perdure.handlers")
 log.addFilter(_escape_record)
 
 

@@ -5,7 +5,6 @@ ignores manual savepoints, and runs callbacks after a commit that PostgreSQL tur
 """
 
 import asyncio
-import logging
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -17,9 +16,11 @@ from typing import Any, TypeVar
 from asgiref.sync import AsyncToSync
 from django.db import connections
 
+from perdure.core.loggers import get_logger
+
 T = TypeVar("T")
 _IN_TRANSACTION, _FAILED = 2, 3  # libpq's transaction statuses
-_log = logging.getLogger("perdure.django")
+_log = get_logger("perdure.django")
 
 
 class Batched:

@@ -1,6 +1,5 @@
 """Delivers sends, signals and cancellations once the caller's database transactions commit."""
 
-import logging
 from collections import defaultdict
 from collections.abc import Iterator
 from functools import partial
@@ -11,6 +10,7 @@ import msgspec
 from django.db import connections
 from django.db.transaction import TransactionManagementError
 
+from perdure.core.loggers import get_logger
 from perdure.django import message_outbox, results
 from perdure.django.commits import (
     after_commit,
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 # HTTP statuses worth retrying: they clear once the token is fixed or the queue has capacity.
 _TRANSIENT_CODES = (401, 403, 429)
-_log = logging.getLogger("perdure.django")
+_log = get_logger("perdure.django")
 
 
 class SentMessage(msgspec.Struct, frozen=True, kw_only=True):
