@@ -2,9 +2,9 @@
 
 import asyncio
 import logging
+import re
 
 from perdure.core.limits import FAILURE_LOG_LINES_MAX
-from perdure.core.timestamps import format_time
 from perdure.sdk.own_log import log as own_log
 from perdure.sdk.runtime import logs
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
@@ -14,7 +14,7 @@ from perdure.sdk.steps.current_step import find_starter, running_step
 from perdure.sdk.steps.step_attempt import StepAttempt
 
 _LINE_BYTES_MAX = 2_000  # so that one record can't displace all others
-_FORMATTER = logging.Formatter()
+_COLOURS = re.compile(r"\x1b\[[0-9;]*m")
 _lines_max = 0
 
 
@@ -36,36 +36,27 @@ def configure(setting: str) -> None:
     logs.observe_records(_capture if _lines_max else None)
 
 
-def _capture(record: logging.LogRecord) -> None:
+def _capture(record: logging.LogRecord, text: str) -> None:
     if record.name == own_log.name:
         return  # the SDK's own records would only repeat the failure
     loop = asyncio._get_running_loop()
     if isinstance(loop, DurableLoop):
-        invocation = loop.invocation
-        if invocation is not None and invocation.runs_steps and not invocation.journal.is_replaying:
-            with loop.hidden():  # formatting a traceback reads files
-                _add(record, invocation, None)
+        if loop.invocation is not None:
+            _add(text, loop.invocation, None)
     elif isinstance(attempt := running_step.get() or find_starter(), StepAttempt):
-        _add(record, attempt.invocation, attempt)
+        _add(text, attempt.invocation, attempt)
 
 
-def _add(
-    record: logging.LogRecord, invocation: HandlerAttempt, attempt: StepAttempt | None
-) -> None:
-    line = LogLine(_format(record), attempt is None, invocation.journal.last_completion)
+def _add(text: str, invocation: HandlerAttempt, attempt: StepAttempt | None) -> None:
+    line = LogLine(_encode(text), attempt is None, invocation.journal.last_completion)
     for owner in (invocation, attempt):
         if owner is not None:
             # ``setdefault`` is atomic, so two threads can't create separate buffers.
             (owner.logs or vars(owner).setdefault("logs", LogTail(_lines_max))).add(line)
 
 
-def _format(record: logging.LogRecord) -> bytes:
-    try:
-        message = _FORMATTER.format(record)
-    except Exception:  # bulkhead: as in any log handler, a bad record doesn't fail its caller
-        message = "(this record can't be formatted)"
-    text = f"{format_time(int(record.created * 1000))} {record.levelname} {record.name}: {message}"
-    content = text.encode(errors="backslashreplace")
+def _encode(text: str) -> bytes:
+    content = _COLOURS.sub("", text).encode(errors="backslashreplace")
     if len(content) <= _LINE_BYTES_MAX:
         return content
     half = _LINE_BYTES_MAX // 2

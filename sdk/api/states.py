@@ -280,7 +280,7 @@ class States:
             self._encoded[name] = content
             if self.is_writable:
                 self._send(field, content)
-            else:
+            elif not self.invocation.journal.is_replaying:
                 _log.warning(
                     "the shared handler %s modified %s.%s, but the change won't be stored: %s, "
                     "or modify a copy",

@@ -3,6 +3,7 @@
 import logging
 import re
 import traceback
+from contextvars import Context, copy_context
 from typing import NamedTuple
 
 from perdure.sdk.errors import (
@@ -109,6 +110,7 @@ def log_fault(
     is_passing: bool = False,
     is_last: bool = False,
     attempt: int = 0,
+    context: Context | None = None,
 ) -> None:
     """Logs that a handler or step failed, and whether it will be retried.
 
@@ -119,6 +121,9 @@ def log_fault(
 
     Set ``is_passing`` if the error is known to be transient. Even the first failure is then only a
     warning. ``RetryLater`` is always treated as transient.
+
+    Pass the handler's ``context`` when calling from outside its task, so that the record gets what
+    middleware has set, such as an error tracker's tags.
     """
     primary = find_fault(error)
     is_pause = isinstance(primary, PauseForPeople)
@@ -136,7 +141,8 @@ def log_fault(
     level = logging.ERROR if is_new else logging.WARNING
     if attempt:
         subject += f" (attempt {attempt})"
-    _log.log(level, "%s %s: %s", subject, outcome, describe_error(error), exc_info=trace)
+    run = (copy_context() if context is None else context.copy()).run
+    run(_log.log, level, "%s %s: %s", subject, outcome, describe_error(error), exc_info=trace)
 
 
 _counts = dict[tuple[object, ...], int]()

@@ -9,12 +9,14 @@ import asyncio
 import os
 import random
 import sys
+import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import date, datetime
 from functools import cache, partial
 from importlib.resources import _common as resources
-from types import FrameType
+from types import CodeType, FrameType
 from typing import Any, NoReturn
 
 from perdure.sdk import strict_mode
@@ -204,15 +206,34 @@ def _is_called_by(modules: tuple[str, ...]) -> bool:
 def _opens_for_user() -> bool:
     """Returns whether the file access or thread start being checked comes from user code.
 
-    Standard library wrappers such as ``pathlib`` are skipped to find the real caller. Imports and
-    third-party libraries don't count as user code.
+    Wrappers such as ``pathlib`` are skipped to find the real caller. Imports, third-party libraries
+    and log handlers don't count as user code.
     """
     frame: FrameType | None = sys._getframe(2)
-    while frame and (_module(frame) in _FILE_MODULES or frame.f_code.co_name in _THREAD_WRAPPERS):
+    while frame and (_module(frame) in _FILE_MODULES or _is_thread_wrapper(frame.f_code)):
         if frame.f_code.co_name in _SYMBOLIC:
             return False
         frame = frame.f_back
-    return frame is not None and is_users(frame.f_code.co_filename)
+    return _is_checked(frame)
+
+
+def _is_checked(caller: FrameType | None) -> bool:
+    """Returns whether a frame is user code, other than a log handler, filter or formatter."""
+    if caller is None or not is_users(caller.f_code.co_filename):
+        return False
+    return not _is_called_by(_QUIET_MODULES)
+
+
+def _is_thread_wrapper(code: CodeType) -> bool:
+    """Returns whether code wraps a function that starts threads, as tracing libraries do."""
+    function: Any
+    for function in (threading.Thread.start, ThreadPoolExecutor.submit):  # noqa: TID251 - not called
+        while function is not None:
+            wrapper = getattr(function, "_self_wrapper", function)  # the attribute is wrapt's
+            if getattr(wrapper, "__code__", None) is code:
+                return True
+            function = getattr(function, "__wrapped__", None)
+    return code.co_name in _THREAD_WRAPPERS  # a wrapper without `__wrapped__` may hide these
 
 
 def _is_constant(path: str) -> bool:
@@ -272,7 +293,7 @@ def _describe_nondeterminism(function: Any, frame: FrameType) -> str:
     while caller is not None and (_module(caller) in _REPLACEMENTS or _builds(caller)):
         kind = _module(caller) if _module(caller) in _REPLACEMENTS else kind
         caller = caller.f_back
-    if caller is None or not is_users(caller.f_code.co_filename):
+    if not _is_checked(caller):
         return ""
     return (
         f"{find_user_code()} is not deterministic: it returns a different value in each "

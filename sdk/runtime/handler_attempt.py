@@ -570,7 +570,7 @@ class HandlerAttempt:
             self._is_driving = False
         if self.fault is not None and not self.is_over:
             if self.runs_steps:
-                log_fault(self.description, self.fault)
+                log_fault(self.description, self.fault, context=self.context)
                 hold_pool(self.journal, self.fault)
             self._fail(encode_error(self.fault, self.payloads))
         if self.journal.is_ended:
@@ -758,7 +758,7 @@ class HandlerAttempt:
 
     def _fail_with_mismatch(self, mismatch: JournalMismatch) -> None:
         if self.runs_steps:
-            log_fault(self.description, mismatch)
+            log_fault(self.description, mismatch, context=self.context)
         elif self.observer is not None:
             self.observer.on_mismatch(mismatch)
         message = str(mismatch)

@@ -5,6 +5,7 @@ import logging
 from collections.abc import Callable
 from contextvars import ContextVar
 
+from perdure.sdk.own_log import log as own_log
 from perdure.sdk.runtime.labels import current_labels
 from perdure.sdk.runtime.loop import DurableLoop
 
@@ -14,36 +15,44 @@ invocation_id: ContextVar[str] = ContextVar("invocation_id", default="")
 FAILURE_LINES_VARIABLE = "PERDURE_FAILURE_LOG_LINES"
 """The environment variable that sets how many log lines are reported with a failure."""
 
-observer: Callable[[logging.LogRecord], None] | None = None
-"""Called with every log record, after the log handlers have processed it."""
+observer: Callable[[logging.LogRecord, str], None] | None = None
+"""Called with every record that a log handler has written, and with the text that it wrote."""
 
 
-class ReplayFilter(logging.Filter):
-    """Drops log records while a handler is replaying.
+def is_repeated(record: logging.LogRecord) -> bool:
+    """Returns whether a record is being logged by a handler that is replaying its journal."""
+    loop = asyncio._get_running_loop()
+    # There is no invocation while an async generator that outlived its handler is closing.
+    if not isinstance(loop, DurableLoop) or (invocation := loop.invocation) is None:
+        return False
+    if not invocation.runs_steps:
+        return True
+    # The SDK has to report problems with the replay itself, and avoids its own repeats.
+    return invocation.journal.is_replaying and record.name != own_log.name
 
-    The filter also sets attributes on each record, so that format strings can use
+
+class InvocationFilter(logging.Filter):
+    """Adds the current invocation to log records.
+
+    The filter sets attributes on each record, so that format strings can use
     ``%(invocation)s`` and ``%(invocation_labels)s``. Both are empty outside of handlers and steps.
     """
 
     def filter(self, record: logging.LogRecord) -> bool:
         record.invocation = invocation_id.get()
         record.invocation_labels = str(current_labels.get() or "")
-        loop = asyncio._get_running_loop()
-        # There is no invocation while an async generator that outlived its handler is closing.
-        if not isinstance(loop, DurableLoop) or loop.invocation is None:
-            return True
-        return loop.invocation.runs_steps and not loop.invocation.journal.is_replaying
+        return True
 
 
-_FILTER = ReplayFilter()
+_FILTER = InvocationFilter()
 
 
 def logger(name: str) -> logging.Logger:
-    """Returns a standard logger that drops records while a handler is replaying.
+    """Returns a standard logger whose records have the ID and labels of the current invocation.
 
-    ``perdure run`` and ``perdure dev`` already filter every ``logging.Handler`` that exists at
-    startup. With those commands, you only need this function if you add a ``logging.Handler``
-    later.
+    Log formats can show them with ``%(invocation)s`` and ``%(invocation_labels)s``. Workers already
+    provide these fields to every ``logging.Handler`` that exists at startup, so they only need this
+    function if you add one later. Like any other logger, it drops records during a replay.
 
     Args:
         name: The name of the logger, as for ``logging.getLogger``.
@@ -53,8 +62,8 @@ def logger(name: str) -> logging.Logger:
     return found
 
 
-def observe_records(new_observer: Callable[[logging.LogRecord], None] | None) -> None:
-    """Sets a callback that receives every emitted log record, or removes it if given None.
+def observe_records(new_observer: Callable[[logging.LogRecord, str], None] | None) -> None:
+    """Sets ``observer``, or removes it if given None.
 
     It takes effect when the next handler or step runs. See ``stdlib_patches``.
     """
@@ -63,7 +72,7 @@ def observe_records(new_observer: Callable[[logging.LogRecord], None] | None) ->
 
 
 def filter_all_handlers() -> None:
-    """Adds ``ReplayFilter`` to every existing log handler, so that replays don't repeat logs."""
+    """Adds ``InvocationFilter`` to every existing log handler."""
     loggers = [logging.getLogger(), *map(logging.getLogger, logging.root.manager.loggerDict)]
     handlers = {handler for each in loggers for handler in each.handlers}
     for handler in (*handlers, logging.lastResort):

@@ -29,9 +29,15 @@ _installing = threading.Lock()
 
 def install_patches() -> None:
     """Applies the patches that this process doesn't have yet. They are never removed."""
-    patches = [_patch_as_completed, _patch_iscoroutine, _patch_thread_start, _patch_submit]
+    patches = [
+        _patch_as_completed,
+        _patch_iscoroutine,
+        _patch_thread_start,
+        _patch_submit,
+        _patch_logger_filter,
+    ]
     if logs.observer is not None:
-        patches.append(_patch_call_handlers)
+        patches.append(_patch_log_output)
     for patch in patches:
         if patch not in _installed:
             with _installing:
@@ -103,19 +109,25 @@ def _patch_submit() -> None:
     setattr(ThreadPoolExecutor, "submit", submit_wrapped)  # noqa: B010
 
 
-def _patch_call_handlers() -> None:
-    """Passes every emitted log record to ``logs.observer``.
+def _patch_logger_filter() -> None:
+    """Makes all loggers drop the records that a replay repeats.
 
-    Adding a log handler instead would miss loggers that don't propagate, and make
-    ``logging.basicConfig`` a no-op. A record factory would see records before filters have redacted
-    them.
+    A filter on each log handler would miss those that are added later, and tools such as Sentry,
+    which wrap ``Logger.callHandlers`` instead of adding a log handler.
     """
-    call_handlers = logging.Logger.callHandlers
+    apply_filters = logging.Logger.filter
 
-    @wraps(call_handlers)
-    def call_and_observe(self: logging.Logger, record: logging.LogRecord) -> None:
-        call_handlers(self, record)
-        if logs.observer is not None:
-            logs.observer(record)
+    @wraps(apply_filters)
+    def filter_unless_repeated(logger: logging.Logger, record: logging.LogRecord) -> Any:
+        return not logs.is_repeated(record) and apply_filters(logger, record)
 
-    setattr(logging.Logger, "callHandlers", call_and_observe)  # noqa: B010
+    setattr(logging.Logger, "filter", filter_unless_repeated)  # noqa: B010
+
+
+def _patch_log_output() -> None:
+    from perdure.sdk.runtime.log_output import wrap_call_handlers, wrap_emit  # rarely needed
+
+    logger: Any = logging.Logger
+    handler: Any = logging.StreamHandler
+    logger.callHandlers = wrap_call_handlers(logger.callHandlers)
+    handler.emit = wrap_emit(handler.emit)

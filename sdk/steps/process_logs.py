@@ -1,16 +1,14 @@
 """Forwards log records from the child process of a ``process=True`` step to the worker.
 
 The child can't rely on its own log handlers, because the worker may have configured logging in code
-that the child never runs, such as ``main``.
+that the child never runs, such as ``main``. Only the worker passes a forwarded record to tools like
+Sentry, which would otherwise report it from both processes.
 """
 
 import logging
 import os
-from collections.abc import Callable
-from contextlib import suppress
-from functools import partial
-from typing import NamedTuple
-from weakref import WeakSet
+from collections.abc import Callable, Iterator
+from typing import Any, NamedTuple
 
 from perdure.sdk.runtime import logs
 from perdure.sdk.steps.process_errors import (
@@ -21,8 +19,6 @@ from perdure.sdk.steps.process_errors import (
     unpack_error,
     unpack_value,
 )
-
-_forwarded = WeakSet[logging.LogRecord]()
 
 
 class _LoggerSettings(NamedTuple):
@@ -35,15 +31,15 @@ class _LoggerSettings(NamedTuple):
 class LogSettings(NamedTuple):
     disabled_level: int
     loggers: dict[str, _LoggerSettings]
-    is_observed: bool = False  # if true, forward even records that reach no log handler
+    is_observed: bool = False  # unused, but sent by workers of release 0.7.0
 
 
 class PackedRecord(NamedTuple):
-    logger: str | None  # the logger whose handlers should receive the record
+    logger: str | None  # the first logger on the record's path that has handlers in the worker
     is_filtered: bool  # the originating logger's filters have already run
     attributes: dict[str, PackedValue]
     error: list[PackedError] | None
-    is_repeated: bool = False  # the record was already sent for another logger
+    is_repeated: bool = False  # a child of release 0.7.0 sends a record once for each logger
 
 
 def read_settings() -> LogSettings:
@@ -52,7 +48,7 @@ def read_settings() -> LogSettings:
         for each in (logging.root, *logging.root.manager.loggerDict.copy().values())
         if isinstance(each, logging.Logger)
     }
-    return LogSettings(logging.root.manager.disable, loggers, logs.observer is not None)
+    return LogSettings(logging.root.manager.disable, loggers)
 
 
 def forward_records(settings: LogSettings, send: Callable[[PackedRecord], None]) -> None:
@@ -65,66 +61,97 @@ def forward_records(settings: LogSettings, send: Callable[[PackedRecord], None])
     for name, (level, propagate, disabled, has_handlers) in settings.loggers.items():
         logger = logging.getLogger(name)
         logger.level, logger.propagate, logger.disabled = level, propagate, disabled
-        logger.handlers = [_Forwarder(logger, send)] if has_handlers else []
+        logger.handlers = [_WorkerHandlers(logger)] if has_handlers else []
     logging.root.setLevel(logging.root.level)  # clears the cached levels of all loggers
-    logs.observe_records(
-        partial(_forward_unhandled, send, os.getpid()) if settings.is_observed else None
-    )
+    call_handlers, pid = logging.Logger.callHandlers, os.getpid()
+
+    def forward(logger: logging.Logger, record: logging.LogRecord) -> None:
+        # A fork's messages would interleave with ours.
+        if os.getpid() != pid or not _forward(logger, record, send):
+            call_handlers(logger, record)
+
+    setattr(logging.Logger, "callHandlers", forward)  # noqa: B010
 
 
 def handle_record(packed: PackedRecord) -> None:
+    if packed.is_repeated:
+        return
     attributes = {name: unpack_value(value) for name, value in packed.attributes.items()}
     record = logging.makeLogRecord(attributes)
     if packed.error is not None:
         error = unpack_error(packed.error)
         record.exc_info = type(error), error, error.__traceback__
-    if packed.is_filtered or logging.getLogger(record.name).filter(record):
-        if packed.logger is not None:
-            _call_handlers(logging.getLogger(packed.logger).handlers, record)
-        if logs.observer is not None and not packed.is_repeated:
-            logs.observer(record)
+    kept: object = packed.is_filtered or logging.getLogger(record.name).filter(record)
+    if isinstance(kept, logging.LogRecord):  # since Python 3.12, it may be a redacted copy
+        record = kept
+    if kept:
+        logging.getLogger(packed.logger or record.name).callHandlers(record)
 
 
-class _Forwarder(logging.Handler):
-    def __init__(self, logger: logging.Logger, send: Callable[[PackedRecord], None]) -> None:
+class _WorkerHandlers(logging.Handler):
+    """Marks a logger that has handlers in the worker, and writes what can't be forwarded."""
+
+    def __init__(self, logger: logging.Logger) -> None:
         super().__init__()
-        self._logger, self._replaced = logger.name, logger.handlers
-        self._send = send
-        self._pid = os.getpid()
+        self.logger, self._replaced = logger.name, logger.handlers
 
     def emit(self, record: logging.LogRecord) -> None:
-        try:
-            if os.getpid() == self._pid:  # a fork's messages would interleave with ours
-                with suppress(OSError):  # the step has ended, and the worker no longer listens
-                    self._send(_pack(record, self._logger))
-                    return
-            _call_handlers(self._replaced or [logging.StreamHandler()], record)
-        except Exception:  # bulkhead: as in any handler, a bad record doesn't fail its caller
-            self.handleError(record)
+        _call_handlers(self._replaced or [logging.StreamHandler()], record)
 
 
-def _forward_unhandled(
-    send: Callable[[PackedRecord], None], pid: int, record: logging.LogRecord
-) -> None:
-    if os.getpid() == pid and record not in _forwarded:
-        with suppress(Exception):  # the record is malformed, or the worker no longer listens
-            send(_pack(record, None))
+def _forward(
+    logger: logging.Logger, record: logging.LogRecord, send: Callable[[PackedRecord], None]
+) -> bool:
+    """Sends a record to the worker. Returns False if this process has to handle it instead."""
+    handlers = list(_find_handlers(logger))
+    remote = [each for each in handlers if isinstance(each, _WorkerHandlers)]
+    local = [each for each in handlers if each not in remote]
+    if local and not remote:
+        return False
+    try:
+        send(_pack(record, remote[0].logger if remote else None))
+    except Exception:  # bulkhead: the record is malformed, or the worker no longer listens
+        return False
+    _call_handlers(local, record)
+    return True
+
+
+def _find_handlers(logger: logging.Logger | None) -> Iterator[logging.Handler]:
+    while logger is not None:
+        yield from logger.handlers
+        logger = logger.parent if logger.propagate else None
 
 
 def _pack(record: logging.LogRecord, logger: str | None) -> PackedRecord:
     attributes = vars(record) | {"exc_info": None}
-    if record.args:
+    if record.args and not _is_plain(record.args):  # the worker's filters may redact plain ones
         attributes |= {"msg": record.getMessage(), "args": ()}
+    elif type(record.msg) is dict:  # structlog's event must survive a value that can't be pickled
+        attributes["msg"] = {name: _Field(value) for name, value in record.msg.items()}
     error = record.exc_info[1] if record.exc_info else None
-    is_repeated = record in _forwarded
-    _forwarded.add(record)
     return PackedRecord(
         logger,
         bool(logging.getLogger(record.name).filters),
         {name: pack_value(value) for name, value in attributes.items()},
         None if error is None else pack_error(error),
-        is_repeated,
     )
+
+
+def _is_plain(value: Any) -> bool:
+    """Returns whether a value is made of built-in types, which look the same in the worker."""
+    if type(value) in (tuple, list, dict):
+        return all(map(_is_plain, value.items() if type(value) is dict else value))
+    return value is None or type(value) in (str, bytes, int, float, bool)
+
+
+class _Field:
+    """Unpickles as its value, or else as a placeholder for that value."""
+
+    def __init__(self, value: object) -> None:
+        self._value = value
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return unpack_value, (pack_value(self._value),)
 
 
 def _call_handlers(handlers: list[logging.Handler], record: logging.LogRecord) -> None:

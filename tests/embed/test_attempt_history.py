@@ -129,12 +129,13 @@ def run(
 
 
 def messages(attempt: Any) -> list[str]:
-    return [line.partition(": ")[2] for line in attempt["logs"].splitlines()]
+    return attempt["logs"].splitlines()
 
 
 @pytest.fixture
 def with_logs(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.setenv(FAILURE_LINES_VARIABLE, "5")
+    monkeypatch.setattr(log, "handlers", [logging.StreamHandler()])
     yield
     log_capture.configure("0")
 

@@ -20,7 +20,7 @@ from tests.support.polling import wait_for
 
 import perdure
 from perdure import Embedded, Object, Retry, TerminalError, current_step, sync
-from perdure.sdk.runtime.logs import ReplayFilter
+from perdure.sdk.runtime.logs import InvocationFilter
 from perdure.sdk.runtime.propagation import propagated
 
 KINDS = ["async", "thread", "once", pytest.param("process", marks=pytest.mark.slow)]
@@ -242,7 +242,7 @@ def test_method(cell, monkeypatch):
 
 
 def test_log_records_name_the_invocation(cell, caplog, monkeypatch):
-    monkeypatch.setattr(caplog.handler, "filters", [ReplayFilter()])
+    monkeypatch.setattr(caplog.handler, "filters", [InvocationFilter()])
     invocation = cell.run(cell.step(), log)
     assert [each.invocation for each in caplog.records if each.name == "matrix"] == [invocation]
 

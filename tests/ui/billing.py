@@ -5,6 +5,7 @@ import logging
 
 from perdure import Retry, Service, step
 
+logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
 log = logging.getLogger("billing")
 log.setLevel(logging.INFO)
 billing = Service("Billing")

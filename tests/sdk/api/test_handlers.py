@@ -22,7 +22,6 @@ from perdure import (
     state,
     step,
 )
-from perdure.sdk.runtime.logs import ReplayFilter
 from perdure.sdk.serialization.error_codec import from_failure, to_failure
 
 
@@ -220,8 +219,7 @@ def test_wrong_id_of_an_awakeable_is_the_callers_mistake() -> None:
     assert failure.code == 400 and "'sign_1...' is not an awakeable ID" in failure.message
 
 
-def test_generator_that_outlives_its_handler_is_closed(caplog, monkeypatch) -> None:
-    monkeypatch.setattr(caplog.handler, "filters", [ReplayFilter()])
+def test_generator_that_outlives_its_handler_is_closed() -> None:
     events = list[str]()
     kept = list[object]()
 

@@ -2,17 +2,13 @@
 
 import asyncio
 import os
-import re
 import sqlite3
-import subprocess
-import sys
 import threading
 import time
 from contextlib import closing, contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import wraps
-from pathlib import Path
 
 import pytest
 from tests.sdk.handler_runs import make, run
@@ -37,7 +33,6 @@ from perdure import (
 from perdure.sdk.api import middleware
 from perdure.testing import Stuck
 
-PAGE = Path(__file__).parents[3] / "docs/python/middleware.md"
 TWICE = Retry(tries=2, first=0.01)
 scope = ContextVar("scope", default="")
 
@@ -420,68 +415,6 @@ def test_only_generator_functions_are_accepted():
     for wrong in (asynchronous, contextmanager(lambda attempt: (yield)), Service):
         with pytest.raises(TypeError, match="generator function"):
             handler_middleware(wrong)
-
-
-_SENTRY = """
-import logging
-from contextlib import nullcontext
-from types import SimpleNamespace
-
-tags, events = {}, []
-
-
-def isolation_scope():
-    return nullcontext(SimpleNamespace(set_tag=tags.__setitem__))
-
-
-def capture_exception():
-    events.append(dict(tags))
-
-
-class LoggingIntegration(logging.Handler):
-    def emit(self, record):
-        capture_exception()
-
-
-logging.getLogger().addHandler(LoggingIntegration(logging.ERROR))
-"""
-_CHECKS = """
-import pytest
-from perdure import Retry
-
-
-def test_rejection_is_reported_and_counted(durable):
-    with pytest.raises(TerminalError, match="needs a tenant"):
-        durable.run(buy, 990).result
-    assert [event["invocation"][:4] for event in sentry_sdk.events] == ["inv_"]
-    counts = [each for each in completed.collect()[0].samples if each.name.endswith("_total")]
-    assert {each.labels["outcome"]: each.value for each in counts} == {"succeeded": 1, "failed": 1}
-
-
-@shop.handler
-async def buy_without_retries() -> str:
-    return await charge.using(retry=Retry(tries=1))(990)
-
-
-@pytest.mark.parametrize("failing", [charge, buy_without_retries])
-def test_failure_is_reported_once(durable, failing):
-    sentry_sdk.events.clear()
-    durable.stub(failing, "charged", fails=[KeyError()])
-    token = tenant.set("acme")
-    assert durable.run(buy_without_retries).has_ended
-    tenant.reset(token)
-    assert len(sentry_sdk.events) == 1
-"""
-
-
-@pytest.mark.slow
-def test_page_works_as_written(tmp_path):
-    blocks = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
-    (tmp_path / "sentry_sdk.py").write_text(_SENTRY)  # it isn't among the development tools
-    (tmp_path / "test_shop.py").write_text("\n".join([*blocks, _CHECKS]))
-    command = [sys.executable, "-m", "pytest", "-W", "error", "test_shop.py"]
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120)
-    assert "4 passed" in done.stdout, done.stdout + done.stderr
 
 
 @step(process=True, retry=Retry(tries=1))

@@ -11,6 +11,7 @@ import asyncio, logging, threading
 from concurrent.futures import ThreadPoolExecutor
 
 owners = asyncio.tasks, asyncio.coroutines, threading.Thread, ThreadPoolExecutor, logging.Logger
+owners += (logging.StreamHandler,)
 originals = [dict(vars(owner)) for owner in owners]
 
 def print_changes():
@@ -35,7 +36,9 @@ print_changes()
 """
 
 
-@pytest.mark.parametrize(("log_lines", "extra"), [("0", ""), ("5", " callHandlers")])
+@pytest.mark.parametrize(
+    ("log_lines", "extra"), [("0", "filter"), ("5", "callHandlers filter emit")]
+)
 def test_nothing_is_patched_until_a_handler_runs(log_lines, extra, pytestconfig):
     output = subprocess.check_output(
         [sys.executable, "-c", PROGRAM],
@@ -43,4 +46,4 @@ def test_nothing_is_patched_until_a_handler_runs(log_lines, extra, pytestconfig)
         env=os.environ | {"PERDURE_FAILURE_LOG_LINES": log_lines},
         text=True,
     )
-    assert output.splitlines() == ["", f"set _COROUTINE_TYPES start submit{extra}"]
+    assert output.splitlines() == ["", f"set _COROUTINE_TYPES start submit {extra}"]

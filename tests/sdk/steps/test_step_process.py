@@ -206,6 +206,21 @@ def test_bound_arguments_are_passed_once_in_a_django_test(durable, monkeypatch, 
     assert run(durable, work, 2).result == "6"
 
 
+@step(process=True)
+def log_card() -> None:
+    logging.getLogger("till").warning("charging %(card)s", {"card": "4242"})
+
+
+def test_filters_of_the_worker_can_redact_arguments(durable, caplog, monkeypatch):
+    def redact(record):
+        record.args = dict.fromkeys(record.args, "***")
+        return True
+
+    monkeypatch.setattr(logging.getLogger("till"), "filters", [redact])
+    run(durable, log_card)
+    assert [each.message for each in caplog.records if each.name == "till"] == ["charging ***"]
+
+
 def test_records_reach_the_handlers_of_the_worker(durable, caplog):
     async def work():
         job.set("7")
