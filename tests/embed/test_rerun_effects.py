@@ -354,6 +354,17 @@ def test_rerun_that_redoes_all_undone_work_is_accepted(durable, how):
     assert (failed_tour(durable, how).rerun().result, effects) == (None, ["book", "pay"])
 
 
+def test_rerun_needs_force_if_undone_work_was_only_partly_redone(durable):
+    run = failed_tour(durable, "workflow")
+    with pytest.raises(TerminalError, match="has compensated") as refusal:
+        run.rerun()
+    (callee,) = re.findall(r"`perdure invocations purge (inv_\w+)`", str(refusal.value))
+    admin(durable, "PATCH", f"/invocations/{callee}/restart-as-new?from_entry=3")
+    with pytest.raises(TerminalError, match="doesn't repeat its earlier work"):
+        run.rerun()
+    assert (run.rerun(force=True).result, effects) == (None, ["pay"])
+
+
 def test_compensation_can_be_rerun(durable):
     failed_tour(durable, "workflow").rerun(from_step="perform#last")
     assert effects == ["undo"]

@@ -136,3 +136,8 @@ def test_only_the_latest_rerun_of_an_invocation_is_retried() -> None:
     report = simulate(s.Scenario((failing, blocker), (s.Retry(after=5),)))
     assert not report.violations, report.ledger.format()
     assert len(report.ledger.bookings()) == 1
+
+
+def test_a_retry_does_not_rely_on_refunded_work_from_before_continue_as_new() -> None:
+    child = t.Call(3, (t.Book(4), t.Continue(5), BUG), "workflow", is_undone_by_caller=True)
+    assert play(t.Call(1, (t.Saga(2, (child,)),))) == ["book", "refund"]

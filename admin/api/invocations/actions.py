@@ -289,8 +289,10 @@ async def rerun(
             return None
     command = _plan_rerun(context, target, row, point, deployment)
     command = msgspec.structs.replace(command, is_retry=is_retry, input=input)
-    # A bulk retry has already finished the compensations.
-    await _check_cleanup(context, command, command.cut, force or is_retry)
+    if is_retry:  # A bulk retry has already finished the compensations.
+        await check_undone_calls(context, command.id, command.cut)
+    else:
+        await _check_cleanup(context, command, command.cut, force)
     outcome = await context.propose(command, key)
     is_outdated = outcome in (OperatorResult.COMPLETED, OperatorResult.NOT_COMPLETED)
     if is_retry and (is_outdated or outcome is OperatorResult.SUPERSEDED):
@@ -320,7 +322,7 @@ async def _check_cleanup(context: Context, command: Rerun | Restart, cut: int, f
     is_cautious = has_sagas and not force
     if is_cautious:
         await check_compensations(context, command.id, cut)
-    await check_undone_calls(context, command.id, cut, looks_ahead=is_cautious)
+    await check_undone_calls(context, command.id, cut, looks_ahead=is_cautious, force=force)
 
 
 def _plan_rerun(

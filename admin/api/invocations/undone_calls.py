@@ -14,13 +14,20 @@ import msgspec
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import ForwardRequest, by_invocation
 from perdure.admin.api.http.requests import Request, parse_invocation
+from perdure.admin.api.invocations.compensations import is_cleanup_run, kept_commands
 from perdure.admin.api.invocations.rerun_points import undone_entries
 from perdure.core.errors import Unprocessable
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of, partition_of
 from perdure.engine.commands.apply_version import RERUNS_AWAIT_CLEANUP
 from perdure.engine.invocations.children import calls_in
 from perdure.engine.outcomes import ALREADY_INVOKED
-from perdure.engine.tables.invocations import Completed, HandlerKind, SourceKind, Started
+from perdure.engine.tables.invocations import (
+    Completed,
+    HandlerKind,
+    Invocation,
+    SourceKind,
+    Started,
+)
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.access.permissions import Permission
 
@@ -43,7 +50,10 @@ class OutgoingCall(msgspec.Struct, frozen=True):
 
 
 class LatestRun(msgspec.Struct, frozen=True):
-    """The latest run of an invocation, or of its reruns, and the calls that it has made."""
+    """The latest run of an invocation, or of its reruns, and the calls that it has made.
+
+    `keeps_earlier_work` is true if the run, or its retry, builds on the work of an earlier run.
+    """
 
     kind: Literal["missing", "call", "workflow", "reusable_workflow"] = "missing"
     created_at_ms: int = 0
@@ -51,6 +61,7 @@ class LatestRun(msgspec.Struct, frozen=True):
     has_failed: bool = False
     is_unfinished: bool = False
     is_cancelling: bool = False
+    keeps_earlier_work: bool = False
     calls: tuple[OutgoingCall, ...] = ()
 
 
@@ -62,6 +73,14 @@ class _Visit(NamedTuple):
     may_be_undone: bool = False
 
 
+class _Findings(NamedTuple):
+    """The IDs of the callees to which a rerun would attach, by what has become of their work."""
+
+    undone: list[str]
+    partly_redone: list[str]
+    at_risk: list[str]
+
+
 @ROUTES.add("GET", _PATH, permission=Permission.LOOK, routing=by_invocation, errors=(400, 503))
 async def get_undone_calls(context: Context, request: Request) -> LatestRun:
     """List an invocation's calls, and whether a saga has compensated them. Used by reruns."""
@@ -70,18 +89,23 @@ async def get_undone_calls(context: Context, request: Request) -> LatestRun:
 
 
 async def check_undone_calls(
-    context: Context, target: InvocationId, cut: int, *, looks_ahead: bool = False
+    context: Context,
+    target: InvocationId,
+    cut: int,
+    *,
+    looks_ahead: bool = False,
+    force: bool = False,
 ) -> None:
     """Checks that a rerun that retains ``cut`` entries wouldn't attach to compensated work.
 
     With ``looks_ahead``, this includes completed work whose caller is being cancelled, or would be
-    cancelled by the rerun.
+    cancelled by the rerun. ``force`` accepts a callee that repeats only part of its work.
 
     Raises:
         Unprocessable: It would.
         PerdureError: A descendant's partition can't be read.
     """
-    undone, at_risk = await _find_undone(context, target, cut)
+    undone, partly_redone, at_risk = await _find_undone(context, target, cut)
     if undone:
         calls = "a call" if len(undone) == 1 else f"{len(undone)} calls"
         ids = " ".join(undone[:_IDS_SHOWN_MAX])
@@ -90,6 +114,14 @@ async def check_undone_calls(
             f"a saga has compensated the work of {calls}. A workflow or a call with an idempotency "
             "key runs only once, so the rerun would get the old result without redoing that work. "
             f"Run `perdure invocations purge {ids}`, and then rerun{rest}"
+        )
+    if partly_redone and not force:
+        raise Unprocessable(
+            f"a saga has compensated the call {partly_redone[0]}, which has continued as new or "
+            "been rerun from a step, and so doesn't repeat its earlier work. If that work was "
+            f"undone, run `perdure invocations purge {partly_redone[0]}`, and then rerun. "
+            "Otherwise, rerun the call if it has failed, and then its caller with --force "
+            "(force=True in Python)"
         )
     if at_risk and looks_ahead:
         raise Unprocessable(
@@ -100,9 +132,7 @@ async def check_undone_calls(
         )
 
 
-async def _find_undone(
-    context: Context, target: InvocationId, cut: int
-) -> tuple[list[str], list[str]]:
+async def _find_undone(context: Context, target: InvocationId, cut: int) -> _Findings:
     """Returns the attached callees that have been compensated, and those that may yet be."""
     store = context.gateway.store(partition_key_of(target))
     # Until the upgrade is complete, other nodes may lack the route.
@@ -115,18 +145,20 @@ async def _find_undone(
         calls += tuple(each for each in _read_local(store, target).calls if each.callee not in kept)
     interrupts = not isinstance(row, Completed)
     pending = [_Visit(call, is_direct=True) for call in calls]
-    seen, undone, at_risk = set(pending), dict[str, None](), list[str]()
+    seen, found = set(pending), _Findings([], [], [])
     while batch := pending[-_CONCURRENT_READS_MAX:]:
         del pending[-_CONCURRENT_READS_MAX:]
         runs = await asyncio.gather(*(_read(context, each.call, asks_others) for each in batch))
         for (call, is_direct, may_be_undone), run in zip(batch, runs, strict=True):
             if _attaches(call, run, is_direct):
                 if may_be_undone and not (run.has_failed or run.is_unfinished):
-                    at_risk.append(call.callee)
+                    found.at_risk.append(call.callee)
+                if call.undone_at_ms and run.keeps_earlier_work:
+                    found.partly_redone.append(call.callee)
                 if run.has_failed or not call.undone_at_ms:
                     continue  # The result that the rerun gets is still true.
                 if not _is_redone(run, call.undone_at_ms):
-                    undone[call.callee] = None
+                    found.undone.append(call.callee)
                     continue
             is_cancelled = run.is_cancelling or (interrupts and is_direct and run.is_unfinished)
             for inner in run.calls:
@@ -136,7 +168,7 @@ async def _find_undone(
                 if entry not in seen:
                     seen.add(entry)
                     pending.append(entry)
-    return list(undone), at_risk
+    return found._replace(undone=[*dict.fromkeys(found.undone)])
 
 
 def _attaches(call: OutgoingCall, run: LatestRun, is_direct: bool) -> bool:
@@ -176,12 +208,21 @@ def _read_local(store: PartitionStore, id: InvocationId) -> LatestRun:
         has_failed=isinstance(row, Completed) and not row.is_success,
         is_unfinished=not isinstance(row, Completed),
         is_cancelling=isinstance(row, Started) and row.progress.cancellation is not None,
+        keeps_earlier_work=_keeps_earlier_work(store, id, row),
         calls=_calls_of(store, id, 1),
     )
     if row.spec.target.kind != HandlerKind.WORKFLOW_RUN:
         return run
     kind = "reusable_workflow" if store.workflow_uses.get(id) else "workflow"
     return msgspec.structs.replace(run, kind=kind)
+
+
+def _keeps_earlier_work(store: PartitionStore, id: InvocationId, row: Invocation) -> bool:
+    if row.spec.run is not None and row.spec.run.continued_lsn > 0:
+        return True
+    # A rerun from a step that fails is retried from the start.
+    has_failed = isinstance(row, Completed) and not row.is_success
+    return kept_commands(row) > 0 and not (has_failed or is_cleanup_run(store, id, row))
 
 
 def _calls_of(store: PartitionStore, id: InvocationId, cut: int) -> tuple[OutgoingCall, ...]:
