@@ -67,6 +67,9 @@ def steps_follow_their_policy(history: History) -> Verdicts:
         is_paused = any(
             r.invocation == first.invocation for r in history.requests("pause", "resume")
         )
+        # A cancellation wakes a paused invocation, whose refund is then tried again.
+        if first.action == "refund" and step.failure == "pauses" and history.requests("cancel"):
+            continue
         if history.has_faults or is_paused or history.requests("deploy"):
             continue
         yield len(series) <= t.TRIES, series
