@@ -126,6 +126,13 @@ class ClusterServers:
         )
         return {name: len(partitions) for name, partitions in led.items()}
 
+    async def wait_balanced(self) -> None:
+        """Waits until the leaders are spread evenly, after which they stay where they are."""
+        await until(
+            lambda: self.wait_led(self.nodes),
+            lambda led: max(led.values()) - min(led.values()) <= 1,
+        )
+
     async def _wait_replicated(self, timeout_seconds: float) -> None:
         """Waits until every node sees every log on all nodes.
 

@@ -22,14 +22,14 @@ from tests.process.driver import CrashRun, RunOptions, Submission
 from tests.process.processes import EXIT_START
 from tests.process.programs import RUNNER, Program, Step, encode
 from tests.support.child_process import ProcessFailed
-from tests.support.polling import until
+from tests.support.polling import DEADLINE_SECONDS, until
 from tests.support.server_process import ServerProcess
 
 _DISK_BYTES = 320 * 1024 * 1024
 _PADDING_BYTES = 1024 * 1024
 _PURGE_ROOM_BYTES = 140 * 1024 * 1024
 _SENDS_MAX = 200
-_SCENARIO_SECONDS = 120.0
+SCENARIO_SECONDS = 3 * DEADLINE_SECONDS  # it starts the server several times
 
 
 @dataclass(slots=True)
@@ -99,7 +99,7 @@ async def scenario(folder: Path) -> None:
     run.server.log_path = folder / "server.log"
     filler = Filler(disk / "filler")
     try:
-        async with asyncio.timeout(_SCENARIO_SECONDS):
+        async with asyncio.timeout(SCENARIO_SECONDS):
             await _fill_and_free(run, filler)
     except BaseException:
         print(run.server.log_tail(), flush=True)

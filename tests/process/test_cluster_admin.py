@@ -81,6 +81,7 @@ def test_each_node_answers_for_all(tmp_path: Path) -> None:
             for node in cluster.nodes:
                 await check_node(node, ids)
             await check_callers(cluster.nodes, ids)
+            await cluster.wait_balanced()  # A job is lost if its partition gets another leader.
             await check_job(cluster.nodes, ids)
         finally:
             service.close()

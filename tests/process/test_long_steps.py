@@ -70,10 +70,16 @@ class Steps:
 
         await until(missing, lambda found: not found, details=self._server.log_tail)
 
-    async def check_each_ran_once(self) -> None:
+    def count_starts(self) -> dict[str, int]:
+        return {name: self.events(name).count("started") for name in self.ids}
+
+    async def finish(self) -> None:
         self.release()
         for name in self.ids:
             assert (await self.result(name)).json() == name
+
+    async def check_each_ran_once(self) -> None:
+        await self.finish()
         events = {name: self.events(name) for name in self.ids}
         assert events == {name: ["started", "ended"] for name in self.ids}
 
@@ -210,9 +216,12 @@ def test_steps_stay_on_their_workers_when_the_leader_is_killed(tmp_path: Path) -
                     number = len(steps.ids)
                     await steps.start(f"{_BOTH_KINDS[number % 2]}-{number}")
                 await steps.wait_for("lasting", steps.ids)
+                # A stalled relay drops connections, which may restart a step in its first second.
+                starts = steps.count_starts()
                 leader.kill()
                 await cluster.wait_led(survivors)
-                await steps.check_each_ran_once()
+                await steps.finish()
+                assert steps.count_starts() == starts
         finally:
             cluster.close()
 

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from tests.process.calls import NoResponse, request
 from tests.process.driver import CrashRun, RunOptions
+from tests.process.full_disk import SCENARIO_SECONDS
 from tests.process.processes import EXIT_CONFIGURATION, EXIT_START
 from tests.process.programs import (
     RUNNER,
@@ -323,7 +324,7 @@ if sys.platform == "linux":
             cwd=ROOT,
             capture_output=True,
             text=True,
-            timeout=180,
+            timeout=SCENARIO_SECONDS + 60,
         )
         assert done.returncode == 0, done.stdout + done.stderr
 
