@@ -18,7 +18,8 @@ from perdure.core.child_process import arm_lifeline
 from perdure.core.limits import INSPECTION_REPLAY_MEMORY_BYTES_MAX
 from perdure.sdk.runtime.loop import DurableLoop
 from perdure.sdk.serving.app import App
-from perdure.sdk.serving.inspection.loading import CannotLoad, describe_changes, load_handler
+from perdure.sdk.serving.inspection.description import CannotLoad
+from perdure.sdk.serving.inspection.loading import describe_changes, load_handler
 from perdure.sdk.serving.inspection.messages import LENGTH, Message, Replay, pack
 from perdure.sdk.serving.inspection.replies import start_replay, timed_out
 from perdure.sdk.source_location import describe_line, is_users

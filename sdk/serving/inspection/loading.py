@@ -1,7 +1,6 @@
-"""Describes a worker's program, and loads the same version of it in another process."""
+"""Imports a worker's version of its program into the process of an inspection."""
 
 import ast
-import inspect
 import linecache
 import marshal
 import os
@@ -13,65 +12,19 @@ from importlib.machinery import ModuleSpec, SourceFileLoader
 from importlib.util import decode_source, spec_from_file_location
 from pathlib import Path
 from types import CodeType, ModuleType
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any
 
-from perdure.sdk import strict_mode
 from perdure.sdk.api.handlers import Handler, Object, Service, ServiceLike, declared
 from perdure.sdk.runtime import guard
 from perdure.sdk.serving import loaded_code
+from perdure.sdk.serving.app import App
+from perdure.sdk.serving.inspection.description import CannotLoad, Program, code_of, module_of
+from perdure.sdk.serving.inspection.replies import name_failure
 from perdure.sdk.serving.inspection.sources import display_path
 from perdure.sdk.serving.loaded_code import Source
-from perdure.sdk.source_location import find_raising_line
-from perdure.sdk.steps.django_connections import is_django_set_up
-
-if TYPE_CHECKING:  # avoids an import cycle
-    from perdure.sdk.serving.app import App
 
 _MAIN = "__main__"
 _NAMED_FILES_MAX = 3  # in one warning
-
-
-class CannotLoad(Exception):
-    """A new process can't load the handler. The message can follow the word "because"."""
-
-
-class Program(NamedTuple):
-    """Everything that a new process needs in order to load one of a worker's handlers."""
-
-    sys_path: list[str]
-    argv: list[str]
-    finders: list[Any]  # for sys.meta_path
-    directory: str | None  # in which to import
-    needs_django: bool
-    is_strict: bool
-    sources: dict[str, Source]
-    loaded_at_ms: int
-    main_module: str
-    handler_module: str
-    service: str
-    handler: str
-    code: bytes  # the handler's marshalled code, or empty if an import hook may have rewritten it
-
-
-def describe_program(app: "App", handler: Handler[..., Any]) -> Program:
-    module = _module_of(handler)
-    is_verbatim = type(getattr(sys.modules.get(module), "__loader__", None)) is SourceFileLoader
-    return Program(
-        sys_path=sys.path,
-        argv=sys.argv,
-        finders=[each for each in sys.meta_path if getattr(each, "is_inherited_by_steps", False)],
-        directory=app._origin.directory,
-        # A program that perdure has imported sets Django up itself.
-        needs_django=app._origin.directory is None and is_django_set_up(),
-        is_strict=strict_mode.is_enabled,
-        sources=loaded_code.sources.copy(),
-        loaded_at_ms=app.loaded_at_ms,
-        main_module=app._origin.module,
-        handler_module=module,
-        service=handler.service_name,
-        handler=handler.name,
-        code=marshal.dumps(_code_of(handler)) if is_verbatim else b"",
-    )
 
 
 def load_handler(program: Program) -> Handler[..., Any]:
@@ -97,7 +50,7 @@ def load_handler(program: Program) -> Handler[..., Any]:
         raise CannotLoad(f"importing the program raised {name_failure(error)}") from error
     for service in _list_services(modules):
         for handler in service.handlers.values():
-            identity = handler.service_name, handler.name, _module_of(handler)
+            identity = handler.service_name, handler.name, module_of(handler)
             if identity == (program.service, program.handler, program.handler_module):
                 return handler
     raise CannotLoad(f"importing the program doesn't declare {program.service}/{program.handler}")
@@ -115,7 +68,7 @@ def describe_changes(program: Program, handler: Handler[..., Any]) -> Iterator[s
                     restored.add(path)
             elif _changed_at_ms(path) > program.loaded_at_ms:
                 newer.add(path)
-    if program.code and (code := _code_of(handler)) and marshal.loads(program.code) != code:
+    if program.code and (code := code_of(handler)) and marshal.loads(program.code) != code:
         newer.add(code.co_filename)  # it was edited before the worker could remember it
     if newer:
         yield (
@@ -124,12 +77,6 @@ def describe_changes(program: Program, handler: Handler[..., Any]) -> Iterator[s
         )
     if restored := restored - newer:
         yield f"{_list_files(restored)} changed on disk. This report shows the worker's version."
-
-
-def name_failure(error: BaseException) -> str:
-    """Returns an exception's class and line, but not its message: refusals aren't encrypted."""
-    line = find_raising_line(error)
-    return type(error).__name__ + (f" at {line}" if line else "")
 
 
 class _RememberedFinder:
@@ -210,16 +157,9 @@ def _list_services(modules: list[ModuleType]) -> Iterator[ServiceLike]:
         is_object = issubclass(kind, type) and issubclass(value, Object)
         if issubclass(kind, Service) or (is_object and hasattr(value, "handlers")):
             yield value
+        elif issubclass(kind, App):
+            yield from value.services.values()
     yield from declared
-
-
-def _module_of(handler: Handler[..., Any]) -> str:
-    """Returns the module that defines a handler's function or, for a method, its class."""
-    return (handler.service if isinstance(handler.service, type) else handler.function).__module__
-
-
-def _code_of(handler: Handler[..., Any]) -> CodeType | None:
-    return getattr(inspect.unwrap(handler.function), "__code__", None)
 
 
 def _changed_at_ms(path: str) -> int:

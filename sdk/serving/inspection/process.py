@@ -15,9 +15,10 @@ from typing import TYPE_CHECKING, Any
 import perdure
 from perdure.core import limits
 from perdure.core.child_process import describe_exit, start_child
+from perdure.core.executor import start_thread
 from perdure.proto.inspection_exchange import InspectionRequest, NoReport, WorkerReply
 from perdure.sdk.api.handlers import Handler
-from perdure.sdk.serving.inspection.loading import CannotLoad, describe_program
+from perdure.sdk.serving.inspection.description import CannotLoad, describe_program
 from perdure.sdk.serving.inspection.messages import LENGTH, Message, Replay, pack
 from perdure.sdk.serving.inspection.replies import failed, timed_out
 from perdure.sdk.steps.process_errors import pack_error
@@ -107,7 +108,7 @@ class _Process:
             self._socket.close()
             raise
         self._writer: asyncio.StreamWriter | None = None
-        self._exited = asyncio.create_task(self._child.wait())
+        start_thread("inspection-reaper", self._reap)
         self.loading = asyncio.create_task(self._load(program))
 
     async def replay(self, request: InspectionRequest, seconds: float) -> WorkerReply:
@@ -131,6 +132,9 @@ class _Process:
         if self._writer is not None:
             self._writer.transport.abort()
 
+    def _reap(self) -> None:
+        self._child.join()  # in a thread, because the event loop may close first
+
     async def _load(self, program: bytes) -> str | None:
         """Waits until the program has loaded. Returns None, or the reason for a failure."""
         self._reader, self._writer = await asyncio.open_unix_connection(sock=self._socket.dup())
@@ -146,7 +150,7 @@ class _Process:
             [length] = LENGTH.unpack(await self._reader.readexactly(LENGTH.size))
             message: tuple[Message, Any] = pickle.loads(await self._reader.readexactly(length))
             return message
-        return None, f"its process ended with {describe_exit(await self._exited)}"
+        return None, f"its process ended with {describe_exit(await self._child.wait())}"
 
     def _call_codec(self, message: Message, content: bytes) -> object:
         codec = self._app.payloads.codec

@@ -18,9 +18,9 @@ from perdure.proto.inspection_exchange import (
     WorkerReply,
     suggest_debugger,
 )
-from perdure.sdk.serving.inspection.loading import name_failure
 from perdure.sdk.serving.inspection.reporting import inspect_recording
 from perdure.sdk.serving.replay import Recording
+from perdure.sdk.source_location import find_raising_line
 
 if TYPE_CHECKING:  # avoids an import cycle
     from perdure.sdk.serving.app import App
@@ -48,6 +48,12 @@ def timed_out(invocation: str, line: str) -> WorkerReply:
 def failed(invocation: str, cause: str) -> WorkerReply:
     message = f"The replay failed: {cause}."
     return WorkerReply(refusal=NoReport("replay-failed", message, suggest_debugger(invocation)))
+
+
+def name_failure(error: BaseException) -> str:
+    """Returns an exception's class and line, but not its message: refusals aren't encrypted."""
+    line = find_raising_line(error)
+    return type(error).__name__ + (f" at {line}" if line else "")
 
 
 def _replay(app: "App", request: InspectionRequest, warnings: Iterable[str]) -> WorkerReply:

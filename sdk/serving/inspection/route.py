@@ -19,7 +19,7 @@ from perdure.proto.inspection_exchange import (
     WorkerReply,
     suggest_debugger,
 )
-from perdure.sdk.serving.inspection.loading import CannotLoad
+from perdure.sdk.serving.inspection.description import CannotLoad
 from perdure.sdk.serving.inspection.replies import start_replay, timed_out
 from perdure.sdk.steps.django_tests import is_django_test
 from perdure.web.exchange import Exchange
