@@ -4,7 +4,6 @@ LMDB has no checksums. Some corrupt pages make it raise an error, but others tri
 an invalid memory access that kills the reading process.
 """
 
-import asyncio
 import os
 import resource
 import signal
@@ -13,6 +12,7 @@ from pathlib import Path
 
 import lmdb
 
+from perdure.core.child_process import arm_lifeline, start_child
 from perdure.storage.blocks import BLOCK_MAGIC, BlockDamaged, unpack
 from perdure.storage.lmdb_lock import lock_file_in_memory
 
@@ -29,15 +29,22 @@ async def find_damage(folder: Path) -> str | None:
     unrelated reason, such as running out of memory.
     """
     command = (sys.executable, "-P", "-m", __name__, str(folder))
-    child = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
-    try:
-        output, _ = await child.communicate()
-    finally:
-        if child.returncode is None:
+    # asyncio's subprocesses would fork this process under older versions of uvloop.
+    reader, writer = os.pipe()
+    with os.fdopen(reader, "rb") as pipe:
+        try:
+            child = start_child(command, stdout=writer)
+        finally:
+            os.close(writer)
+        try:
+            code = await child.wait()
+        finally:
             child.kill()
-    if (number := -(child.returncode or 0)) in _FATAL_SIGNALS:
+        os.set_blocking(reader, False)
+        output = pipe.read() or b""  # one line, which fits in the pipe
+    if (number := -code) in _FATAL_SIGNALS:
         return f"reading it crashes the process with {signal.Signals(number).name}"
-    return output.decode().strip() if child.returncode == _EXIT_DAMAGED else None
+    return output.decode().strip() if code == _EXIT_DAMAGED else None
 
 
 def _visit_pages(env: lmdb.Environment) -> str | None:
@@ -84,6 +91,7 @@ def _check(folder: Path) -> str | None:
 
 
 if __name__ == "__main__":
+    arm_lifeline()
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     if (damage := _check(Path(sys.argv[1]))) is not None:
         sys.stdout.write(damage)

@@ -2,9 +2,11 @@
 
 import asyncio
 import mmap
+import os
 from pathlib import Path
 
 import pytest
+import uvloop
 from tests.support.table_damage import (
     damage_branch_pages,
 )
@@ -24,7 +26,10 @@ def _make_file(folder: Path, row_count: int) -> Path:
 def test_intact_file_passes_and_is_unchanged(tmp_path: Path, row_count: int) -> None:
     file = _make_file(tmp_path, row_count)
     content = file.read_bytes()
-    assert asyncio.run(find_damage(tmp_path)) is None
+    forks = []
+    os.register_at_fork(before=lambda: forks.append(1))
+    assert uvloop.run(find_damage(tmp_path)) is None
+    assert not forks
     assert file.read_bytes() == content
 
 
