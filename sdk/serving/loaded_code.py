@@ -33,6 +33,7 @@ sources = dict[str, Source]()
 is_inspecting = False
 """True in a process that was started for an inspection."""
 _seen = dict[str, object]()  # each module's spec, which a reload replaces
+_scanned: object = None  # the input of the last scan, because tests create thousands of apps
 
 
 def remember_sources(services: Iterable[ServiceLike]) -> None:
@@ -40,9 +41,14 @@ def remember_sources(services: Iterable[ServiceLike]) -> None:
 
     Installed packages are left out unless they declare handlers.
     """
+    global _scanned
     functions = (each.function for service in services for each in service.handlers.values())
     packages = {str(getattr(each, "__module__", "")).partition(".")[0] for each in functions}
-    for name, module in sys.modules.copy().items():
+    modules = sys.modules.copy()
+    if _scanned == (state := (packages - {"perdure"}, [*modules.values()])):
+        return
+    _scanned = state
+    for name, module in modules.items():
         if (top := name.partition(".")[0]) == "perdure":
             continue
         try:

@@ -28,7 +28,9 @@ class UnsafeToFork(PauseForPeople):
 
 def check_leftovers(inherited: list[Descriptor]) -> None:
     """Raises ``UnsafeToFork`` if there are other threads, or connections besides ``inherited``."""
-    leftovers = [f"the thread {name}" for name in _find_lasting_threads()]
+    # A pool may have a numbered thread for every core.
+    threads = {name.rstrip("-_0123456789") or name for name in _find_lasting_threads()}
+    leftovers = [f"the thread {name}" for name in sorted(threads)]
     if _find_connections(inherited):
         gc.collect()  # they may belong to garbage
         leftovers += _find_connections(inherited)
@@ -89,7 +91,7 @@ def _find_lasting_threads() -> list[str]:
         if not (names := names or _list_native_threads()):
             break
         threading.Event().wait(_THREAD_CHECK_S)
-    return sorted(set(names))
+    return names
 
 
 def _list_native_threads() -> list[str]:

@@ -38,7 +38,8 @@ class StepOptions(msgspec.Struct, frozen=True, kw_only=True):
             declared at import time, and can't be a method of an object or workflow. The arguments
             and result must be picklable. This option can't be combined with ``once`` or
             ``thread=False``. ``"fork"`` starts attempts much faster, by copying a process that has
-            already imported the step's module. Defaults to False.
+            already imported the step's module. If that import leaves a thread or a connection, it
+            logs a warning and behaves like True. Defaults to False.
         once: A function that opens a session or connection to your database. The step's result is
             then committed in the same transaction as your own rows, so the rows are written exactly
             once. Off by default.

@@ -47,7 +47,9 @@ def main() -> None:
     worker.send(Message.LOADED, None)
     replay: Replay = worker.receive()
     codec = _WorkersCodec(worker, replay.covers_text) if replay.has_codec else None
-    app = App(handler.service, codec=codec, inspection="off")
+    app = App(
+        handler.service, codec=replay.copy_codec() if replay.copy_codec else codec, inspection="off"
+    )
     app.loaded_at_ms = program.loaded_at_ms
     other_threads = {*sys._current_frames()}
     finished = start_replay(app, replay.request, describe_changes(program, handler))

@@ -7,9 +7,11 @@ The worker sends a ``Program``, and then a ``Replay`` once the program has loade
 import enum
 import pickle
 import struct
+from collections.abc import Callable
 from typing import NamedTuple
 
 from perdure.proto.inspection_exchange import InspectionRequest
+from perdure.sdk.serialization.payloads import PayloadCodec
 
 LENGTH = struct.Struct("!Q")
 
@@ -19,6 +21,7 @@ class Replay(NamedTuple):
     seconds: float  # what the import has left of the time limit
     has_codec: bool
     covers_text: bool
+    copy_codec: Callable[[], PayloadCodec] | None  # without it, the codec runs in the worker
 
 
 class Message(enum.Enum):

@@ -8,6 +8,7 @@ import pickle
 import socket
 import sys
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from subprocess import DEVNULL
 from typing import TYPE_CHECKING, Any
@@ -18,6 +19,7 @@ from perdure.core.child_process import describe_exit, start_child
 from perdure.core.executor import start_thread
 from perdure.proto.inspection_exchange import InspectionRequest, NoReport, WorkerReply
 from perdure.sdk.api.handlers import Handler
+from perdure.sdk.serialization.aes_gcm import AesGcmCodec
 from perdure.sdk.serving.inspection.description import CannotLoad, describe_program
 from perdure.sdk.serving.inspection.messages import LENGTH, Message, Replay, pack
 from perdure.sdk.serving.inspection.replies import failed, timed_out
@@ -114,8 +116,8 @@ class _Process:
     async def replay(self, request: InspectionRequest, seconds: float) -> WorkerReply:
         if (problem := self.loading.result()) is not None:
             raise CannotLoad(problem)
-        payloads = self._app.payloads
-        replay = Replay(request, seconds, payloads.codec is not None, payloads.covers_text)
+        codec, covers_text = self._app.payloads.codec, self._app.payloads.covers_text
+        replay = Replay(request, seconds, codec is not None, covers_text, _describe_built_in(codec))
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds + _LAST_WORDS_S):
                 message, value = await self._exchange(pack(replay))
@@ -160,3 +162,15 @@ class _Process:
             return bytes(self._app.context.copy().run(function, content))
         except Exception as error:  # bulkhead: the replay raises it
             return pack_error(error)
+
+
+def _describe_built_in(codec: object) -> partial[AesGcmCodec] | None:
+    """Returns a picklable constructor for the built-in codec, or None for any other.
+
+    That codec has no state but its keys, so a copy saves a round trip for every payload.
+    """
+    if type(codec) is not AesGcmCodec or codec._previous is not None:
+        return None
+    return partial(
+        AesGcmCodec, codec._keys, accept_plaintext=codec._accepts_plaintext, encrypt=codec._encrypts
+    )
