@@ -99,7 +99,8 @@ class SimulatedServer:
 
     def _advance_into(self, moved: "asyncio.Future[bool]") -> None:
         try:
-            moved.set_result(self.advance())
+            # A handler's thread may have finished since this call was scheduled.
+            moved.set_result(self.output is not None or self.advance())
         except BaseException as error:
             moved.set_exception(error)
 
