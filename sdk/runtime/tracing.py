@@ -21,6 +21,7 @@ T = TypeVar("T")
 API = "opentelemetry.trace"
 """The module whose presence shows that the program uses OpenTelemetry."""
 _NAME = "perdure"
+_RESUMED_SPAN = "perdure-resumed-span"  # the context key for the span of an attempt that replays
 _EXPORT_MS = 5_000  # the timeout for flushing spans in a step's process
 
 
@@ -92,6 +93,8 @@ async def trace_attempt(
     parent = TraceContextTextMapPropagator().extract({"traceparent": invocation.traceparent})
     labels = {"perdure.invocation": invocation.start.name}
     span = trace.get_tracer(_NAME).start_span(name, parent, attributes=labels)
+    if invocation.journal.is_replaying:
+        parent = context.set_value(_RESUMED_SPAN, span, parent)
     context.attach(trace.set_span_in_context(_parent_class()(span, invocation), parent))
     try:
         return await run()
@@ -111,7 +114,11 @@ async def trace_step(name: str, run: Callable[[], Awaitable[T]]) -> T:
     """Runs one attempt of a step in its own span, nested under the handler's span."""
     from opentelemetry import context, trace
 
-    span = trace.get_tracer(_NAME).start_span(f"step {name}")
+    parent: Any = trace.get_current_span()
+    if not parent.get_span_context().trace_flags.sampled:
+        # A span that the handler opened during the replay would hide this new step too.
+        parent = context.get_value(_RESUMED_SPAN) or parent
+    span = trace.get_tracer(_NAME).start_span(f"step {name}", trace.set_span_in_context(parent))
     token = context.attach(trace.set_span_in_context(span))
     try:
         return await run()

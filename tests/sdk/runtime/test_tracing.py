@@ -36,6 +36,25 @@ def test_code_that_is_only_tried_has_no_spans(monkeypatch) -> None:
     assert tried and not exporter.get_finished_spans()
 
 
+def test_new_step_under_a_replayed_span_is_traced(durable, monkeypatch) -> None:
+    exporter, provider = InMemorySpanExporter(), TracerProvider()
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
+    monkeypatch.setattr(trace, "get_tracer", provider.get_tracer)
+
+    @step
+    def charge() -> None: ...
+
+    @make
+    async def buy() -> None:
+        with trace.get_tracer("user").start_as_current_span("buying"):
+            await asyncio.sleep(3600)
+            await charge()
+
+    durable.run(buy)
+    *_, charging, attempt = exporter.get_finished_spans()
+    assert (charging.name, charging.parent) == ("step charge", attempt.context)
+
+
 def test_replays_have_no_spans(monkeypatch) -> None:
     exporter, provider = InMemorySpanExporter(), TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(exporter))
