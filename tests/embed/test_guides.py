@@ -1,24 +1,19 @@
 """Runs the examples of the how-to guides in docs/python, and checks the documented behaviour."""
 
-import ast
 import asyncio
-import re
-import sys
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext
 from datetime import datetime, timedelta
 from itertools import pairwise
 from pathlib import Path
-from types import ModuleType
-from typing import Annotated, Any
 
 import fastapi
 import httpx
 import pytest
-from fastapi.responses import StreamingResponse
 from tests.sdk.connected_processes import server
+from tests.support.guides import Open
+from tests.support.guides import open_guide as open_guide
 from tests.support.polling import until
-from tools.repository import ROOT
 
 import perdure
 from perdure import (
@@ -27,7 +22,6 @@ from perdure import (
     InvocationPaused,
     Object,
     Service,
-    StepFailed,
     TerminalError,
     handler,
     state,
@@ -37,87 +31,10 @@ from perdure.testing import Durable
 
 pytestmark = pytest.mark.anyio
 
-_BLOCK = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
-_SERVER_URL = "http://localhost:8080"
-_IMPORTS = {
-    **{name: getattr(perdure, name) for name in perdure.__all__},
-    **{name: getattr(fastapi, name) for name in ("FastAPI", "Header", "Request")},
-    **{module.__name__: module for module in (asyncio, httpx, perdure)},
-    "Annotated": Annotated,
-    "AsyncIterator": AsyncIterator,
-    "StreamingResponse": StreamingResponse,
-    "asynccontextmanager": asynccontextmanager,
-    "datetime": datetime,
-}
-
-
-class Guide:
-    """Executes the code blocks of a page in one module, which has the imports that they omit."""
-
-    def __init__(self, page: str, module: ModuleType) -> None:
-        self._page = ROOT / "docs/python" / page
-        self.names = vars(module)
-        self.names |= _IMPORTS | {"shop": Service("Shop", elsewhere=True)}
-
-    def __getattr__(self, name: str) -> Any:
-        return self.names[name]
-
-    def run(self, text: str, url: str = "", **names: Any) -> Any:
-        """Runs the only block that contains `text`. If the block awaits, returns a coroutine.
-
-        `url` replaces the address of the server, and `names` are those that the block assumes.
-        """
-        (block,) = (block for block in _BLOCK.findall(self._page.read_text()) if text in block)
-        assert bool(url) == (_SERVER_URL in block)
-        self.names |= names
-        source = block.replace(_SERVER_URL, url)
-        code = compile(source, self._page, "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
-        return eval(code, self.names)
-
-    def add_steps(self, *names: str) -> list[str]:
-        """Defines steps that a block assumes. Returns a list that records their calls."""
-        calls: list[str] = []
-
-        def define(name: str) -> None:
-            async def record(*arguments: str) -> None:
-                calls.append(name)
-
-            self.names[name] = step(record, name=name)
-
-        for name in names:
-            define(name)
-        return calls
-
-    def add_checkout(self) -> Any:
-        """Adds a handler that calls the step `charge`, and catches its failure."""
-
-        async def checkout() -> str:
-            try:
-                return str(await self.charge("4242", 990))
-            except StepFailed:
-                return "step failed"
-
-        return self.shop.handler(checkout)
-
-
-Open = Callable[[str], Guide]
-
 
 @pytest.fixture
 def anyio_backend() -> str:
     return "asyncio"
-
-
-@pytest.fixture
-def open_guide(monkeypatch: pytest.MonkeyPatch) -> Open:
-    monkeypatch.setattr("perdure.sdk.api.handlers.declared", [])  # isolates the examples' services
-
-    def open_page(page: str) -> Guide:
-        module = ModuleType("guide")
-        monkeypatch.setitem(sys.modules, module.__name__, module)
-        return Guide(page, module)
-
-    return open_page
 
 
 class CardDeclined(Exception):

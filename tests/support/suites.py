@@ -37,6 +37,7 @@ _MODULES = {
     "tests/node/snapshots/test_store_self_test.py": Suite.ALL,
     "tests/node/sources/test_aws_msk.py": Suite.ALL,
     "tests/storage/test_object_store.py": Suite.ALL,
+    "tests/libraries/*": Suite.ALL,
     "tests/ai/*": Suite.ALL,
     "examples/python/chat_agent/*": Suite.ALL,
     "examples/python/test_chat.py": Suite.ALL,
