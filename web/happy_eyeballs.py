@@ -6,10 +6,8 @@ Connection attempts are staggered, and the first to succeed wins. uvloop doesn't
 import asyncio
 import socket
 from collections import deque
-from collections.abc import Awaitable
 from contextlib import ExitStack
 from itertools import chain, zip_longest
-from typing import Any
 
 from perdure.core.limits import CONNECT_NEXT_ADDRESS_MS
 
@@ -71,8 +69,7 @@ async def _connect(endpoint: Endpoint) -> socket.socket:
 async def _close(attempts: set[asyncio.Task[socket.socket]]) -> None:
     """Cancels the losing attempts, and closes any sockets that they have connected."""
     for attempt in attempts:
-        attempt.cancel()
-    ends: list[Awaitable[Any]] = list(attempts)
-    for outcome in await asyncio.gather(*ends, return_exceptions=True):
-        if isinstance(outcome, socket.socket):
-            outcome.close()
+        # Close sockets before waiting, because a loop that shuts down cancels this task again.
+        if not (attempt.cancel() or attempt.cancelled() or attempt.exception()):
+            attempt.result().close()
+    await asyncio.gather(*attempts, return_exceptions=True)

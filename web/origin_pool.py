@@ -3,7 +3,7 @@
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from typing import cast
+from typing import Self, cast
 
 import msgspec
 from msgspec.structs import astuple
@@ -272,16 +272,19 @@ class Pool:
         # Shield this call: if it were cancelled, uvloop would neither report the lost connection
         # nor close the socket.
         opening = asyncio.get_running_loop().create_connection(
-            lambda: protocol,
+            protocol.adopt,
             sock=sock,
             ssl=tls,
             server_hostname=origin.host if is_secure else None,
             ssl_handshake_timeout=context.connect_timeout_ms / 1000 if is_secure else None,
         )
+        task = asyncio.ensure_future(opening)
         try:
-            await asyncio.shield(opening)
+            await asyncio.shield(task)
         except asyncio.CancelledError:
             protocol.is_abandoned = True
+            # A loop that shuts down cancels shielded tasks too, possibly before they have started.
+            task.add_done_callback(lambda _: None if protocol.is_adopted else sock.close())
             raise
         return protocol.connection
 
@@ -326,7 +329,13 @@ class NegotiatingProtocol(asyncio.Protocol):
         self._version = version
         self._is_secure = is_secure
         self.is_abandoned = False
+        self.is_adopted = False
         self.connection: ClientConnection
+
+    def adopt(self) -> Self:
+        """The protocol factory. Once the loop has called it, the loop closes the socket."""
+        self.is_adopted = True
+        return self
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         transport = cast(asyncio.Transport, transport)  # uvloop doesn't subclass Transport
