@@ -1,9 +1,10 @@
 """A blocking HTTP/1.1 client for programs without an event loop.
 
-It uses only ordinary sockets, so it also works under gevent and while an event loop is running.
+It uses only ordinary sockets, so it also works under gevent and while an event loop is running. It
+shares its codecs with the async client, because ``http.client`` spends longer parsing a response's
+headers than the native codec needs for the whole exchange.
 """
 
-import http.client
 import os
 import socket
 import ssl
@@ -11,20 +12,22 @@ import weakref
 from collections import deque
 from contextlib import suppress
 
+from perdure.core.clock import SystemClock
 from perdure.core.errors import InvalidConfiguration
 from perdure.core.keep_alive import keep_alive_options
-from perdure.core.limits import CONNECT_TIMEOUT_MS
+from perdure.core.limits import CONNECT_TIMEOUT_MS, KIB
 from perdure.web.buffered_response import WholeResponse, timed_out
-from perdure.web.codec_interface import Headers
+from perdure.web.codec_interface import Body, Broken, End, Headers, ResponseHead
+from perdure.web.codec_selection import make_client_codec
 from perdure.web.request_stream import Origin, StreamFailure
 from perdure.web.tls_files import CurrentContext
 
 # The number of idle connections that a SyncClient keeps open. Any further ones are closed.
 BLOCKING_IDLE_CONNECTIONS_MAX = 32
-
-
-_Idle = deque[tuple[int, http.client.HTTPConnection]]
-"""Idle connections, each paired with the pid of the process that opened it."""
+# Each read allocates this much. Larger blocks would need their own memory mapping.
+_READ_BYTES_MAX = 64 * KIB
+# The operating system takes a socket's timeout as a 32-bit number of milliseconds.
+_SOCKET_TIMEOUT_S_MAX = 2**31 // 1000
 
 
 class BlockingHttpClient:
@@ -38,7 +41,7 @@ class BlockingHttpClient:
         self._origin = origin
         self._name = origin.authority.decode()
         self._tls: ssl.SSLContext | None = None
-        self._idle = _Idle()
+        self._idle = deque[_Connection]()
         weakref.finalize(self, _close_all, self._idle)
 
     def fetch(
@@ -49,101 +52,153 @@ class BlockingHttpClient:
         body: bytes,
         timeout_s: float | None,
         tls: CurrentContext | None = None,
+        deadline: float | None = None,
     ) -> WholeResponse | StreamFailure:
         """Sends a request, and returns the response or a failure.
 
         ``timeout_s`` applies to sending the request and to each read of the response. ``tls``
-        replaces the default TLS context if a new connection is needed.
+        replaces the default TLS context if a new connection is needed. ``deadline`` is the
+        monotonic time at which the request fails, even if it is making progress.
         """
         try:
-            connection = self._take_idle() or self._connect(timeout_s, tls)
+            connection = self._take_idle() or self._connect(timeout_s, deadline, tls)
         except InvalidConfiguration as error:
             return StreamFailure("connect", f"could not connect to {self._name}: {error.message}")
         except OSError as error:
             return StreamFailure("connect", f"could not connect to {self._name}: {error}")
         is_reusable = False
         try:
-            connection.sock.settimeout(timeout_s)
-            response = _exchange(connection, method, target, headers, body)
-            is_reusable = connection.sock is not None
+            connection.sock.settimeout(_shorten(timeout_s, deadline))
+            connection.send(method, target, headers, body)
+            response = connection.receive(timeout_s, deadline)
+            is_reusable = connection.codec.can_open()
             return response
-        except (ValueError, http.client.InvalidURL):  # the message may quote a credential
+        except ValueError:  # the message may quote a credential
             return StreamFailure("broken", "the request has an invalid path or header")
-        except (OSError, http.client.HTTPException) as error:
+        except OSError as error:
             if isinstance(error, TimeoutError) and timeout_s is not None:
                 return timed_out(timeout_s)
             return StreamFailure("lost", f"the connection to {self._name} was lost: {error}")
         finally:
             if is_reusable and len(self._idle) < BLOCKING_IDLE_CONNECTIONS_MAX:
-                self._idle.append((os.getpid(), connection))
+                self._idle.append(connection)
             else:
-                connection.close()
+                connection.sock.close()
 
     def close(self) -> None:
         """Closes the idle connections."""
         _close_all(self._idle)
 
-    def _take_idle(self) -> http.client.HTTPConnection | None:
-        with suppress(IndexError):
-            while True:
-                pid, connection = self._idle.pop()
-                if pid == os.getpid() and _is_open(connection.sock):
-                    return connection
-                connection.close()  # in a child, this doesn't affect the parent's connection
-        return None
+    def _take_idle(self) -> "_Connection | None":
+        while True:
+            try:
+                connection = self._idle.pop()
+            except IndexError:
+                return None
+            if connection.is_usable():
+                return connection
+            connection.sock.close()  # in a child, this doesn't affect the parent's connection
 
     def _connect(
-        self, timeout_s: float | None, tls: CurrentContext | None
-    ) -> http.client.HTTPConnection:
-        host, port, limit_s = self._origin.host, self._origin.port, CONNECT_TIMEOUT_MS / 1000
+        self, timeout_s: float | None, deadline: float | None, tls: CurrentContext | None
+    ) -> "_Connection":
+        origin, limit_s = self._origin, CONNECT_TIMEOUT_MS / 1000
         timeout_s = min(timeout_s or limit_s, limit_s)
-        connection: http.client.HTTPConnection
-        if self._origin.scheme == "https":
+        if origin.scheme == "https":
             self._tls = tls.get() if tls else self._tls or ssl.create_default_context()
-            connection = http.client.HTTPSConnection(
-                host, port, timeout=timeout_s, context=self._tls
-            )
-        else:
-            connection = http.client.HTTPConnection(host, port, timeout=timeout_s)
+        sock = socket.create_connection((origin.host, origin.port), _shorten(timeout_s, deadline))
         try:
-            connection.connect()
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             for option in keep_alive_options():
-                connection.sock.setsockopt(*option)
+                sock.setsockopt(*option)
+            if self._tls is not None:
+                sock.settimeout(_shorten(timeout_s, deadline))
+                sock = self._tls.wrap_socket(sock, server_hostname=origin.host)
+            return _Connection(sock, origin)
         except BaseException:
-            connection.close()
+            sock.close()
             raise
-        return connection
 
 
-def _exchange(
-    connection: http.client.HTTPConnection, method: str, target: str, headers: Headers, body: bytes
-) -> WholeResponse:
-    has_host = any(name == b"host" for name, _ in headers)
-    connection.putrequest(method, target, skip_host=has_host, skip_accept_encoding=True)
-    for name, value in headers:
-        connection.putheader(name.decode(), value)
-    # A server that rejects a request may respond and close before it has read the body.
-    with suppress(BrokenPipeError, ConnectionResetError, ssl.SSLEOFError):
-        connection.endheaders(body)
-    with connection.getresponse() as response:
-        fields = [
-            (name.lower().encode("latin-1"), value.encode("latin-1"))
-            for name, value in response.getheaders()
-        ]
-        return WholeResponse(response.status, fields, response.read())
+class _Connection:
+    """A socket and its codec, which handle one request at a time."""
+
+    def __init__(self, sock: socket.socket, origin: Origin) -> None:
+        self.sock = sock
+        self.codec = make_client_codec("auto", "HTTP/1.1", origin.scheme == "https")
+        host = origin.host.encode("idna").decode()
+        self._authority = Origin(origin.scheme, host, origin.port, None).authority
+        self._pid = os.getpid()
+
+    def is_usable(self) -> bool:
+        """Returns whether an idle connection is this process's, still open, and silent."""
+        if self._pid != os.getpid():
+            return False
+        self.sock.settimeout(0)
+        try:
+            self.sock.recv(1)
+        except (BlockingIOError, ssl.SSLWantReadError):
+            return True
+        except OSError:
+            pass
+        return False
+
+    def send(self, method: str, target: str, headers: Headers, body: bytes) -> None:
+        """Sends a request in a single write, so that the server wakes up only once."""
+        codec, authority, fields = self.codec, self._authority, []
+        for name, value in headers:
+            if name == b"host":
+                authority = value
+            else:
+                fields.append((name, value.strip(b" \t")))  # codecs reject padded values
+        stream = codec.open(method.encode(), target.encode(), authority, fields)
+        codec.send(stream, body)
+        codec.end(stream)
+        try:
+            self.sock.sendall(codec.output())
+        except (BrokenPipeError, ConnectionResetError, ssl.SSLEOFError):
+            # A server that rejects a request may respond and close before it has read the body.
+            codec.reset(stream)
+
+    def receive(self, timeout_s: float | None, deadline: float | None) -> WholeResponse:
+        """Reads a response.
+
+        Raises:
+            OSError: The response is late, incomplete or malformed.
+        """
+        status, headers, chunks = 0, Headers(), []
+        while True:
+            if deadline is not None:
+                self.sock.settimeout(_shorten(timeout_s, deadline))
+            data = self.sock.recv(_READ_BYTES_MAX)
+            for event in self.codec.receive(data):
+                if type(event) is ResponseHead:
+                    status, headers = event.status, event.headers
+                elif type(event) is Body:
+                    chunks.append(event.data)
+                elif type(event) is End:
+                    return WholeResponse(status, headers, b"".join(chunks))
+                elif type(event) is Broken and data:
+                    raise ConnectionError(f"the peer violated HTTP: {event.reason}")
+            if not data:
+                raise ConnectionError("the peer closed the connection")
 
 
-def _is_open(sock: socket.socket) -> bool:
-    """Returns whether an idle connection is still open and has no unexpected data to read."""
-    sock.settimeout(0)
-    try:
-        sock.recv(1)
-    except OSError as error:
-        return isinstance(error, BlockingIOError | ssl.SSLWantReadError)
-    return False
+def _shorten(timeout_s: float | None, deadline: float | None) -> float | None:
+    """Returns a socket timeout that expires no later than the deadline.
+
+    Raises:
+        TimeoutError: The deadline has passed.
+    """
+    if deadline is None:
+        return timeout_s
+    left_s = deadline - SystemClock.monotonic()
+    if left_s <= 0:
+        raise TimeoutError("timed out")
+    return min(left_s, timeout_s or _SOCKET_TIMEOUT_S_MAX)
 
 
-def _close_all(idle: _Idle) -> None:
+def _close_all(idle: deque[_Connection]) -> None:
     with suppress(IndexError):
         while True:
-            idle.pop()[1].close()
+            idle.pop().sock.close()

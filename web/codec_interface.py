@@ -5,6 +5,7 @@ two implementations, which share a test suite: the native ``zttp`` (the default)
 pure-Python ``h11`` and ``h2``.
 """
 
+import re
 from collections.abc import Collection, Sequence
 from itertools import chain
 from typing import Protocol
@@ -18,6 +19,7 @@ Headers = list[tuple[bytes, bytes]]
 BODILESS = frozenset((b"GET", b"HEAD"))
 """Methods that have no request body over HTTP/1.1."""
 
+_CONTROL_CHARACTER = re.compile(rb"[\x00-\x08\x0a-\x1f]")
 _FIELD_OVERHEAD_BYTES = 32  # RFC 9113, 6.5.2
 # Error names indexed by code (RFC 9113, section 7).
 _ERROR_CODES = (
@@ -29,7 +31,7 @@ _ERROR_CODES = (
 
 def has_length(headers: Headers) -> bool:
     """Returns whether the headers include Content-Length."""
-    return any(name == b"content-length" for name, _ in headers)
+    return b"content-length" in dict(headers)
 
 
 def check_size(headers: Headers, size_max: int | None) -> None:
@@ -55,7 +57,7 @@ def check_fields(headers: Headers) -> None:
         ValueError: A name or value contains a byte below 0x20 other than a tab.
     """
     for name, value in headers:
-        if any(byte < 0x20 and byte != 0x09 for byte in name + value):
+        if _CONTROL_CHARACTER.search(name + value):
             raise ValueError("a header contains control characters")
 
 
