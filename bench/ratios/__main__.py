@@ -14,7 +14,7 @@ from pathlib import Path
 from bench import sandbox
 from bench.loadgen import Generator
 from bench.processes import BenchFailed, SystemUnavailable
-from bench.ratios import calls, storage, tasks, timers
+from bench.ratios import calls, sends, storage, tasks, timers
 from bench.ratios.rows import Measurement, Row, Run, format_table
 from bench.rounds import say
 from bench.shapes.node import Nodes
@@ -28,6 +28,7 @@ MEASUREMENTS: dict[str, Measurement] = {
     "timers": timers.measure_timers,
     "bulk": tasks.measure_bulk,
     "queues": tasks.measure_queues,
+    "sends": sends.measure_sends,
     "process": calls.measure_process,
     "models": calls.measure_models,
     "gather": calls.measure_gather,
@@ -43,10 +44,10 @@ def main() -> int:
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or each start compiles modules again
     if not sandbox.is_inside():
         try:
-            for kind in QUEUES if "queues" in options.names else (Program,):
+            for kind in QUEUES if {"queues", "sends"} & set(options.names) else (Program,):
                 kind.install()
         except SystemUnavailable as reason:
-            sys.exit(f"{reason}. Install it, or leave out `queues`")
+            sys.exit(f"{reason}. Install it, or leave out `queues` and `sends`")
     return sandbox.run("bench.ratios", partial(_run, options))
 
 

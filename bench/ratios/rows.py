@@ -1,5 +1,6 @@
 """The rows of the table, and how they are measured and printed."""
 
+import math
 import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
@@ -10,12 +11,12 @@ from bench.shapes.node import Node, Nodes
 PROGRAM = "bench.apps.ratios_app"
 CLIENTS = 50
 _ROUNDS = 3
-_FLUSH_SECONDS = 1.1
+FLUSH_SECONDS = 1.1
 """Tables are flushed once a second, which is part of what a call costs."""
 
 
 class Row(NamedTuple):
-    """A figure and its baseline, with the highest ratio that meets the target."""
+    """A figure and its baseline, with the highest ratio that meets the target, or infinity."""
 
     what: str
     value: float
@@ -57,7 +58,7 @@ class Cpu(NamedTuple):
 
 
 def cpu_each(
-    node: Node, count: int, action: Callable[[], object], settle_s: float = _FLUSH_SECONDS
+    node: Node, count: int, action: Callable[[], object], settle_s: float = FLUSH_SECONDS
 ) -> Cpu:
     """Returns the CPU time of an action and of the background work after it, divided by a count."""
     before = node.idle_usage()
@@ -88,5 +89,6 @@ def format_table(rows: Sequence[Row]) -> str:
     for row in rows:
         figures = (f"{format_figure(each)} {row.unit}" for each in (row.value, row.baseline))
         verdict = "met" if row.is_met else "not met"
-        lines.append([row.what, *figures, f"{row.ratio:.2f}", f"≤ {row.ratio_max:g}", verdict])
+        target = ["", ""] if row.ratio_max == math.inf else [f"≤ {row.ratio_max:g}", verdict]
+        lines.append([row.what, *figures, f"{row.ratio:.2f}", *target])
     return "\n".join(map(format_row, lines))
