@@ -201,6 +201,7 @@ class Embedded(Client):
         *,
         may_repeat: bool = True,
         wait_s: float | None = 0,
+        limit_s: float | None = None,
     ) -> WholeResponse:
         """Sends a request to the ingress.
 
@@ -210,7 +211,7 @@ class Embedded(Client):
         """
         self._check_running()
         return await super().fetch(
-            method, path, body, headers, may_repeat=may_repeat, wait_s=wait_s
+            method, path, body, headers, may_repeat=may_repeat, wait_s=wait_s, limit_s=limit_s
         )
 
     def _admin(self) -> Client:

@@ -32,7 +32,8 @@ class HttpClient:
 
     ``in_process`` maps host names to applications in this process, which are called without a
     socket. ``make_tls`` creates TLS contexts, which are cached until ``tls_version`` returns a
-    different value, for example because a certificate file has changed.
+    different value, for example because a certificate file has changed. To share that cache between
+    clients, pass ``tls`` instead.
     """
 
     def __init__(
@@ -46,6 +47,7 @@ class HttpClient:
         resolve: Resolve = resolve_host,
         in_process: Mapping[str, InProcessServer] | None = None,
         tls_version: Callable[[], object] = lambda: None,
+        tls: ClientTls | None = None,
     ) -> None:
         bounds = limits or ClientLimits()
         self.ping_timeout_ms = bounds.keep_alive_timeout_ms
@@ -55,7 +57,7 @@ class HttpClient:
             entropy,
             connect_timeout_ms,
             bounds,
-            ClientTls(make_tls, tls_version),
+            tls or ClientTls(make_tls, tls_version),
             clock or SystemClock(),
             resolve,
         )

@@ -3,7 +3,7 @@
 A test's engine doesn't run in the background. Instead, each request runs the engine until idle.
 """
 
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -45,11 +45,26 @@ class FixtureClient(Client):
         *,
         may_repeat: bool = True,
         wait_s: float | None = 0,
+        limit_s: float | None = None,
     ) -> WholeResponse:
-        def send() -> Coroutine[Any, Any, WholeResponse]:
+        async def send() -> WholeResponse:
             engine = self._durable._engine
             client = engine.admin if self._is_admin else engine.ingress
-            return client.fetch(method, path, body, headers, may_repeat=may_repeat, wait_s=wait_s)
+            # The clock skips ahead only to the times that the engine knows about.
+            alarm = None if limit_s is None else engine.loop.create_task(engine.pause(limit_s))
+            try:
+                return await client.fetch(
+                    method,
+                    path,
+                    body,
+                    headers,
+                    may_repeat=may_repeat,
+                    wait_s=wait_s,
+                    limit_s=limit_s,
+                )
+            finally:
+                if alarm is not None:
+                    alarm.cancel()
 
         response: WholeResponse = await self._run(
             partial(self._durable._request, send, skips_time=wait_s != 0)

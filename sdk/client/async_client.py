@@ -1,11 +1,11 @@
 """The async client, for calling handlers from web applications, scripts and tests."""
 
 import asyncio
-import ssl
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import nullcontext
 from datetime import UTC, datetime
-from functools import partial
+from functools import lru_cache, partial
 from os import PathLike
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeAlias, TypeVar, Unpack
@@ -30,6 +30,7 @@ from perdure.sdk.api.server_options import (
     warn_of_call_options,
 )
 from perdure.sdk.api.unique import Unique
+from perdure.sdk.client.loop_pools import LoopPools
 from perdure.sdk.client.started import ENCODED, Listed
 from perdure.sdk.client.started import Started as Started
 from perdure.sdk.errors import AccessRefused, Failure, InvocationPaused, TerminalError, Unreachable
@@ -43,7 +44,6 @@ from perdure.sdk.serialization.untyped import encode_untyped
 from perdure.sdk.steps.current_step import awaiting_invocation
 from perdure.web.buffered_response import Timeout, WholeResponse, fetch
 from perdure.web.codec_interface import Headers
-from perdure.web.codec_selection import make_client_codec
 from perdure.web.connection_pool import HttpClient
 from perdure.web.request_stream import Origin, StreamFailure
 
@@ -83,7 +83,8 @@ class Client:
             receipt = await client.call(buy, "tea", "4242")
 
     The client connects on first use. It retries requests if the connection breaks, and gives each
-    call an idempotency key so that the handler still runs only once.
+    call an idempotency key so that the handler still runs only once. You can share one client
+    between threads and event loops.
 
     Args:
         url: The URL of the server's ingress. Defaults to ``http://localhost:8080``.
@@ -102,7 +103,8 @@ class Client:
             they use HTTPS. There is none by default.
         key_file: A PEM file with the certificate's private key, which must not be encrypted. By
             default, the key is read from ``certificate_file``.
-        http: A connection pool to use. By default, the client creates its own.
+        http: A connection pool to use, which ties the client to one event loop. By default, the
+            client creates a pool for each loop.
 
     Raises:
         ValueError: The URL is invalid, or a certificate or key can't be used.
@@ -142,6 +144,7 @@ class Client:
             if http is not None:
                 raise ValueError("http= can't be combined with ca_file or a client certificate")
             self._tls = tls.TlsFiles(ca_file, certificate_file, key_file)
+        self._pools = LoopPools(self._tls)
         is_default = admin_url is None and url.rstrip("/") == _DEFAULT_URL
         self._admin_url = _DEFAULT_ADMIN_URL if is_default else admin_url
         self._token = token
@@ -164,7 +167,11 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        """Closes the client's connections. You don't need this if you use ``async with``."""
+        """Closes the client's connections. You don't need this if you use ``async with``.
+
+        Requests that are in progress on other event loops are allowed to finish.
+        """
+        self._pools.close()
         if self._http is not None:
             self._http.close()
             self._http = None
@@ -473,6 +480,7 @@ class Client:
         *,
         may_repeat: bool = True,
         wait_s: float | None = 0,
+        limit_s: float | None = None,
     ) -> WholeResponse:
         """Sends an HTTP request with retries, and returns the response.
 
@@ -481,6 +489,7 @@ class Client:
                 accept it.
             wait_s: How long a healthy server may hold the request, which extends the timeout.
                 None disables the timeout.
+            limit_s: The total time, including retries, after which ``TimeoutError`` is raised.
 
         Raises:
             InvocationPaused: The invocation is paused until its code is fixed.
@@ -492,7 +501,21 @@ class Client:
             from perdure.sdk.steps.django_tests import check_server
 
             check_server(f"{self._origin.scheme}://{self._origin.authority.decode()}")
-        pairs = self._encode_headers(headers, body)
+        request = method, path, self._encode_headers(headers, body), body, may_repeat, wait_s
+        if limit_s is None:
+            return await self._retry(*request)
+        return await self._limit(limit_s, lambda client: client._retry(*request))
+
+    async def _retry(
+        self,
+        method: str,
+        path: str,
+        headers: Headers,
+        body: bytes,
+        may_repeat: bool,
+        wait_s: float | None,
+    ) -> WholeResponse:
+        """Sends a request until it gets a final response or has no attempts left."""
         share, has_timed_out = _FIRST_SHARE if may_repeat else 1, False
         may_have_arrived = False
         for tries in range(1, _TRIES + 1):
@@ -500,7 +523,7 @@ class Client:
             if self._timeout_s is not None and wait_s is not None:
                 upload_s = len(body) / CLIENT_UPLOAD_BYTES_PER_SECOND_MIN
                 timeout_s = self._timeout_s * share + wait_s + upload_s
-            response = await self._exchange(method, self._base + path, pairs, body, timeout_s)
+            response = await self._exchange(method, self._base + path, headers, body, timeout_s)
             if may_have_arrived:
                 _check_conclusive(response)
             may_have_arrived = may_have_arrived or (method == "PUT" and not _is_unused(response))
@@ -585,7 +608,7 @@ class Client:
         admin = (kind or Client)(
             self._admin_url, token=self._token, timeout=self._timeout_s, http=self._http
         )
-        admin._tls = self._tls
+        admin._tls, admin._pools = self._tls, self._pools
         return admin
 
     def _make_key(self, service: str) -> str:
@@ -603,29 +626,28 @@ class Client:
     def _now(self) -> datetime:
         return datetime.fromtimestamp(SystemClock().now_ms() / 1000, UTC)
 
-    # These two methods do all the I/O. ``SyncClient`` replaces them with ones that block.
+    # Only these methods need an event loop. ``SyncClient`` replaces them with ones that block.
 
     async def _exchange(
         self, method: str, target: str, headers: Headers, body: bytes, timeout_s: float | None
     ) -> WholeResponse | StreamFailure:
-        if self._http is None:
-            self._http = HttpClient(
-                partial(make_client_codec, "auto"),
-                _ENTROPY,
-                make_tls=self._tls.make_context if self._tls else ssl.create_default_context,
-                tls_version=self._tls.version if self._tls else lambda: None,
-            )
-        timeout = None
-        # An embedded engine can't freeze on its own, and may run in virtual time.
-        if timeout_s is not None and not self._http.is_in_process(self._origin):
-            timeout = Timeout(timeout_s, lambda: self._response_count)
-        open_stream = partial(self._http.open, self._origin, method, target, headers)
-        response = await fetch(open_stream, body, silence=timeout)
+        with self._pools.current() if self._http is None else nullcontext(self._http) as http:
+            timeout = None
+            # An embedded engine can't freeze on its own, and may run in virtual time.
+            if timeout_s is not None and not http.is_in_process(self._origin):
+                timeout = Timeout(timeout_s, lambda: self._response_count)
+            open_stream = partial(http.open, self._origin, method, target, headers)
+            response = await fetch(open_stream, body, silence=timeout)
         self._response_count += isinstance(response, WholeResponse)
         return response
 
     async def _pause(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
+
+    async def _limit(self, seconds: float, request: "Callable[[Client], Awaitable[R]]") -> R:
+        """Calls ``request`` with a client, and raises ``TimeoutError`` if it takes too long."""
+        async with asyncio.timeout(seconds):
+            return await request(self)
 
 
 class ClientCall:
@@ -731,12 +753,7 @@ class ClientCall:
         headers, is_send = {**self._headers, **own_headers}, verb != "call"
         if "idempotency-key" in self._headers and "idempotency-key" not in own_headers:
             del headers["idempotency-key"]
-        parts = [handler.service_name, *([key] if key is not None else ()), handler.name]
-        if self._scope is not None:
-            parts = ["restate", "scope", self._scope, verb, *parts]
-        elif is_send:
-            parts.append(verb)
-        path = "/" + "/".join(quote(part, safe="") for part in parts)
+        path = _format_path(handler.service_name, key, handler.name, verb, self._scope)
         if is_send and self._delay:
             delay = check_delay(self._delay)
             if isinstance(delay, datetime):
@@ -755,6 +772,20 @@ class ClientCall:
         if OPTION_HEADERS.keys() & headers and APPLIED_HEADER not in dict(response.headers):
             warn_of_call_options(handler, headers)
         return response.body
+
+
+def _format_path(service: str, key: str | None, handler: str, verb: str, scope: str | None) -> str:
+    """Returns the ingress path for a call, a send or a bulk send."""
+    key_part = "" if key is None else f"/{quote(key, safe='')}"
+    path = f"/{_quote_name(service)}{key_part}/{_quote_name(handler)}"
+    if scope is not None:
+        return f"/restate/scope/{quote(scope, safe='')}/{verb}{path}"
+    return path if verb == "call" else f"{path}/{verb}"
+
+
+@lru_cache
+def _quote_name(name: str) -> str:
+    return quote(name, safe="")
 
 
 def _is_unused(response: WholeResponse | StreamFailure) -> bool:

@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncGenerator, AsyncIterator, Generator, Mapping
 from datetime import datetime
+from math import inf
 from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, Self, TypeVar
 from urllib.parse import quote
 
@@ -10,6 +11,7 @@ import msgspec
 from perdure.core.limits import STREAM_POLL_MS
 from perdure.sdk.client.signals import send_signal
 from perdure.sdk.errors import Failure, TerminalError
+from perdure.sdk.options import Duration, to_seconds
 from perdure.sdk.serialization.codec_interface import BINARY, Codec
 from perdure.sdk.serialization.untyped import encode_untyped
 from perdure.sdk.steps.current_step import awaiting_invocation
@@ -85,19 +87,43 @@ class Handle(Generic[R]):
     __slots__ = ()
     id: str
 
-    async def result(self) -> R:
+    async def result(self, timeout: Duration | None = None) -> R:  # noqa: ASYNC109
         """Waits for the invocation to complete and returns its result.
 
+        Args:
+            timeout: How long to wait, which must be positive. By default, there is no limit.
+
         Raises:
+            TimeoutError: The timeout expired. The invocation continues, and you can wait again.
             TerminalError: The handler failed, or the invocation doesn't exist (``code`` 404).
             Cancelled: The invocation was cancelled.
             InvocationPaused: The invocation is paused until its code is fixed.
         """
+        limit_s = inf if timeout is None else to_seconds("timeout", timeout)
+        if not limit_s > 0:
+            raise ValueError(
+                f"timeout must be positive or None, not {timeout!r}. To check on an invocation "
+                "without waiting, use status()"
+            )
         client, codec = self._origin
         with awaiting_invocation():
-            content = await client.request("GET", f"{self._path}/attach", b"", {}, wait_s=None)
+            content = await self._attach(limit_s)
         found: R = codec.decode(client.payloads.decode(content) if content else content)
         return found
+
+    async def _attach(self, limit_s: float) -> bytes:
+        client, path = self._origin[0], f"{self._path}/attach"
+        if limit_s == inf:
+            return await client.request("GET", path, b"", {}, wait_s=None)
+        try:
+            return (await client.fetch("GET", path, b"", {}, wait_s=None, limit_s=limit_s)).body
+        except TimeoutError as error:
+            if isinstance(error, TerminalError):  # the handler's own error may inherit from both
+                raise
+            raise TimeoutError(
+                f"the result of {self.id} didn't arrive within {limit_s:g} s. The invocation has "
+                "not been cancelled, so you can wait for it again"
+            ) from None
 
     async def _read_status(self) -> Status:
         client, _ = self._origin

@@ -6,24 +6,33 @@ alternative, a private event loop, would fail under gevent, inside a running loo
 
 import asyncio
 import sys
-from collections.abc import AsyncIterator, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Coroutine,
+    Iterable,
+    Iterator,
+    Mapping,
+)
+from copy import copy
 from datetime import datetime
+from math import inf
 from os import PathLike
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, Self, TypeVar, Unpack, cast
 
 import msgspec
 
-from perdure.core.clock import sleep
+from perdure.core.clock import SystemClock, sleep
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method
 from perdure.sdk.api.labels import LabelValues
 from perdure.sdk.api.unique import Unique
 from perdure.sdk.client.async_client import TIMEOUT_S, Client, ClientCall
+from perdure.sdk.client.loop_pools import check_outside_handler
 from perdure.sdk.client.started import Details, Handle, Listed, Started, Status
-from perdure.sdk.errors import OutsideStep
 from perdure.sdk.options import Duration
 from perdure.sdk.runtime import tracing
-from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.serialization.payloads import PayloadCodec
 from perdure.sdk.steps.current_step import awaiting_invocation
 from perdure.web.blocking_client import BlockingHttpClient
@@ -58,10 +67,10 @@ class SyncHandle(Generic[R]):
 
     __slots__ = ()
 
-    def result(self) -> R:
-        """Waits for the invocation to complete and returns its result."""
+    def result(self, timeout: Duration | None = None) -> R:
+        """Waits for the invocation to complete and returns its result. See ``Started.result``."""
         with awaiting_invocation():
-            return self._do(self._started.result())
+            return self._do(self._started.result(timeout))
 
     def cancel(self) -> None:
         """Cancels the invocation. Its handler can clean up."""
@@ -383,6 +392,7 @@ class _BlockingClient(Client):
     def __init__(self, url: str, **options: Any) -> None:
         super().__init__(url, **options)
         self._connections = BlockingHttpClient(self._origin)
+        self._deadline: float | None = None  # in monotonic time
 
     def close(self) -> None:
         self._connections.close()
@@ -394,16 +404,25 @@ class _BlockingClient(Client):
     async def _exchange(
         self, method: str, target: str, headers: Headers, body: bytes, timeout_s: float | None
     ) -> WholeResponse | StreamFailure:
-        if is_in_handler():
-            raise OutsideStep(
-                "a handler can't make requests with SyncClient, because a replay would repeat "
-                "them. Call the other handler directly, or move this into a function with @step"
-            )
+        check_outside_handler("SyncClient")
         context = None if self._tls is None else self._tls.context
-        return self._connections.fetch(method, target, headers, body, timeout_s, context)
+        response = self._connections.fetch(
+            method, target, headers, body, timeout_s, context, self._deadline
+        )
+        if isinstance(response, StreamFailure) and not self._seconds_left():
+            raise TimeoutError
+        return response
 
     async def _pause(self, seconds: float) -> None:
-        sleep(seconds)
+        sleep(min(seconds, self._seconds_left()))
+
+    async def _limit(self, seconds: float, request: Callable[[Client], Awaitable[R]]) -> R:
+        limited = copy(self)  # shares the connections, but keeps the deadline from other threads
+        limited._deadline = SystemClock.monotonic() + seconds
+        return await request(limited)
+
+    def _seconds_left(self) -> float:
+        return inf if self._deadline is None else max(self._deadline - SystemClock.monotonic(), 0)
 
 
 class InlineRunner:

@@ -90,6 +90,19 @@ def test_each_event_loop_can_use_the_async_client():
     assert [asyncio.run(view(text)) for text in "ab"] == [["a", "a"], ["b", "b"]]
 
 
+@pytest.mark.parametrize("has_outbox", [False, True])
+def test_both_clients_can_limit_their_wait(has_outbox, request):
+    if has_outbox:
+        request.getfixturevalue("outbox")
+    started = client.send(collect, 1)
+    with pytest.raises(TimeoutError):
+        started.result(timeout=0.02)
+    with pytest.raises(TimeoutError):
+        asyncio.run(aclient.invocation(collect, started.id).result(timeout=0.02))
+    started.signal("item", 1)
+    assert started.result(timeout=300) == [1]
+
+
 @pytest.mark.usefixtures("outbox")
 def test_outbox_delivers_messages_in_order():
     review = Review("outbox")

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 import msgspec
 from asgiref.sync import sync_to_async
 
-from perdure.core.clock import sleep
+from perdure.core.clock import SystemClock, sleep
 from perdure.core.labels import APPLIED_HEADER
 from perdure.django import round_trips
 from perdure.django.commits import call_outside_loop
@@ -107,6 +107,7 @@ class DjangoClient(Client):
         *,
         may_repeat: bool = True,
         wait_s: float | None = 0,
+        limit_s: float | None = None,
     ) -> Any:
         """Makes an HTTP request to the backend's server. See ``Client.fetch``.
 
@@ -118,8 +119,9 @@ class DjangoClient(Client):
             arguments = () if is_remote(backend) else self._read_value(message)
             await self._submit(Delivery(backend, message, (arguments, {})))
             return _Accepted
+        deadline = None if limit_s is None else SystemClock.monotonic() + limit_s
         request = round_trips.Request(
-            method, path, body, headers, may_repeat, wait_s, self._is_admin
+            method, path, body, headers, may_repeat, wait_s, self._is_admin, deadline
         )
         if wait_s != 0 and not self._is_admin and is_remote(backend):
             return await self._wait(backend, request)
@@ -155,11 +157,7 @@ class DjangoClient(Client):
         return result
 
     async def _wait(self, backend: "Backend", request: round_trips.Request) -> Any:
-        """Makes a long-running request without occupying a thread.
-
-        It opens its own HTTP connection. A shared pool wouldn't work under WSGI, where Django
-        creates a new event loop for each request.
-        """
+        """Makes a long-running request without occupying a thread."""
         await self._run(partial(round_trips.check_transaction, backend, request))
         transit = round_trips.Transit(backend, request)
         async with connect_async(backend, self.payloads) as server:

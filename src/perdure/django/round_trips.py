@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from django.db.transaction import TransactionManagementError
 
-from perdure.core.clock import sleep
+from perdure.core.clock import SystemClock, sleep
 from perdure.core.ids import IdError
 from perdure.django import message_outbox
 from perdure.django.commits import has_raw_transaction
@@ -41,6 +41,13 @@ class Request(NamedTuple):
     may_repeat: bool
     wait_s: float | None
     is_admin: bool
+    deadline: float | None
+    """The monotonic time at which the caller stops waiting."""
+
+    @property
+    def limit_s(self) -> float | None:
+        """The time that remains until the deadline, if there is one."""
+        return None if self.deadline is None else self.deadline - SystemClock.monotonic()
 
     @property
     def invocation_id(self) -> str | None:
@@ -96,7 +103,9 @@ def fetch(backend: "Backend", request: Request) -> Any:
 
 
 async def send(client: Any, request: Request) -> Any:
-    return await client.fetch(*request[:4], may_repeat=request.may_repeat, wait_s=request.wait_s)
+    return await client.fetch(
+        *request[:4], may_repeat=request.may_repeat, wait_s=request.wait_s, limit_s=request.limit_s
+    )
 
 
 class Transit:
@@ -109,6 +118,7 @@ class Transit:
 
     def __init__(self, backend: "Backend", request: Request) -> None:
         self._backend = backend
+        self._request = request
         self._id = request.invocation_id
         self._polls_left = backend.options.get("timeout", TIMEOUT_S) / _POLL_S
         self._flushes_left = _FLUSHES
@@ -146,5 +156,6 @@ class Transit:
         # `flush` queues behind the lane's messages, so it returns once they have been delivered.
         path = f"/{message_outbox.DjangoMessage.service_name}/{lane}/flush"
         with suppress(TerminalError):  # the workers are older, or the token is restricted
-            InlineRunner().run(connect(backend).request("POST", path, b"", {}))
+            flush = connect(backend).fetch("POST", path, b"", {}, limit_s=self._request.limit_s)
+            InlineRunner().run(flush)
         return True

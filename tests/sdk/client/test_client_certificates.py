@@ -6,6 +6,7 @@ import ssl
 import threading
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from unittest.mock import patch
 
 import pytest
 from tests.cluster.transport.certificates import Authority
@@ -85,6 +86,14 @@ def test_new_connections_use_a_renewed_certificate(connect, files, authority, tm
         assert get_name() == b"checkout"
         authority.issue(tmp_path / "client", "renewed checkout")
         assert get_name() == b"renewed checkout"
+
+
+def test_event_loops_share_a_tls_context(url, files):
+    with patch.object(ssl, "create_default_context", wraps=ssl.create_default_context) as create:
+        client = Client(url, **files)
+        for _ in range(2):
+            assert asyncio.run(client.request("GET", "/", b"", {})) == b"checkout"
+    assert create.call_count == 1
 
 
 def test_closing_does_not_wait_for_the_server(connect, files, monkeypatch):

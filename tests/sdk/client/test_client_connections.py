@@ -1,9 +1,12 @@
-"""Timeouts of both clients, and the connection pool of ``SyncClient``."""
+"""Timeouts of both clients, and their connection pools."""
 
 import asyncio
+import gc
 import os
+import pickle
 import socket
 import threading
+import weakref
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -11,10 +14,12 @@ from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
+import uvloop
+from tests.support.polling import until, wait_for
 
 from perdure import Client, OutsideStep, Service, SyncClient, TerminalError, Unreachable
 from perdure.core.entropy import SystemEntropy
-from perdure.sdk.client import started
+from perdure.sdk.client import loop_pools, started
 from perdure.testing import Durable
 from perdure.web.codec_selection import make_client_codec
 from perdure.web.connection_pool import ClientLimits, HttpClient
@@ -130,6 +135,24 @@ def test_waiting_for_a_result_has_no_timeout(server, connect):
     assert len(server.ports) == 2
 
 
+def test_wait_for_a_result_can_be_limited_and_repeated(server, connect):
+    server.delays = [600] * 3
+    with connect(600) as client:
+        order = client.invocation(count, "inv_1")
+        with pytest.raises(TimeoutError, match="inv_1"):
+            order.result(timeout=0.02)
+        server.is_stopping.set()
+        assert order.result() == order.result(timeout=1e15) == 7
+
+
+def test_limit_on_the_wait_includes_retries(server, connect):
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        server.url = f"http://127.0.0.1:{unused.getsockname()[1]}"
+        with connect(600) as client, pytest.raises(TimeoutError):
+            client.invocation(count, "inv_1").result(timeout=0.02)
+
+
 @pytest.mark.slow
 def test_queued_requests_wait_while_others_succeed(server):
     async def send_all() -> None:
@@ -172,6 +195,101 @@ def test_forked_child_has_its_own_connection(server):
     assert server.ports[0] == server.ports[2] != server.ports[1]
 
 
+def wait_until_disconnected(server: Server) -> None:
+    wait_for(lambda: all(sock.fileno() == -1 for sock in server.sockets))
+
+
+@pytest.mark.parametrize("make_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
+def test_each_event_loop_has_a_connection_until_it_shuts_down(server, make_loop):
+    client = Client(server.url, admin_url=server.url)
+
+    async def call_twice() -> tuple[int, bytes, int]:
+        results = await client.call(count), await client._admin().request("GET", "/", b"", {})
+        return *results, len(asyncio.all_tasks())
+
+    def run(_: int) -> tuple[int, bytes, int]:
+        with asyncio.Runner(loop_factory=make_loop) as runner:
+            return runner.run(call_twice())
+
+    with ThreadPoolExecutor(3) as threads:
+        assert [*threads.map(run, range(9))] == [(7, b"7", 1)] * 9
+    assert (len(server.sockets), len(set(server.sockets))) == (18, 9)
+    wait_until_disconnected(server)
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
+@pytest.mark.parametrize("is_closed", [True, False])
+def test_loop_that_is_dropped_without_a_shutdown_is_freed(server, is_closed):
+    client, loop = Client(server.url), asyncio.new_event_loop()
+    loop.run_until_complete(client.call(count))
+    gc.collect()
+    loop.run_until_complete(client.call(count))
+    assert len(set(server.sockets)) == 1
+    if is_closed:
+        loop.close()
+    reference = weakref.ref(loop)
+    del loop
+    gc.collect()
+    assert reference() is None
+    wait_until_disconnected(server)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("make_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
+@pytest.mark.parametrize("closes_client", [True, False])
+def test_loop_can_shut_down_at_any_point_while_connecting(make_loop, closes_client):
+    async def abandon_call(turns: int) -> None:
+        call = asyncio.create_task(client.call(count))
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        call.cancel()
+        if closes_client:
+            client.close()
+
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        client = Client(f"http://127.0.0.1:{silent.getsockname()[1]}")
+        for turns in range(16):
+            with asyncio.Runner(loop_factory=make_loop) as runner:
+                runner.run(abandon_call(turns))
+    gc.collect()  # a socket that is still open would warn
+    assert not client._pools._pools
+
+
+def test_closing_lets_a_request_on_another_loop_finish(server):
+    server.delays = [600]
+    client = Client(server.url)
+
+    async def close_during_call() -> int:
+        call = asyncio.create_task(client.call(count))
+        await asyncio.to_thread(wait_for, lambda: server.sockets)
+        await asyncio.to_thread(client.close)
+        server.is_stopping.set()
+        await asyncio.to_thread(wait_until_disconnected, server)
+        return await call
+
+    assert (asyncio.run(close_during_call()), len(server.sockets)) == (7, 1)
+
+
+def test_pool_outlives_its_last_connection_only_until_the_next_check(server, monkeypatch):
+    monkeypatch.setattr(loop_pools, "_CHECK_INTERVAL_S", 0.001)
+    client = Client(server.url)
+
+    async def call_and_disconnect() -> None:
+        pool = client._pools.current()
+        await client.call(count)
+        assert not pool.is_retired
+        server.sockets[0].shutdown(socket.SHUT_RDWR)
+        await until(lambda: pool.is_retired)
+        assert await client.call(count) == 7
+
+    asyncio.run(call_and_disconnect())
+
+
+def test_client_can_be_passed_to_another_process(server):
+    assert asyncio.run(pickle.loads(pickle.dumps(Client(server.url))).call(count)) == 7
+
+
 def test_blocking_client_works_inside_an_event_loop(server):
     async def call() -> int:
         with SyncClient(server.url) as client:
@@ -196,13 +314,14 @@ relay = Service("BlockingRelay", elsewhere=True)
 
 
 @relay.handler
-async def call_from_handler(url: str) -> str:
+async def call_from_handler(url: str, is_blocking: bool) -> str:
     try:
-        return str(SyncClient(url).call(count))
+        return str(SyncClient(url).call(count) if is_blocking else await Client(url).call(count))
     except OutsideStep as error:
         return str(error)
 
 
-def test_handler_cannot_use_a_blocking_client(server, durable: Durable):
-    assert "@step" in durable.run(call_from_handler, server.url).result
+@pytest.mark.parametrize("is_blocking", [True, False])
+def test_handler_cannot_use_a_client(server, durable: Durable, is_blocking):
+    assert "@step" in durable.run(call_from_handler, server.url, is_blocking).result
     assert server.ports == []
