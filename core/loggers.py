@@ -20,7 +20,6 @@ def get_logger(name: str) -> logging.Logger:
     return logger
 
 
-@cache
 def _exempt(base: type) -> type[logging.Logger]:
     """Subclasses a logger's class, which the program may have chosen with ``setLoggerClass``."""
 
