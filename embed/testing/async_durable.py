@@ -8,8 +8,10 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
+from datetime import datetime
 from functools import partial
-from typing import Any, ParamSpec, TypeVar, Unpack, overload
+from os import PathLike
+from typing import Any, ParamSpec, Self, TypeVar, Unpack, overload
 
 from perdure.embed.testing.durable import Durable, Replay
 from perdure.embed.testing.fixture_client import FixtureClient
@@ -35,8 +37,15 @@ class AsyncDurable:
     connections that your other fixtures have opened.
     """
 
-    def __init__(self, durable: Durable) -> None:
-        self._durable = durable
+    def __init__(self, durable: Durable | None = None) -> None:
+        """Creates the fixture. In a ``TestCase``, write ``async with AsyncDurable() as durable``.
+
+        Args:
+            durable: The synchronous fixture to wrap. By default, a new one is created, and closed
+                along with this one.
+        """
+        self._durable = durable or Durable()
+        self._owns_durable = durable is None
         self._thread = ThreadPoolExecutor(1, "durable")
 
     def serve(self, *services: Any, replay: Replay = "once") -> None:
@@ -47,6 +56,11 @@ class AsyncDurable:
     def client(self) -> Client:
         """An async ``Client`` for the test's engine. See ``Durable.client``."""
         return FixtureClient(self._durable, self._do)
+
+    @property
+    def now(self) -> datetime:
+        """The current time on the test's virtual clock. See ``Durable.now``."""
+        return self._durable.now
 
     def stub(
         self,
@@ -60,14 +74,14 @@ class AsyncDurable:
         return self._durable.stub(step, result, fails=fails, lost=lost)
 
     async def run(
-        self, handler: Handler[P, R] | BoundHandler[P, R], *args: P.args, **kwargs: P.kwargs
+        self, handler: Handler[P, R] | BoundHandler[P, R] | str, *args: P.args, **kwargs: P.kwargs
     ) -> Run[R]:
         """Runs a handler until it completes or waits for outside input. See ``Durable.run``."""
         run: Run[R] = await self._do(partial(self._durable.run, handler, *args, **kwargs))
         return run
 
     async def start(
-        self, handler: Handler[P, R] | BoundHandler[P, R], *args: P.args, **kwargs: P.kwargs
+        self, handler: Handler[P, R] | BoundHandler[P, R] | str, *args: P.args, **kwargs: P.kwargs
     ) -> Run[R]:
         """Runs a handler until it first has to wait.
 
@@ -90,7 +104,15 @@ class AsyncDurable:
         Args:
             run: The value returned by the ``run`` or ``start`` method.
         """
-        return await self._do(lambda: run.journal)
+        return await self._query(lambda: run.journal)
+
+    async def published(self, run: Run[Any]) -> list[Any]:
+        """Returns the messages in a run's main stream. See ``Run.published``.
+
+        Args:
+            run: The value returned by the ``run`` or ``start`` method.
+        """
+        return await self._query(lambda: run.published)
 
     @overload
     def crashes(
@@ -137,26 +159,28 @@ class AsyncDurable:
             partial(self._durable.resolve, awakeable_id, value),
         )
 
-    async def signal(self, run: Run[Any], name: str, value: Any = None, *, times: int = 1) -> None:
+    async def signal(
+        self, run: Run[Any] | str, name: str, value: Any = None, *, times: int = 1
+    ) -> None:
         """Sends a signal to a handler. See ``Run.signal``.
 
         Args:
-            run: The run that receives the signal.
+            run: The run that receives the signal, or the ID of an invocation.
         """
+        id = run if isinstance(run, str) else run.id
         await self._act(
-            partial(self._durable.send_signal, run.id, name, value, times),
-            partial(self._durable.signal, run.id, name, value, times),
+            partial(self._durable.send_signal, id, name, value, times),
+            partial(self._durable.signal, id, name, value, times),
         )
 
-    async def cancel(self, run: Run[Any]) -> None:
+    async def cancel(self, run: Run[Any] | str) -> None:
         """Cancels an invocation, as an operator would.
 
         Args:
-            run: The run to cancel.
+            run: The run to cancel, or the ID of an invocation.
         """
-        await self._act(
-            partial(self._durable.send_cancel, run.id), partial(self._durable.cancel, run.id)
-        )
+        id = run if isinstance(run, str) else run.id
+        await self._act(partial(self._durable.send_cancel, id), partial(self._durable.cancel, id))
 
     def run_schedules(self) -> None:
         """Enables the handlers' schedules. See ``Durable.run_schedules``."""
@@ -183,14 +207,47 @@ class AsyncDurable:
 
     async def set_limit(self, pattern: str, **rule: Unpack[LimitOptions]) -> None:
         """Sets a concurrency or rate limit. See ``Durable.set_limit``."""
-        await self._do(partial(self._durable.set_limit, pattern, **rule))
+        set_rule = partial(self._durable.set_limit, pattern, **rule)
+
+        async def send() -> None:
+            set_rule()
+
+        await self._act(send, set_rule)
 
     async def advance(self, **duration: float) -> None:
         """Moves the virtual clock forward. See ``Durable.advance``."""
         await self._do(partial(self._durable.advance, **duration))
 
+    async def replay(self, folder: str | PathLike[str]) -> None:
+        """Checks the current code against saved journals. See ``Durable.replay``."""
+        await self._do(partial(self._durable.replay, folder))
+
+    async def reproduce(
+        self,
+        journal: str | PathLike[str],
+        program: str | PathLike[str],
+        *,
+        run_step: int | None = None,
+        failed_at: int | None = None,
+    ) -> None:
+        """Replays one saved journal up to its failure. See ``Durable.reproduce``."""
+        reproduce = partial(self._durable.reproduce, run_step=run_step, failed_at=failed_at)
+        await self._do(partial(reproduce, journal, program))
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await asyncio.to_thread(self.close)  # closing may need the test's event loop
+
     def close(self) -> None:
-        self._thread.shutdown()
+        with self._thread:
+            if self._owns_durable:
+                self._thread.submit(self._durable.close).result()
+
+    async def _query(self, read: Callable[[], T]) -> T:
+        is_engine_busy = self._durable.loop.is_running()  # see ``_act``
+        return await (asyncio.to_thread(read) if is_engine_busy else self._do(read))
 
     async def _iterate(self, runs: Iterator[Run[R]]) -> AsyncIterator[Run[R]]:
         while (run := await self._do(partial(next, runs, None))) is not None:

@@ -263,7 +263,12 @@ class Durable:
 
     @property
     def now(self) -> datetime:
-        """The current time on the test's virtual clock."""
+        """The current time on the test's virtual clock.
+
+        Under freezegun or time-machine, the clock starts at the frozen time.
+        """
+        if not self.loop.is_running():
+            self._engine.clock.follow_test()
         return datetime.fromtimestamp(self._engine.clock.now_ms() / 1000, UTC)
 
     def run_schedules(self) -> None:
@@ -312,6 +317,7 @@ class Durable:
             duration: Keyword arguments for ``timedelta``, as in ``advance(days=3)``.
         """
         clock = self._engine.clock
+        clock.follow_test()
         moment_ms = clock.now_ms() + round(timedelta(**duration).total_seconds() * 1000)
         if self._engine.has_schedules:
             self._do(self._open(None))
@@ -411,7 +417,7 @@ class Durable:
         page: dict[str, Any] = {"next_from": 0}
         while "next_from" in page:
             query = f"from={page['next_from']}&limit=1000"
-            page = self._do(self._read(f"/perdure/invocations/{invocation_id}?{query}"))
+            page = self._query(self._read(f"/perdure/invocations/{invocation_id}?{query}"))
             entries += page["journal"]
         return [
             entry
@@ -422,7 +428,7 @@ class Durable:
     def read_stream(self, invocation_id: str) -> list[Any]:
         """Returns the decoded messages that are currently in an invocation's main stream."""
         path = f"/perdure/streams/{invocation_id}"
-        content = self._do(self._engine.ingress.request("GET", path, b"", {}))
+        content = self._query(self._engine.ingress.request("GET", path, b"", {}))
         messages: list[Any] = msgspec.json.decode(
             self._services.app.payloads.decode_messages(content)
         )
@@ -493,8 +499,9 @@ class Durable:
 
     def close(self) -> None:
         guard.remove()
-        self._do(self._engine.close())
-        self._do(close_resources())
+        # Unlike ``_do``, this doesn't fire the timers that became due when a frozen clock thawed.
+        self.loop.run_until_complete(self._engine.close())
+        self.loop.run_until_complete(close_resources())
         self._engine.loop.close()
         self._watchdog.close()
         self._restore_clients()
@@ -538,7 +545,14 @@ class Durable:
 
     def _do(self, work: Awaitable[T]) -> T:
         self._watchdog.start()
+        self._engine.clock.follow_test()
         return self._engine.loop.run_until_complete(work)
+
+    def _query(self, work: Coroutine[Any, Any, T]) -> T:
+        """Like ``_do``, but also works while another thread is running the engine."""
+        if self.loop.is_running() and asyncio._get_running_loop() is None:
+            return asyncio.run_coroutine_threadsafe(work, self.loop).result()
+        return self._do(work)
 
     async def _start(self, handler: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Run[Any]:
         await self._open(handler)

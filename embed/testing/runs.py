@@ -97,12 +97,14 @@ class Run(Generic[R]):
     @property
     def journal(self) -> list[str]:
         """A summary of the journal so far, such as ``["step charge", "sleep 7d"]``."""
+        self._check_thread("this reads a journal", "journal(run)")
         entries = self._durable.read_journal(self.id)
         return [describe_entry(entry) for entry in entries if entry.get("name") not in _MARKERS]
 
     @property
     def published(self) -> list[Any]:
         """The messages in the invocation's main stream, excluding any that were retracted."""
+        self._check_thread("this reads a stream", "published(run)")
         return self._durable.read_stream(self.id)
 
     def tries(self, step: str) -> int:

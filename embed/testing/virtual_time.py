@@ -6,6 +6,8 @@ Whenever the event loop is idle, the clock jumps ahead to the next timer or engi
 import asyncio
 import selectors
 from collections.abc import Callable
+from datetime import UTC, datetime
+from math import inf
 from typing import TypeVar
 
 from perdure.core.clock import SystemClock
@@ -20,17 +22,27 @@ _POLLING_S = 60.0
 _INSTANT_S = 0.005
 # While callbacks are pending, the kernel is only polled once in this many loop iterations.
 _TURNS_BETWEEN_POLLS = 16
+# A smaller step backwards is treated as a correction of the system clock.
+_CORRECTION_S = 1.0
+# The system clock is frozen if it shows the same time for this long.
+_TICK_S = 20e-6
 
 
 class VirtualClock:
-    """A ``core.clock.Clock`` that runs in real time, but can also be fast-forwarded."""
+    """A ``core.clock.Clock`` that runs in real time, but can also be fast-forwarded.
+
+    Only ``follow_test`` reads the system's wall clock, because a test may have replaced it. While
+    that clock is frozen, wall time passes only if the event loop skips or waits.
+    """
 
     def __init__(self) -> None:
         self._system = SystemClock()
-        self._skipped_s = 0.0
+        self._skipped_s = self._waited_s = self._offset_s = 0.0
+        self._is_frozen = False
+        self._followed_s = inf
 
     def now_ms(self) -> int:
-        return self._system.now_ms() + round(self._skipped_s * 1000)
+        return round(self._now_s() * 1000)
 
     def monotonic(self) -> float:
         return self._system.monotonic() + self._skipped_s
@@ -38,11 +50,36 @@ class VirtualClock:
     @property
     def skipped_ms(self) -> int:
         """The number of milliseconds by which this clock is ahead of the system clock."""
-        return round(self._skipped_s * 1000)
+        return max(self.now_ms() - self._system.now_ms(), 0)
+
+    def follow_test(self) -> None:
+        """Adopts the time that the test sees, if it is ahead of this clock or was set back."""
+        # freezegun's ``time.time`` would return the real time near the bottom of a thread's stack.
+        seen, now_s = datetime.now(UTC), self._now_s()
+        seen_s = seen.timestamp()
+        if seen_s < self._followed_s - _CORRECTION_S:
+            now_s = seen_s
+        self.skip(seen_s - now_s)
+        self._followed_s, self._is_frozen = seen_s, self._stays_at(seen)
+        self._offset_s += max(seen_s, now_s) - self._now_s()
+
+    def note_wait(self, seconds: float) -> None:
+        """Counts a real wait, so that timers can interrupt a step even if time is frozen."""
+        self._waited_s += seconds
 
     def skip(self, seconds: float) -> None:
         """Fast-forwards the clock by ``seconds``. Negative values are ignored."""
         self._skipped_s += max(seconds, 0.0)
+
+    def _now_s(self) -> float:
+        passed_s = self._waited_s if self._is_frozen else self._system.monotonic()
+        return self._offset_s + passed_s + self._skipped_s
+
+    def _stays_at(self, moment: datetime) -> bool:
+        end = self._system.monotonic() + _TICK_S
+        while self._system.monotonic() < end and datetime.now(UTC) == moment:
+            pass  # the test may have mocked ``time.sleep``
+        return datetime.now(UTC) == moment
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
@@ -99,7 +136,11 @@ class _IdleSelector(selectors.DefaultSelector):
                 return events
             if self._on_idle(timeout):
                 return events
-        return list(super().select(timeout))
+        since = self._clock.monotonic()
+        events = super().select(timeout)
+        if not events:  # a step that finishes before the next timer takes no frozen time
+            self._clock.note_wait(self._clock.monotonic() - since)
+        return events
 
 
 class InlineExecutor:

@@ -8,6 +8,7 @@ import msgspec
 
 from perdure.sdk.api.handlers import Object
 from perdure.sdk.api.labels import LabelValues, to_label_filter
+from perdure.sdk.serialization.custom_types import decode_custom
 
 if TYPE_CHECKING:
     from perdure.sdk.client.async_client import Client
@@ -63,12 +64,13 @@ async def erase(
     body = msgspec.json.encode({"label": label, "objects": named, **options})
     found = msgspec.json.decode(await admin.request("POST", _PATH, body, _JSON, wait_s=None))
     found["kept_objects"] = [(o["service"], o["key"], o["scope"]) for o in found["kept_objects"]]
-    return msgspec.convert({**found, **found["files"]}, Erasure)
+    return msgspec.convert({**found, **found["files"]}, Erasure, dec_hook=decode_custom)
 
 
 async def read_pending(admin: "Client") -> dict[str, datetime | None]:
     """Asks the server where erased data may still be on disk, for ``Client.pending_erasure``."""
-    return msgspec.json.decode(await admin.request("GET", _PATH, b"", {}), type=_Files).pending
+    content = await admin.request("GET", _PATH, b"", {})
+    return msgspec.json.decode(content, type=_Files, dec_hook=decode_custom).pending
 
 
 def _name_of(named: Object | str) -> dict[str, str]:

@@ -17,6 +17,7 @@ from perdure.sdk.errors import TerminalError
 from perdure.sdk.options import Duration, to_seconds
 from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.codecs import codec_for
+from perdure.sdk.serialization.custom_types import decode_custom
 from perdure.sdk.serialization.payloads import decode_text
 from perdure.sdk.serialization.untyped import encode_untyped
 
@@ -166,7 +167,7 @@ class Selection:
                 query["cursor"] = cursor
             path = f"/perdure/invocations?{urlencode(query)}"
             content = await self._client._admin().request("GET", path, b"", {})
-            found = msgspec.json.decode(content, type=_Rows)
+            found = msgspec.json.decode(content, type=_Rows, dec_hook=decode_custom)
             # Older servers ignore unknown filters, so check that the rows really match.
             if any(not self._labels.items() <= row.labels.items() for row in found.invocations):
                 raise TerminalError("label filters require perdure 0.6 or later", code=501)
@@ -318,7 +319,9 @@ def _read_preview(verb: str, content: bytes) -> BulkResult:
 
 def read_listed(content: bytes, client: "Client", codec: Codec) -> Listed:
     """Parses an invocation from an admin API response."""
-    return _to_listed(msgspec.json.decode(content, type=_Row), client, codec)
+    return _to_listed(
+        msgspec.json.decode(content, type=_Row, dec_hook=decode_custom), client, codec
+    )
 
 
 class _Job(msgspec.Struct):

@@ -1,11 +1,18 @@
 """Lets programs serialize their own types by registering conversions to a supported type."""
 
+import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, get_origin, overload
 
 import msgspec
 import msgspec.inspect
 
+from perdure.sdk.serialization.frozen_dates import (
+    DATE_FORMATS,
+    FREEZEGUN,
+    find_original,
+    to_original,
+)
 from perdure.sdk.serialization.hints import has_part, members_of, types_of_fields
 
 if TYPE_CHECKING:
@@ -95,8 +102,10 @@ def find_custom_type(hint: Any) -> CustomType | None:
     """Returns the registration that covers a class, or None if there is none.
 
     An unregistered class is covered by its nearest registered base class. Type arguments are
-    ignored, so ``Box[int]`` is treated as ``Box``.
+    ignored, so ``Box[int]`` is treated as ``Box``. freezegun's dates count as registered.
     """
+    if getattr(hint, "__module__", None) == FREEZEGUN and issubclass(hint, tuple(DATE_FORMATS)):
+        return CustomType(hint, find_original(hint), to_original, to_original)
     if not _registered:
         return None
     bases = getattr(get_origin(hint) or hint, "__mro__", ())
@@ -105,7 +114,7 @@ def find_custom_type(hint: Any) -> CustomType | None:
 
 def has_custom_type(hint: Any) -> bool:
     """Returns whether a type annotation contains a registered type at any depth."""
-    return bool(_registered) and has_part(
+    return (bool(_registered) or FREEZEGUN in sys.modules) and has_part(
         hint, lambda part: any(map(find_custom_type, members_of(part))), types_of_fields
     )
 
@@ -137,6 +146,8 @@ def _encode_custom(value: Any) -> Any:
 
 
 def _describe_custom(hint: Any) -> dict[str, Any]:
+    if hint in DATE_FORMATS:
+        return {"type": "string", "format": DATE_FORMATS[hint]}
     custom = find_custom_type(hint)
     if custom is None:
         return {}  # msgspec then raises its own error

@@ -114,7 +114,7 @@ class Scalar(Converter):
     def schema(self, definitions: Definitions) -> Schema:
         if self.kind in PATHS or self.kind is bytes:
             return {"type": "string", "format": "binary" if self.kind is bytes else "path"}
-        return msgspec.json.schema(self.kind)
+        return json_schema(self.kind)
 
 
 class Choice(Converter):

@@ -16,10 +16,11 @@ from uuid import UUID
 
 import msgspec
 
+from perdure.sdk.serialization.frozen_dates import DATE_FORMATS
 from perdure.sdk.serialization.json_text import dump_json, to_builtin
 
 PATHS = (Path, PosixPath, PurePath, PurePosixPath, PureWindowsPath)
-SCALARS = (NoneType, bool, int, float, str, bytes, datetime, date, time, timedelta, UUID, Decimal)
+SCALARS = (NoneType, bool, int, float, str, bytes, *DATE_FORMATS, time, timedelta, UUID, Decimal)
 _COLLECTIONS = (list, tuple, set, frozenset, deque)
 _EXPONENT_FROM = 1e16  # both libraries write larger floats with an exponent
 _YEAR_DAYS = 365
@@ -65,7 +66,7 @@ def to_document(value: Any, is_binary: bool) -> Any:
         return value
     if kind is float:
         return value if abs(value) < _EXPONENT_FROM else _UnusualFloat(value)
-    if kind in (datetime, date, time, UUID, Decimal):
+    if kind in (*DATE_FORMATS, time, UUID, Decimal):
         return msgspec.to_builtins(value)
     match value:
         case PurePath():

@@ -12,6 +12,8 @@ from typing import Annotated, Any, ForwardRef, Literal, Union, get_args, get_ori
 
 import msgspec
 
+from perdure.sdk.serialization.frozen_dates import DATE_FORMATS
+
 if sys.version_info >= (3, 14):
     from annotationlib import Format, get_annotations
 
@@ -225,7 +227,7 @@ def has_composed_keys(hint: Any) -> bool:
 def has_pydantic_keys(hint: Any) -> bool:
     """Returns whether a type is a ``dict`` with keys that msgspec doesn't support."""
     key = _key_of(hint)
-    if key is str:
+    if key in (str, *DATE_FORMATS):
         return False
     try:
         msgspec.json.schema(key)

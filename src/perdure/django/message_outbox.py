@@ -20,6 +20,7 @@ from perdure.sdk.client.sync_client import InlineRunner
 from perdure.sdk.errors import AccessRefused, Failure, TerminalError
 from perdure.sdk.protocol import commands
 from perdure.sdk.runtime.handler_attempt import current
+from perdure.sdk.serialization.json_text import to_builtin
 
 _OVERDUE_MINUTES = 5  # the server reads the table every second
 
@@ -84,7 +85,8 @@ def encode(message: Message) -> str:
 
     Raises ``ValueError`` if the result is too large for the server.
     """
-    content = find_payloads().encode_json(msgspec.json.encode(message), "message")
+    document = msgspec.json.encode(message, enc_hook=to_builtin)
+    content = find_payloads().encode_json(document, "message")
     check_size(content, f"{message}, when encoded for the database,")
     return content.decode()
 
