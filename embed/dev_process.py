@@ -241,6 +241,7 @@ async def _serve(
         option = _OPTIONS.get(type(error))
         on_report(Failed(f"{error}. With `perdure dev`: {option}" if option else str(error)))
         return
+    app._on_serve()
     example = sample_call(app.services.values(), engine.ingress_url)
     names = tuple(sorted(app.services))
     on_report(Started(names, engine.ingress_url, engine.admin_url, example))

@@ -1,5 +1,7 @@
 """Retry policies for steps and handlers."""
 
+from typing import ClassVar
+
 import msgspec
 
 from perdure.sdk.errors import PauseForPeople, RetryLater
@@ -50,6 +52,7 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
     longest: Duration = _LONGEST_S_DEFAULT
     total: Duration | None = None
     jitter: float | None = None
+    _is_scheduled_by_server: ClassVar[bool] = False  # if true, even short delays end the attempt
 
     def __post_init__(self) -> None:
         tries: object = self.tries

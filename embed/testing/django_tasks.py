@@ -7,16 +7,17 @@ from typing import Any
 
 def load_task_services() -> list[Any]:
     """Returns the services that run the project's tasks and their schedules."""
-    return [*import_module("perdure.django.program").load_task_services()] if _is_set_up() else []
+    return [*import_module("perdure.django.program").load_task_services()] if is_set_up() else []
 
 
 def find_replaceable_task(original: object) -> Any:
     """Returns a ``ReplaceableTask`` for a Django task, and None for anything else."""
-    if not _is_set_up() or not isinstance(original, import_module("perdure.django.tasks_api").Task):
+    if not is_set_up() or not isinstance(original, import_module("perdure.django.tasks_api").Task):
         return None
     return import_module("perdure.django.task_stubs").ReplaceableTask(original)
 
 
-def _is_set_up() -> bool:
+def is_set_up() -> bool:
+    """Returns whether Django is ready and ``perdure.django`` is installed."""
     apps = getattr(sys.modules.get("django.apps"), "apps", None)
     return apps is not None and apps.ready and apps.is_installed("perdure.django")

@@ -28,6 +28,7 @@ from perdure.embed.testing.runs import ReplayDiffers, Run, Stuck
 from perdure.embed.testing.service_link import Interruption
 from perdure.embed.testing.services import ServicesInTest, call_by_name, send_signals
 from perdure.embed.testing.stubs import Replaceable, Stub
+from perdure.embed.testing.task_runner import TaskRunner
 from perdure.embed.testing.watchdog import Watchdog
 from perdure.engine.tables.invocations import Success
 from perdure.node.ingress.invoke_request import QUERY_HEADER
@@ -109,6 +110,7 @@ class Durable:
         self._hooks = self._services.hooks = FixtureHooks(self._engine, seed)
         self.tries = self._hooks.tries
         self._watchdog = Watchdog(self._engine, self._services, terminal)
+        self._tasks = TaskRunner(self)
         guard.install()
         self._restore_clients = redirect_clients(self)
 
@@ -280,6 +282,23 @@ class Durable:
         if self._engine.is_open:
             raise RuntimeError("call run_schedules() before running the first handler")
         self._engine.has_schedules = True
+
+    def run_tasks(self) -> None:
+        """Runs the test's Django tasks to completion, skipping their delays and retry delays.
+
+            result = welcome.enqueue("ada@example.com")
+            durable.run_tasks()
+            result.refresh()
+
+        This includes the tasks that they enqueue. For the rest of the test, each new task starts
+        immediately and runs until it has to wait. Use ``advance``, or call this method again, to
+        let it continue. A task that fails doesn't raise an exception here, so check its result.
+
+        Raises:
+            Stuck: A task is paused, is retried forever, or keeps enqueueing itself.
+            RuntimeError: ``perdure.django`` isn't installed in a Django project.
+        """
+        self._tasks.run()
 
     def set_limit(self, pattern: str, **rule: Unpack[LimitOptions]) -> None:
         """Sets a concurrency or rate limit, like ``perdure limits set``.

@@ -132,6 +132,10 @@ class EngineInTest:
         self._storage, self.is_open = MemoryStorage(), False
         self.unretained.clear()
 
+    @property
+    def is_up(self) -> bool:
+        return self._is_up.is_set()
+
     async def wait_up(self) -> None:
         """Waits until the engine is running again after a simulated crash."""
         await self._is_up.wait()
@@ -223,10 +227,17 @@ class EngineInTest:
 
     def has_completed(self, invocation_id: str) -> bool:
         """Returns whether an invocation has a result."""
+        return invocation_id in self.unretained or isinstance(self._find(invocation_id), Completed)
+
+    def is_in_flight(self, invocation_id: str) -> bool:
+        """Returns whether an invocation exists and has no result yet."""
+        return not isinstance(self._find(invocation_id), Completed | None)
+
+    def _find(self, invocation_id: str) -> object:
         id = parse_invocation_id(invocation_id)
         partitions = self._node.node.partitions if self._node is not None else ()
         rows = (local.processor.store.invocations.get(id) for local in partitions)
-        return invocation_id in self.unretained or any(isinstance(row, Completed) for row in rows)
+        return next((row for row in rows if row is not None), None)
 
     def find_waits(self) -> set[Wait]:
         """Returns a ``Wait`` for each run that is waiting for a signal, awakeable or promise."""

@@ -4,6 +4,7 @@ The engine isn't imported until a test requests one of the fixtures.
 """
 
 import os
+import sys
 from collections.abc import Generator, Iterator
 from contextlib import closing, suppress
 from functools import partial
@@ -40,6 +41,12 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, Any]:
     if report.failed and seed and _FIXTURES.intersection(getattr(item, "fixturenames", ())):
         report.sections.append(("Durable", f"repeat with: pytest --durable-seed {seed}"))
     return report
+
+
+def pytest_runtest_logfinish() -> None:
+    """Discards the Django tasks and messages that a test has recorded."""
+    if testing := sys.modules.get("perdure.django.testing"):
+        testing.end_test()
 
 
 def pytest_configure(config: pytest.Config) -> None:

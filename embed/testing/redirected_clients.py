@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from perdure.embed.testing.fixture_client import FixtureClient
 from perdure.sdk.client import redirection
 from perdure.sdk.client.async_client import Client
+from perdure.sdk.errors import Unreachable
 from perdure.sdk.steps.current_step import running_step
 from perdure.web.buffered_response import WholeResponse
 
@@ -44,13 +45,13 @@ class _Engine:
         self._durable = durable
 
     def connect(self, *, is_admin: bool = False) -> Client:
-        return _RedirectedClient(self._durable, _run_outside_view, is_admin=is_admin)
+        return RedirectedClient(self._durable, _run_outside_view, is_admin=is_admin)
 
     def now(self) -> datetime:
         return self._durable.now
 
 
-class _RedirectedClient(FixtureClient):
+class RedirectedClient(FixtureClient):
     """A fixture client that can also be called from a step.
 
     In that case, another thread is already running the engine, so requests are handed to that
@@ -63,13 +64,23 @@ class _RedirectedClient(FixtureClient):
         durable = self._durable
         if running_step.get() is None and not durable.loop.is_running():
             return await super().fetch(method, path, body, headers, **options)
-        client = durable._engine.admin if self._is_admin else durable._engine.ingress
-        request = client.fetch(method, path, body, headers, **options)
-        return asyncio.run_coroutine_threadsafe(request, durable.loop).result()
+
+        async def request() -> WholeResponse:
+            engine = durable._engine
+            if self._is_admin and not engine.is_up:  # a request would revive the admin API
+                raise Unreachable("the test's engine has crashed")
+            client = engine.admin if self._is_admin else engine.ingress
+            return await client.fetch(method, path, body, headers, **options)
+
+        return asyncio.run_coroutine_threadsafe(request(), durable.loop).result()
 
 
 async def _run_outside_view(function: Callable[[], Any]) -> Any:
-    """Calls a function without asgiref's context variables.
+    return context_outside_view().run(function)
+
+
+def context_outside_view() -> Context:
+    """Returns a copy of the current context without asgiref's variables.
 
     A step must not inherit these variables from an async view. Otherwise, ``sync_to_async`` calls
     in the step would wait for the view's thread and deadlock.
@@ -78,4 +89,4 @@ async def _run_outside_view(function: Callable[[], Any]) -> Any:
     for variable, value in copy_context().items():
         if variable.name not in _ASGIREF_VARIABLES:
             context.run(variable.set, value)
-    return context.run(function)
+    return context

@@ -1,7 +1,8 @@
 """Shared pool limits declared in code. They apply unless an operator overrides them.
 
 The ``perdure.limits`` metadata is a JSON object that maps patterns to limits, for example
-``{"@embed": {"concurrency": 8, "rate": "100/s"}}``.
+``{"@embed": {"concurrency": 8, "rate": "100/s"}}``. An entry named ``perdure.limits:KEY``
+accompanies the pools of one object key, and counts as a separate declaration.
 """
 
 from collections import defaultdict
@@ -45,7 +46,7 @@ def declared_rules(registry: Registry) -> dict[str, Rule]:
                 rules = _read(handler)
             except BadRequest:
                 continue  # an older node registered the service without validating it
-            for pattern, rule in rules.items():
+            for pattern, rule in rules:
                 declarations[pattern].append((name, rule))
     return {pattern: _strictest(declarations[pattern]) for pattern in sorted(declarations)}
 
@@ -84,12 +85,15 @@ def check_declared(services: Iterable[Service]) -> None:
                 raise BadRequest(f"the metadata {where} is invalid: {error.message}") from error
 
 
-def _read(handler: Handler) -> dict[str, Rule]:
-    if METADATA not in handler.metadata:
-        return {}
+def _read(handler: Handler) -> list[tuple[str, Rule]]:
+    texts = (text for name, text in handler.metadata.items() if name.partition(":")[0] == METADATA)
+    return [declaration for text in texts for declaration in _parse(text).items()]
+
+
+def _parse(document: str) -> dict[str, Rule]:
     rules = {}
     try:
-        declared = msgspec.json.decode(handler.metadata[METADATA], type=dict[str, _Limits])
+        declared = msgspec.json.decode(document, type=dict[str, _Limits])
         for text, limits in declared.items():
             if not is_shared(pattern := parse_pattern(text)):
                 raise BadRequest(f"{text!r} is not a shared pool: shared pool names start with @")

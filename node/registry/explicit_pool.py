@@ -6,9 +6,10 @@ Other handlers declare their pools in advance. This one takes the pool's name as
 import msgspec
 
 from perdure.core.errors import BadRequest
+from perdure.core.pool_names import as_name
 from perdure.engine.tables.invocations import FlowControl, make_flow
 from perdure.node.registry.memberships import PARTS_MAX, is_shared_name
-from perdure.node.registry.pool_members import HandlerPools, as_name, priority_of
+from perdure.node.registry.pool_members import HandlerPools, priority_of
 from perdure.node.registry.templates import TemplateValues
 
 SERVICE, HANDLER = "perdure.Limits", "take"

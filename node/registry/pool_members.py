@@ -3,17 +3,19 @@
 A handler's metadata declares pools as a space-separated list, for example
 ``perdure.pool: @openai/{header:x-tenant}``. The cluster rules can also make a handler a member of a
 pool. If both name the same pool, the cluster rules take precedence.
+
+An entry named ``perdure.pool:KEY`` adds pools for the calls to one object key.
 """
 
 from collections.abc import Iterable, Mapping
-from hashlib import blake2b
 from typing import NamedTuple
 
 from perdure.core.errors import BadRequest, Unprocessable
 from perdure.core.limits import SHARED_POOLS_PER_CALL_MAX
+from perdure.core.pool_names import as_name
 from perdure.core.structured_logging import logger
 from perdure.engine.hooks import covers
-from perdure.engine.pools.scopes import is_name, parse_priority
+from perdure.engine.pools.scopes import parse_priority
 from perdure.engine.tables.invocations import PRIORITY_DEFAULT, FlowControl, Target, make_flow
 from perdure.engine.tables.ruleset import RANK_DEFAULT, Membership, ranks_in
 from perdure.node.registry.memberships import parse_pool
@@ -47,6 +49,7 @@ class HandlerPools:
     """
 
     def __init__(self, pools: list[Pool]) -> None:
+        self.by_key: dict[str | None, HandlerPools] = {}  # for keys that have pools of their own
         self.pools = sorted(pools, key=lambda pool: (pool.rank, pool.name))
         fixed = [pool.urgency for pool in self.pools if pool.urgency is not None]
         self._priority = min(fixed, default=None)
@@ -60,6 +63,10 @@ class HandlerPools:
         Raises:
             ScopeError: The ``x-perdure-urgency`` header is invalid.
         """
+        if values.key in self.by_key:
+            return self.by_key[values.key].enter(flow, values)
+        if flow is None and not self.pools:
+            return None
         scope, limit_key = (flow.scope, flow.limit_key) if flow is not None else ("", "")
         priority = self._priority
         if priority is None:
@@ -78,11 +85,6 @@ def priority_of(headers: Mapping[str, str]) -> int:
     return PRIORITY_DEFAULT if text is None else parse_priority(text)
 
 
-def as_name(text: str) -> str:
-    """Makes ``text`` usable as part of a pool name, by hashing it if it isn't already valid."""
-    return text if is_name(text) else "h." + blake2b(text.encode(), digest_size=16).hexdigest()
-
-
 def pools_in_effect(registry: Registry, ruleset: Ruleset) -> dict[str, HandlerPools]:
     """Maps each ``Service/handler`` to its shared pools. Handlers without pools are omitted."""
     by_handler: dict[str, HandlerPools] = {}
@@ -91,8 +93,14 @@ def pools_in_effect(registry: Registry, ruleset: Ruleset) -> dict[str, HandlerPo
         service = registry.service(name)
         for handler in service.handlers.values() if service is not None else ():
             target = Target(name, handler.name, None, 0)
-            if pools := _pools_of(target, handler, ruleset, ranks):
-                by_handler[f"{name}/{handler.name}"] = HandlerPools(pools)
+            by_key = {
+                key: HandlerPools(_pools_of(target, handler, names, ruleset, ranks))
+                for key, names in _read_declared(handler).items()
+            }
+            common = by_key.pop(None)
+            common.by_key = by_key
+            if common.pools or by_key:
+                by_handler[f"{name}/{handler.name}"] = common
     return by_handler
 
 
@@ -104,25 +112,39 @@ def check_declared(services: Iterable[Service]) -> None:
     """
     for service in services:
         for handler in service.handlers.values():
-            pools = handler.metadata.get(METADATA, "").split()
-            where = f"the metadata {METADATA} of {service.name}/{handler.name}"
-            try:
-                for pool in pools:
-                    parse_pool(pool)
-            except Unprocessable as error:
-                raise BadRequest(f"{where} can't be used: {error.message}") from error
-            if len(pools) > SHARED_POOLS_PER_CALL_MAX:
-                raise BadRequest(
-                    f"{where} lists {len(pools)} shared pools, but a call is limited to "
-                    f"{SHARED_POOLS_PER_CALL_MAX}"
-                )
+            for key, pools in _read_declared(handler).items():
+                entry = METADATA if key is None else f"{METADATA}:{key}"
+                _check_pools(pools, f"the metadata {entry} of {service.name}/{handler.name}")
+
+
+def _check_pools(pools: list[str], where: str) -> None:
+    try:
+        for pool in pools:
+            parse_pool(pool)
+    except Unprocessable as error:
+        raise BadRequest(f"{where} can't be used: {error.message}") from error
+    if len(pools) > SHARED_POOLS_PER_CALL_MAX:
+        raise BadRequest(
+            f"{where} lists {len(pools)} shared pools, but a call is limited to "
+            f"{SHARED_POOLS_PER_CALL_MAX}"
+        )
+
+
+def _read_declared(handler: Handler) -> dict[str | None, list[str]]:
+    """Returns the declared pools by object key. None stands for all other keys."""
+    common = handler.metadata.get(METADATA, "").split()
+    declared: dict[str | None, list[str]] = {None: common}
+    for name, text in handler.metadata.items():
+        if name.startswith(f"{METADATA}:"):
+            declared[name.partition(":")[2]] = common + text.split()
+    return declared
 
 
 def _pools_of(
-    target: Target, handler: Handler, ruleset: Ruleset, ranks: Mapping[str, int]
+    target: Target, handler: Handler, names: list[str], ruleset: Ruleset, ranks: Mapping[str, int]
 ) -> list[Pool]:
     chosen: dict[str, Membership] = {}
-    for text in handler.metadata.get(METADATA, "").split():
+    for text in names:
         chosen[first_name(text)] = Membership(handlers="", pool=text)
     # If several memberships in the same pool match, the most specific pattern wins.
     for membership in sorted(ruleset.memberships.values(), key=_exactness):

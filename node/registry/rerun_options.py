@@ -71,7 +71,7 @@ def _resolve_flow(
     # A value that wasn't recorded, such as an excluded header, survives only in the old pool name.
     unresolved = {
         pool.name
-        for pool in pools.pools
+        for pool in pools.by_key.get(values.key, pools).pools
         if any(part.fill_if_complete(values) is None for part in pool.parts)
     }
     kept = {first_name(name): name for name in old.pools if first_name(name) in unresolved}

@@ -250,6 +250,8 @@ def find_wait_s_max(invocation: "HandlerAttempt", retry: Retry, failures: int) -
     if awaits_more and not (server.wakes_on_notifications or is_cut_off):
         return inf  # timers, signals and results would be late
     longest_s = inf if journal.is_rate_limited else 0  # a retry may queue for any length of time
+    if retry._is_scheduled_by_server:
+        longest_s = inf
     if not server.stores_failed_attempts and retry.tries is not None:
         # This server only counts the invocation's failures since its last new command.
         if failures > 1 and 0 < steps.retried_commands < journal.last_command:

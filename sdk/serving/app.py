@@ -66,6 +66,7 @@ class App:
         self.project = ""  # the Django project, to distinguish programs with the same name
         self.service_groups: dict[str, set[str]] = {}  # names that --only expands to services
         self.has_blocking_requests = False  # its async steps may block until the server responds
+        self._on_serve: Callable[[], None] = lambda: None  # only called in a worker
         self.payloads = payloads_for(codec)
         self._has_warned_of_codec = False
         self.live_steps: Registry = {}
@@ -109,6 +110,7 @@ class App:
         if self._asgi is None:
             self._remember_sources()
             self._asgi = AsgiAdapter(Endpoint(self))
+            self._on_serve()
         await self._asgi(scope, receive, send)
 
     def copy(self) -> "App":

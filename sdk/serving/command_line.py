@@ -467,7 +467,9 @@ async def _serve_connections(options: argparse.Namespace, link: SupervisorLink) 
 
 def _load(options: argparse.Namespace) -> App:
     reset_signals_in_forks(_STOP_SIGNALS)
-    return load_for_command(options.program)
+    app = load_for_command(options.program)
+    app._on_serve()
+    return app
 
 
 def _make_endpoint(

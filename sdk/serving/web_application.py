@@ -122,6 +122,7 @@ async def _serve(app: App, program: Program, url: str) -> AsyncIterator[None]:
     endpoint = Endpoint(app)
     connector = Connector(app, endpoint, program, url, _log.log)
     connecting = asyncio.create_task(connector.run())
+    app._on_serve()
     try:
         with suppress(TimeoutError):  # start even if the server is down
             async with asyncio.timeout(_FIRST_ATTEMPT_S):

@@ -9,6 +9,7 @@ from django.conf import settings
 from django.db import connection, connections, transaction
 from django.db.transaction import TransactionManagementError
 from django.test import override_settings
+from tests.frameworks.django_app import add
 from tests.frameworks.django_handlers import Log, Review, collect, echo, shop
 from tests.postgres.database import Database
 
@@ -18,6 +19,7 @@ from perdure.django.message_outbox import HANDLER, DjangoMessage, find_delay
 from perdure.django.messages import lane_of, parse_change
 from perdure.django.outbox import TABLE, properties_of
 from perdure.django.outbox_subscription import Outbox, subscribe
+from perdure.django.outbox_watch import OutboxWatch
 
 pytestmark = pytest.mark.slow
 
@@ -149,3 +151,17 @@ def test_clients_cannot_forge_a_message():
     message = parse_change(f"/perdure/invocations/{client.send(collect, 1).id}/cancel", b"", {})
     with pytest.raises(TerminalError, match="only the outbox"):
         client.call(DjangoMessage("lane").deliver, message)
+
+
+@pytest.mark.usefixtures("outbox")
+def test_unread_rows_are_reported_once(caplog):
+    def check() -> list[str]:
+        watch.check()
+        return [message for message in caplog.messages if "nothing is reading" in message]
+
+    watch = OutboxWatch("orders")
+    add.enqueue(1)  # only messages have a subscription here
+    assert check() == []
+    [warning] = check()
+    assert "DjangoOutbox/run" in warning
+    assert check() == [warning]

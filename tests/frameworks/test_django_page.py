@@ -190,7 +190,7 @@ def build_pipeline(project: Project) -> None:
 
 def run_tests(project: Project) -> None:
     project.follow("manage.py test")
-    project.wait_for("Ran 2 tests")
+    project.wait_for("Ran 3 tests")
     project.append("test_pipeline.py", PYTEST)
     project.run("python -m pytest -q --ds mysite.settings test_pipeline.py")
     project.wait_for("3 passed")

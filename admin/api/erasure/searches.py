@@ -16,6 +16,7 @@ from perdure.core.errors import BadRequest
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of
 from perdure.core.limits import EVENT_TEXT_CHARACTERS_MAX
+from perdure.core.pool_names import as_name
 from perdure.engine.commands.commands import Command
 from perdure.engine.commands.erasure_commands import ErasePool
 from perdure.engine.erasure import calls_of
@@ -34,7 +35,6 @@ from perdure.engine.tables.pools import home_key, is_pool
 from perdure.engine.tables.sources import split_source_partition_key
 from perdure.engine.tables.streams import StreamState, split_stream_name
 from perdure.node.registry.catalogue import Catalogue
-from perdure.node.registry.pool_members import as_name
 from perdure.proto.frames import MessageType
 
 # Reading this many rows blocks other calls for only a few milliseconds.

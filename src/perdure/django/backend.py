@@ -5,7 +5,6 @@ transaction commits, and a retried request can't start the task twice.
 """
 
 import re
-from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime
@@ -25,7 +24,7 @@ from perdure.core.clock import sleep
 from perdure.core.hashing import idempotent_invocation_id
 from perdure.core.ids import format_invocation_id
 from perdure.core.limits import DELAY_MS_MAX, ROUTE_TIMEOUT_MS
-from perdure.django import delivery, message_outbox, outbox, results
+from perdure.django import delivery, held_tasks, message_outbox, outbox, results
 from perdure.django.commits import (
     Batched,
     after_commit,
@@ -33,13 +32,14 @@ from perdure.django.commits import (
     find_transactions,
     has_raw_transaction,
 )
+from perdure.django.declarations import name_of
 from perdure.django.execution import (
     DjangoTask,
     Enqueued,
     backend_of,
-    call_options,
     make_result,
     read_clock,
+    seconds_until,
     separate_queue_of,
     service_of,
 )
@@ -95,11 +95,6 @@ A task sent through the outbox is briefly invisible while it moves between parti
 """
 _TRANSIT_S = 2 * ROUTE_TIMEOUT_MS / 1000
 """The longest a task can take to move between partitions, allowing for a leader election."""
-_held = defaultdict[str, list[Any]](list)
-"""Results of the tasks enqueued during tests, keyed by backend alias.
-
-This is global because Django creates a separate backend instance for each thread.
-"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -159,14 +154,14 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
     def results(self) -> list[Any]:
         """A list with a ``TaskResult`` for each task enqueued during tests.
 
-        By default, tests collect their tasks here instead of sending them to the server, so the
-        tasks don't run. Use ``clear`` to empty the list.
+        By default, tests collect their tasks here instead of sending them to the server. The
+        tasks run only if the test calls ``Durable.run_tasks``. The list is emptied after each test.
         """
-        return _held[self.alias]
+        return held_tasks.enqueued[self.alias]
 
     def clear(self) -> None:
         """Discards the tasks (``results``) and messages (``client.sent``) recorded in tests."""
-        self.results.clear()
+        held_tasks.discard(self.alias)
         delivery.sent[self.alias].clear()
 
     def validate_task(self, task: Any) -> None:
@@ -202,10 +197,7 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
             TaskResultDoesNotExist: There is no such task, or its result has expired.
         """
         if self._holds_tasks():
-            for held in self.results:
-                if held.id == result_id:
-                    return held
-            raise TaskResultDoesNotExist(result_id)
+            return held_tasks.get_result(self.alias, result_id)
         admin = self._connect(self.admin_url)
         stored = results.fetch(admin, result_id)
         for pause_s in _PAUSES_S if stored is None and self.has_outbox else ():
@@ -285,6 +277,8 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
             after_commit([step], PendingTask(result.id, stored, deliver))
         else:
             after_commit(transactions, Batched(self._deliver_all, (entry, result)))
+            if transactions and self._holds_tasks():
+                held_tasks.note_uncommitted(transactions)
 
     def _deliver_all(self, tasks: list[tuple[outbox.Entry, Any]]) -> None:
         """Delivers the tasks enqueued in a transaction that has just committed.
@@ -307,7 +301,7 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
 
     def _deliver(self, entry: outbox.Entry, result: Any, *, is_robust: bool = False) -> None:
         if self._holds_tasks():
-            self.results.append(result)
+            held_tasks.hold(self.alias, entry, result)
         elif self.has_outbox:
             outbox.write(self.database, result.id, entry)
         else:
@@ -315,19 +309,19 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
             call.send(handler, entry.call)
         notify = task_enqueued.send_robust if is_robust else task_enqueued.send
         notify(type(self), task_result=result)
+        held_tasks.release()
 
     def _prepare(self, entry: outbox.Entry) -> tuple[SyncCall, Any]:
         """Returns a ``SyncCall`` configured for the task, and the handler to send the task to."""
-        options = call_options(entry.number, entry.call, timezone.now())
-        handler = service_of(entry.separate_queue)(entry.path).run
+        options = entry.options_at(timezone.now())
         options["headers"] |= entry.context
         using = partial(self._connect(self._url).using, **options)
         # Use the context variables captured at `enqueue`, not their values at the commit.
-        return make_context({}).run(using) if propagated else using(), handler
+        return make_context({}).run(using) if propagated else using(), entry.handler
 
     def _holds_tasks(self) -> bool:
         """Returns whether tasks go to ``results`` instead of the server, as they do in tests."""
-        return holds_calls(self.options)
+        return held_tasks.runner is not None or holds_calls(self.options)
 
     def _find_entry(self, admin: SyncClient, result_id: str) -> outbox.Entry | None:
         """Looks up a task that is still in the outbox table, or is being forwarded to its queue.
@@ -377,6 +371,9 @@ def as_call(task: Any, /, *args: Any, **kwargs: Any) -> tuple[Any, Enqueued]:
 
         durable.run(*as_call(welcome, "ada@example.com"))
 
+    Unlike ``run_task`` and ``Durable.run_tasks``, such a call ignores the task's priority,
+    ``run_after`` and deadline, and doesn't fill in the templates of its pools.
+
     Args:
         task: A function decorated with Django's ``@task``.
         args: The task's positional arguments.
@@ -395,7 +392,7 @@ def as_call(task: Any, /, *args: Any, **kwargs: Any) -> tuple[Any, Enqueued]:
         run_after=task.run_after,
     )
     service = service_of(separate_queue_of(task.backend, task.queue_name))
-    return service(task.module_path).run, call
+    return service(name_of(task)).run, call
 
 
 def _make_entry(task: Any, args: Any, kwargs: Any, key: str | None = None) -> outbox.Entry:
@@ -415,13 +412,13 @@ def _make_entry(task: Any, args: Any, kwargs: Any, key: str | None = None) -> ou
     content = codec.encode(as_call(task, *args, **kwargs)[1])
     check_size(content, f"the arguments of {path}")
     entry = outbox.Entry(
-        path=path,
+        path=name_of(task),
         number=key or token_hex(16),
         call=codec.decode(content),
         separate_queue=separate_queue_of(task.backend, task.queue_name),
         context=add_context({}, is_limited=True) if propagated else {},
     )
-    if call_options(entry.number, entry.call, timezone.now())["delay"] * 1000 >= DELAY_MS_MAX:
+    if seconds_until(entry.call.run_after, timezone.now()) * 1000 >= DELAY_MS_MAX:
         raise InvalidTask("run_after must be less than 100 years in the future.")
     return entry
 

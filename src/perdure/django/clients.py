@@ -210,8 +210,7 @@ class SyncDjangoClient(SyncClient):
     def sent(self) -> list[SentMessage]:
         """The sends, signals and cancellations recorded during tests, in commit order.
 
-        The ``durable`` fixture starts each test with an empty list. In tests that don't use the
-        fixture, call ``sent.clear()`` yourself.
+        The list is emptied after each test.
         """
         return self._django_client.sent
 

@@ -33,7 +33,9 @@ class Batched:
         self.function, self.items = function, items
 
     def __call__(self) -> None:
-        self.function([*self.items])
+        items, self.items = self.items, ()  # in a test, callbacks stay registered after they run
+        if items:
+            self.function([*items])
 
 
 def find_transactions(database: str, *, includes_others: bool) -> list[Any]:
@@ -86,6 +88,24 @@ def find_callbacks(connection: Any) -> list[Callable[[], object]]:
         each.args[-1] if getattr(each, "func", None) is _count_commit else each
         for each in callbacks
     ]
+
+
+def simulate_commit(connection: Any) -> None:
+    """Runs the ``Batched`` callbacks that wait only for a test's transaction, which never commits.
+
+    Callbacks from ``setUpTestData`` are skipped, because they don't belong to any single test.
+    """
+    blocks = connection.atomic_blocks
+    if not blocks or connection.needs_rollback or not all(each._from_testcase for each in blocks):
+        return
+    for entry, callback in [
+        *zip(connection.run_on_commit, find_callbacks(connection), strict=True)
+    ]:
+        savepoints, run, _ = entry
+        if isinstance(callback, Batched) and all(
+            id in savepoints for id in connection.savepoint_ids
+        ):
+            run()
 
 
 def raise_after_callbacks(transactions: Sequence[Any], error: Exception) -> None:

@@ -3,33 +3,47 @@
 The options are stored on the task's function, so they survive ``using`` and work with any backend.
 """
 
-from collections.abc import Callable
+import re
+from collections.abc import Callable, Sequence
 from typing import Any, Literal, TypeVar
 
 import msgspec
 
-from perdure.core.limits import STOP_GRACE_MS
+from perdure.core.limits import DELAY_MS_MAX, STOP_GRACE_MS
+from perdure.django.task_pools import NO_POOLS, TaskPools, declare_pools
+from perdure.sdk.api.handler_options import HandlerOptions
+from perdure.sdk.api.pools import Pool
 from perdure.sdk.api.schedules import Schedule
 from perdure.sdk.api.steps import StepOptions
-from perdure.sdk.options import Duration
+from perdure.sdk.options import Duration, make_options, to_seconds
+from perdure.sdk.retries import UNTIL_IT_WORKS, Retry
 
 T = TypeVar("T")
 ATTRIBUTE = "perdure_options"
 """The name of the function attribute in which ``task_options`` stores a ``TaskOptions``."""
+_NAME = re.compile(r"\w([\w.:-]{0,253}\w)?")
 
 
 class TaskOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """The retry, timeout and subprocess settings given to a task's ``@task_options``."""
+    """The settings given to a task's ``@task_options``."""
 
     tries: int | None = None
     timeout: Duration | None = None
     stop_grace: Duration = STOP_GRACE_MS / 1000
     process: bool | Literal["fork"] = False
+    retry: Retry | None = None
+    name: str | None = None
+    deadline: Duration | None = None
+    pools: TaskPools = NO_POOLS
 
 
 _DEFAULTS = TaskOptions()
 scheduled_tasks = dict[str, Schedule | Duration | str]()
 """The schedules declared with ``task_options``, keyed by the task's dotted path."""
+named_tasks = dict[str, str]()
+"""The dotted path of each task that has a ``name``, keyed by that name."""
+pooled_tasks = dict[str, TaskOptions]()
+"""The options of each task that has ``pools``, keyed by its dotted path."""
 
 
 def task_options(
@@ -39,8 +53,12 @@ def task_options(
     timeout: Duration | None = None,
     stop_grace: Duration = STOP_GRACE_MS / 1000,
     process: bool | Literal["fork"] = False,
+    retry: Retry | None = None,
+    name: str | None = None,
+    deadline: Duration | None = None,
+    pools: str | Pool | Sequence[str | Pool] = (),
 ) -> Callable[[T], T]:
-    """Decorator that gives a Django task a schedule, a time limit or a number of attempts.
+    """Decorator that gives a Django task a schedule, a retry policy, a name or limits.
 
         @task
         @task_options(schedule="0 3 * * *", timeout=600, process=True)
@@ -61,20 +79,30 @@ def task_options(
             synchronous code. The process is killed if it doesn't exit within ``stop_grace`` of a
             timeout or cancellation. For a much faster start, pass ``"fork"`` to fork from a
             process that has already set up Django. Defaults to False.
+        retry: A ``Retry`` policy, as for a step. It replaces the default policy, including the
+            backend's ``tries``. By default, the delay starts at two seconds and doubles up to a
+            minute.
+        name: The name under which the task is enqueued, which lets you move or rename its function.
+            Defaults to the function's dotted path.
+        deadline: How long the task may take from when it is due, including queueing and retries,
+            before it is cancelled. Unlimited by default.
+        pools: Up to two pools whose limits apply in addition to the queue's, as for a handler.
+            ``{input:/tenant}`` stands for the task's ``tenant`` argument. Empty by default.
     """
-    if tries is not None and (type(tries) is not int or tries < 1):
-        raise ValueError(f"tries must be a whole number of at least 1, not {tries!r}")
-    StepOptions(timeout=timeout, stop_grace=stop_grace, process=process)  # validates them
-    options = TaskOptions(tries=tries, timeout=timeout, stop_grace=stop_grace, process=process)
+    make_options(HandlerOptions, {"deadline": deadline, "pools": pools})  # validates them
+    options = TaskOptions(
+        tries=tries,
+        timeout=timeout,
+        stop_grace=stop_grace,
+        process=process,
+        retry=retry,
+        name=name,
+        deadline=deadline,
+    )
+    _check(options)
 
     def decorate(target: T) -> T:
-        function: Any = getattr(target, "func", target)
-        path = f"{function.__module__}.{function.__qualname__}"
-        if hasattr(function, ATTRIBUTE):
-            raise TypeError(f"{path} has two @task_options decorators. Combine them into one")
-        setattr(function, ATTRIBUTE, options)
-        if schedule is not None:
-            scheduled_tasks[path] = schedule
+        _declare(getattr(target, "func", target), options, schedule, pools)
         return target
 
     return decorate
@@ -83,3 +111,58 @@ def task_options(
 def options_of(task: Any) -> TaskOptions:
     """Returns the options that were declared for a task, or the defaults."""
     return getattr(task.func, ATTRIBUTE, _DEFAULTS)
+
+
+def name_of(task: Any) -> str:
+    """Returns the name under which a task is enqueued.
+
+    Raises:
+        ValueError: Another task has taken this task's path as its name.
+    """
+    name: str = options_of(task).name or task.module_path
+    _check_owner(name, task.module_path)
+    return name
+
+
+def _check(options: TaskOptions) -> None:
+    tries, name = options.tries, options.name
+    retry = UNTIL_IT_WORKS if options.retry is None else options.retry
+    if tries is not None and (type(tries) is not int or tries < 1):
+        raise ValueError(f"tries must be a whole number of at least 1, not {tries!r}")
+    StepOptions(
+        retry=retry, timeout=options.timeout, stop_grace=options.stop_grace, process=options.process
+    )
+    if tries is not None and retry.tries is not None:
+        raise TypeError("tries is set both in task_options and in its Retry. Remove one of them")
+    if name is not None and not (isinstance(name, str) and _NAME.fullmatch(name)):
+        raise ValueError(
+            "name must consist of up to 255 letters, digits and underscores, optionally separated "
+            f"by dots, colons or hyphens, not {name!r}"
+        )
+    if to_seconds("deadline", options.deadline or 0) * 1000 > DELAY_MS_MAX:
+        raise ValueError("deadline is limited to 100 years")
+
+
+def _declare(
+    function: Any,
+    options: TaskOptions,
+    schedule: Schedule | Duration | str | None,
+    pools: str | Pool | Sequence[str | Pool],
+) -> None:
+    path = f"{function.__module__}.{function.__qualname__}"
+    if hasattr(function, ATTRIBUTE):
+        raise TypeError(f"{path} has two @task_options decorators. Combine them into one")
+    if options.name is not None:
+        _check_owner(options.name, path)
+        named_tasks[options.name] = path
+    if pools:
+        options = msgspec.structs.replace(options, pools=declare_pools(path, pools))
+        pooled_tasks[path] = options
+    if schedule is not None:
+        scheduled_tasks[path] = schedule
+    setattr(function, ATTRIBUTE, options)
+
+
+def _check_owner(name: str, path: str) -> None:
+    if (owner := named_tasks.get(name, path)) != path:
+        raise ValueError(f"the tasks {owner} and {path} are both named {name!r}. Rename one")

@@ -21,6 +21,7 @@ from perdure.django.commits import (
 )
 from perdure.django.messages import Message, post
 from perdure.django.servers import connect, find_backend, is_remote
+from perdure.django.testing import clear_after_test
 from perdure.sdk.client import redirection
 from perdure.sdk.client.sync_client import InlineRunner
 from perdure.sdk.errors import TerminalError
@@ -149,6 +150,7 @@ class Delivery:
             self.id = InlineRunner().run(post(message, connect(backend)))
         if is_collected:
             args, kwargs = self._arguments
+            clear_after_test(sent[backend.alias])
             sent[backend.alias].append(
                 SentMessage(
                     kind=message.kind,

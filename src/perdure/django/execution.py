@@ -1,12 +1,13 @@
 """The handler that runs Django tasks.
 
-Tasks run on the virtual object ``DjangoTask``. Its key is the task's dotted path, which lets the
-web UI and permissions tell tasks apart. Each task runs as a single step, because its code can have
-arbitrary side effects.
+Tasks run on the virtual object ``DjangoTask``. Its key is the task's name or dotted path, which
+lets the web UI and permissions tell tasks apart. Each task runs as a single step, because its code
+can have arbitrary side effects.
 """
 
 import asyncio
 import inspect
+import re
 import socket
 from collections.abc import Callable
 from datetime import UTC, datetime
@@ -21,9 +22,10 @@ from django.utils.module_loading import autodiscover_modules, import_string
 
 from perdure.core.limits import STEP_WAIT_MS
 from perdure.django.declarations import TaskOptions, options_of
-from perdure.django.failures import AttemptFailed, storable, to_task_error
+from perdure.django.failures import AttemptFailed, TaskRetry, storable, to_task_error
 from perdure.django.json_values import check_size, to_json_value
-from perdure.django.lookup import restore_task
+from perdure.django.lookup import find_task, restore_task
+from perdure.django.task_pools import QUEUES_POOL, make_pool_headers
 from perdure.django.tasks_api import (
     TaskContext,
     TaskError,
@@ -47,9 +49,11 @@ from perdure.sdk.errors import (
     identify_class,
     text_of,
 )
+from perdure.sdk.options import to_seconds
+from perdure.sdk.own_log import warn_unsupported
 from perdure.sdk.retries import Retry
-from perdure.sdk.runtime.causes import find_result
-from perdure.sdk.runtime.handler_attempt import current_if_any
+from perdure.sdk.runtime.causes import find_fault, find_result
+from perdure.sdk.runtime.handler_attempt import current, current_if_any
 from perdure.sdk.serialization.codecs import codec_for
 from perdure.sdk.source_location import find_raising_line
 from perdure.sdk.steps.current_step import current_step, running_step
@@ -58,7 +62,10 @@ TRIES = 10  # about five minutes, with backoff
 # The first retry delay. Workers retry after shorter delays without telling the server, so staying
 # just above that threshold ensures that the server records every failed attempt.
 _FIRST_DELAY_S = STEP_WAIT_MS / 1000 + 0.1
-_POOLS = "@tasks/{input:/queue}"
+_POOLS = QUEUES_POOL + "/{input:/queue}"
+# With these errors, a step may give up although the task hasn't reported a final failure.
+_UNREPORTED = (TimeoutError, ChildProcessError, RetryLater, AttemptFailed)
+_FAILURE_COUNT = re.compile(r"step \S+ failed (\d+) times")
 _USUAL_URGENCY = 3  # on a scale from 0 (highest priority) to 7
 
 
@@ -178,18 +185,31 @@ def _sender_of(call: Enqueued) -> Any:
 async def _run_as_step(path: str, call: Enqueued) -> Outcome:
     task = restore_task(path)
     options = options_of(task)
-    default_tries = _settings_of(call).get("OPTIONS", {}).get("tries") or TRIES
-    tries = options.tries or getattr(task, "tries", None) or default_tries
-    run = _step_of(task.name, inspect.iscoroutinefunction(task.func), tries, options)
+    tries = options.tries or getattr(task, "tries", None)
+    if options.retry is None:
+        tries = tries or _settings_of(call).get("OPTIONS", {}).get("tries") or TRIES
+    if options.pools.metadata:
+        _check_pool_support(path)
+    # The journal must not depend on the name of a named task's function.
+    name = path.rpartition(".")[2] if path == options.name else task.name
+    run = _step_of(name, inspect.iscoroutinefunction(task.func), tries, options)
     try:
         outcome: Outcome = await run(path, invocation().id, call)
     except StepFailed as error:
-        if isinstance(error, TaskFailed) or not error.caused_by(TimeoutError, ChildProcessError):
+        if isinstance(error, TaskFailed) or not error.caused_by(*_UNREPORTED):
             raise
         # The task was interrupted before it could send `task_finished`, so send it from a new step.
         report = step(_report_interruption, name="task_finished")
-        outcome = await report(path, invocation().id, call, error._original, tries)
+        attempts = int(count[1]) if (count := _FAILURE_COUNT.match(error.message)) else 1
+        outcome = await report(path, invocation().id, call, error._original, attempts)
     return outcome
+
+
+def _check_pool_support(name: str) -> None:
+    attempt = current()
+    # Pools for single keys have no capability of their own, but arrived in the same release.
+    if attempt.runs_steps and not attempt.start.capabilities.stores_step_marks:
+        warn_unsupported(f"the task {name}", "pools", "0.8.0")
 
 
 def _import_before_fork() -> None:
@@ -198,16 +218,21 @@ def _import_before_fork() -> None:
 
 
 @cache
-def _step_of(name: str, is_async: bool, tries: int, options: TaskOptions) -> Callable[..., Any]:
+def _step_of(
+    name: str, is_async: bool, tries: int | None, options: TaskOptions
+) -> Callable[..., Any]:
     """Returns a step function that runs a task with the given retry and timeout settings.
 
     The result is cached, because ``step`` analyses the function's return type each time.
     """
     work: Callable[..., Any] = _run_async if is_async else _run
+    retry = Retry(tries=tries, first=_FIRST_DELAY_S)
+    if (own := options.retry) is not None:
+        retry = TaskRetry(**msgspec.structs.asdict(own) | {"tries": own.tries or tries})
     return step(
         work,
         name=name,
-        retry=Retry(tries=tries, first=_FIRST_DELAY_S),
+        retry=retry,
         timeout=options.timeout,
         stop_grace=options.stop_grace,
         process=options.process,
@@ -250,23 +275,30 @@ def read_clock() -> datetime:
     return now if settings.USE_TZ else timezone.make_naive(now, timezone.get_default_timezone())
 
 
-def call_options(number: str, call: Enqueued, now: datetime) -> dict[str, Any]:
-    """Returns the keyword arguments to pass to ``using`` when sending a task to the server.
+def call_options(name: str, call: Enqueued) -> dict[str, Any]:
+    """Returns the keyword arguments for ``using`` that carry a task's priority and options."""
+    headers = {"x-perdure-urgency": str(urgency_of(call.priority))}
+    try:
+        task = find_task(name)
+    except LookupError:  # a stored task is still sent, so that its attempts report the problem
+        return {"headers": headers}
+    options = options_of(task)
+    if pointers := options.pools.pointers:
+        headers |= make_pool_headers(task, pointers, call.args, call.kwargs)
+    if options.deadline is None:
+        return {"headers": headers}
+    return {"headers": headers, "deadline": to_seconds("deadline", options.deadline)}
 
-    ``number`` becomes the idempotency key, the task's ``run_after`` becomes a delay from ``now``,
-    and its priority becomes a header.
-    """
-    delay_s = 0.0
-    if call.run_after is not None:
-        due, now = (
-            each
-            if timezone.is_aware(each)
-            else each.replace(tzinfo=timezone.get_default_timezone())
-            for each in (call.run_after, now)
-        )
-        delay_s = max(due.timestamp() - now.timestamp(), 0.0)
-    urgency = {"x-perdure-urgency": str(urgency_of(call.priority))}
-    return {"idempotency_key": number, "delay": delay_s, "headers": urgency}
+
+def seconds_until(moment: datetime | None, now: datetime) -> float:
+    """Returns the time from ``now`` until ``moment``, or 0 if that is None or in the past."""
+    if moment is None:
+        return 0.0
+    moment, now = (
+        each if timezone.is_aware(each) else each.replace(tzinfo=timezone.get_default_timezone())
+        for each in (moment, now)
+    )
+    return max(moment.timestamp() - now.timestamp(), 0.0)
 
 
 def urgency_of(priority: int) -> int:
@@ -383,12 +415,15 @@ def _fail(result: Any, error: BaseException, has_returned: bool) -> TerminalErro
     # There is no running step if the garbage collector is closing the coroutine.
     if attempt is None or attempt.is_cancelled or _is_interrupted(error):
         raise error
-    is_last = has_returned or attempt.is_last_attempt
+    retry = options_of(result.task).retry
+    is_mistake = retry is not None and retry.is_mistake(find_fault(error))
+    # As in any step, an error that the policy doesn't list pauses even the last attempt.
+    is_last = has_returned or (attempt.is_last_attempt and not is_mistake)
     terminal = None if is_last else find_result(error, (), is_replayed=False)
     if not is_last and terminal is None:
         if isinstance(error, RetryLater | PauseForPeople):
             raise error
-        raise AttemptFailed.of(error, attempt.attempt, result.worker_ids[-1]) from error
+        raise AttemptFailed.of(error, attempt.attempt, result.worker_ids[-1], is_mistake) from error
     recorded = to_task_error(error)
     set_fields(result, status=TaskResultStatus.FAILED, finished_at=timezone.now())
     result.errors.append(recorded)

@@ -7,11 +7,12 @@ later. The format of the ``AttemptFailed`` message must therefore stay backward 
 import re
 from collections.abc import Mapping
 from traceback import format_exception
-from typing import Any, NamedTuple
+from typing import Any, ClassVar, NamedTuple
 
 from perdure.core.limits import KIB
 from perdure.django.tasks_api import TaskError
 from perdure.sdk.errors import text_of
+from perdure.sdk.retries import Retry
 from perdure.sdk.source_location import find_raising_line
 
 # Longer tracebacks are truncated in the middle.
@@ -29,11 +30,27 @@ class AttemptFailed(Exception):
     The message includes the attempt's number, because the server merges identical failures.
     """
 
+    is_mistake = False  # true if the task's ``Retry(on=...)`` doesn't list the original error
+
     @classmethod
-    def of(cls, error: BaseException, attempt: int, worker: str) -> "AttemptFailed":
+    def of(
+        cls, error: BaseException, attempt: int, worker: str, is_mistake: bool
+    ) -> "AttemptFailed":
         place = find_raising_line(error)
         text = f"{class_path(error)}: {storable(text_of(error))}{place and f' ({place})'}"
-        return cls(f"attempt {attempt} on {worker} raised {text}")
+        failure = cls(f"attempt {attempt} on {worker} raised {text}")
+        failure.is_mistake = is_mistake
+        return failure
+
+
+class TaskRetry(Retry, frozen=True, kw_only=True):
+    """A task's own retry policy, which sees through ``AttemptFailed``."""
+
+    # ``get_result`` only finds the errors of attempts that the server has retried.
+    _is_scheduled_by_server: ClassVar[bool] = True
+
+    def is_mistake(self, error: BaseException) -> bool:
+        return error.is_mistake if isinstance(error, AttemptFailed) else super().is_mistake(error)
 
 
 class FailedAttempt(NamedTuple):

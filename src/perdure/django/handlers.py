@@ -5,6 +5,7 @@ modules of installed apps.
 """
 
 import asyncio
+from functools import partial
 
 import django
 from django.conf import settings
@@ -26,6 +27,7 @@ from perdure.core.limits import DJANGO_CONCURRENCY_MAX  # noqa: E402
 from perdure.django.backend import find_outboxes  # noqa: E402 - the settings come first
 from perdure.django.message_outbox import DjangoMessage  # noqa: E402
 from perdure.django.outbox import DjangoOutbox  # noqa: E402
+from perdure.django.outbox_watch import watch_outboxes  # noqa: E402
 from perdure.django.payloads import find_payloads  # noqa: E402
 from perdure.django.program import load_task_services  # noqa: E402
 from perdure.django.queues import SHARED_GROUP, find_shared_services  # noqa: E402
@@ -38,5 +40,6 @@ app = App(*load_task_services(), *_outbox, *declared, codec=find_payloads())
 app.project = (settings.SETTINGS_MODULE or "").partition(".")[0]
 app.service_groups[SHARED_GROUP] = find_shared_services(app.services)
 app.has_blocking_requests = True  # `enqueue` and `get_result`
+app._on_serve = partial(watch_outboxes, {backend.database for backend in find_outboxes()})
 if app.slots.total.size is None:
     app.slots.total.size = DJANGO_CONCURRENCY_MAX // 4  # `perdure up` starts up to four processes

@@ -1,4 +1,4 @@
-"""Finds a task by its dotted path."""
+"""Finds a task by its name, which defaults to its dotted path."""
 
 import ast
 import sys
@@ -8,35 +8,28 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from django.apps import apps
-from django.utils.module_loading import import_string
+from django.utils.module_loading import autodiscover_modules, import_string
 
+from perdure.django.declarations import named_tasks
 from perdure.django.tasks_api import Task, set_fields
 
 
-def find_task(path: str) -> Any:
-    """Imports a task by its dotted path.
-
-    The path comes from the caller and can't be trusted, so a module is imported only if it belongs
-    to an installed app, or if its source declares this task.
+def find_task(name: str) -> Any:
+    """Returns the task with the given name or dotted path.
 
     Raises:
         LookupError: There is no such task, or its module can't be imported.
     """
-    module, _, name = path.rpartition(".")
-    if not (
-        module in sys.modules or apps.get_containing_app_config(path) or _declares(module, name)
-    ):
-        raise LookupError(
-            f"this project has no task {path}. If it hasn't been renamed or removed, move it to "
-            "an app in INSTALLED_APPS"
-        )
     try:
-        found = import_string(path)
-    except (Exception, SystemExit) as error:  # bulkhead: importing runs the project's code
-        raise LookupError(f"this project has no task {path}: {error!r}") from error
-    if not isinstance(found, Task):
-        raise LookupError(f"this project has no task {path}: that name isn't a Task")
-    return found
+        return _import_task(named_tasks.get(name, name))
+    except LookupError:
+        try:
+            autodiscover_modules("tasks")  # only workers have done this at startup
+        except Exception as error:  # bulkhead: importing runs the project's code
+            raise LookupError(f"this project has no task {name}: {error!r}") from error
+        if name not in named_tasks:
+            raise
+    return _import_task(named_tasks[name])
 
 
 def restore_task(path: str, **changes: Any) -> Any:
@@ -56,6 +49,29 @@ def restore_task(path: str, **changes: Any) -> Any:
     task = object.__new__(kind)  # the constructor would validate against the current settings
     set_fields(task, **values | changes)
     return task
+
+
+def _import_task(path: str) -> Any:
+    """Imports a task by its dotted path.
+
+    The path comes from the caller and can't be trusted, so a module is imported only if it belongs
+    to an installed app, or if its source declares this task.
+    """
+    module, _, name = path.rpartition(".")
+    if not (
+        module in sys.modules or apps.get_containing_app_config(path) or _declares(module, name)
+    ):
+        raise LookupError(
+            f"this project has no task {path}. If it hasn't been renamed or removed, move it to "
+            "an app in INSTALLED_APPS"
+        )
+    try:
+        found = import_string(path)
+    except (Exception, SystemExit) as error:  # bulkhead: importing runs the project's code
+        raise LookupError(f"this project has no task {path}: {error!r}") from error
+    if not isinstance(found, Task):
+        raise LookupError(f"this project has no task {path}: that name isn't a Task")
+    return found
 
 
 def _make_missing(path: str, message: str, cause: BaseException | None) -> Any:

@@ -6,6 +6,7 @@ the commit can't lose it. The server reads each committed row (see docs/postgres
 """
 
 from contextlib import closing
+from datetime import datetime
 from importlib.util import find_spec
 from typing import Any
 
@@ -15,10 +16,11 @@ from django.db import Error, connections
 
 from perdure.core.hashing import workflow_invocation_id
 from perdure.core.ids import format_invocation_id
-from perdure.django.execution import Enqueued, call_options, service_of
+from perdure.django.execution import Enqueued, call_options, seconds_until, service_of
 from perdure.django.payloads import find_payloads
 from perdure.sdk.api.context import now
 from perdure.sdk.api.handlers import Workflow, handler
+from perdure.sdk.serialization.custom_types import decode_custom
 
 TABLE = "perdure_outbox"
 PROPERTIES = frozenset(
@@ -41,13 +43,23 @@ _schemas = dict[tuple[str, ...], str]()
 class Entry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """An enqueued task that hasn't reached its queue yet. Outbox rows store this as JSON."""
 
-    path: str
+    path: str  # or the task's name, if it has one
     # The idempotency key, from which the task's ID is derived.
     number: str
     call: Enqueued
     # Stored rather than looked up, because the task's ID depends on it and settings can change.
     separate_queue: str | None = None
     context: dict[str, str] = {}  # Headers that carry the context variables captured at `enqueue`.
+
+    @property
+    def handler(self) -> Any:
+        return service_of(self.separate_queue)(self.path).run
+
+    def options_at(self, now: datetime) -> dict[str, Any]:
+        """Returns the keyword arguments for ``using``, to send the task at the given time."""
+        options = call_options(self.path, self.call)
+        delay_s = seconds_until(self.call.run_after, now)
+        return {**options, "idempotency_key": self.number, "delay": delay_s}
 
 
 class DjangoOutbox(Workflow, elsewhere=True):
@@ -58,9 +70,13 @@ class DjangoOutbox(Workflow, elsewhere=True):
 
     @handler
     async def run(self, entry: Entry) -> None:
-        """Sends the task with its priority and remaining delay."""
-        options = call_options(entry.number, entry.call, now())
-        service_of(entry.separate_queue)(entry.path).run.using(**options).send(entry.call)
+        """Sends the task with its priority, and with what remains of its delay and deadline."""
+        moment, call = now(), entry.call
+        options = entry.options_at(moment)
+        if "deadline" in options:
+            starts = call.enqueued_at, call.run_after or call.enqueued_at
+            options["deadline"] -= min(seconds_until(moment, start) for start in starts)
+        entry.handler.using(**options).send(entry.call)
 
 
 HANDLER = f"{DjangoOutbox.service_name}/run"
@@ -99,7 +115,8 @@ def find(database: str, id: str) -> Entry | None:
         row = cursor.fetchone()
     if not row:
         return None
-    return msgspec.json.decode(find_payloads().decode_json(row[0].encode()) or row[0], type=Entry)
+    content = find_payloads().decode_json(row[0].encode()) or row[0]
+    return msgspec.json.decode(content, type=Entry, dec_hook=decode_custom)
 
 
 def find_schema(database: str) -> str | None:

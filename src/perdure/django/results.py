@@ -19,6 +19,7 @@ from perdure.django.payloads import find_payloads
 from perdure.django.tasks_api import TaskError, TaskResultDoesNotExist, TaskResultStatus, set_fields
 from perdure.sdk.client.sync_client import SyncClient
 from perdure.sdk.errors import TerminalError
+from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.serialization.codecs import codec_for
 
 T = TypeVar("T")
@@ -42,12 +43,12 @@ def fetch(admin: SyncClient, id: str) -> Stored | None:
     return Stored(msgspec.json.decode(details), _get(admin, f"{path}/journal/0?part=value"))
 
 
-def decode(content: bytes, kind: type[T]) -> T:
-    """Decodes a stored payload with the project's payload codec, and parses it as type ``kind``.
+def decode(content: bytes, kind: type[T], payloads: Payloads | None = None) -> T:
+    """Decodes a stored payload as type ``kind``, by default with the project's payload codec.
 
     The JSON is parsed by the SDK, because plain msgspec would reject NaN.
     """
-    payloads = find_payloads()
+    payloads = payloads or find_payloads()
     found: T = codec_for(kind).decode(payloads.decode_json(content) or payloads.decode(content))
     return found
 
@@ -58,17 +59,21 @@ def read_result(id: str, stored: Stored, ingress: SyncClient, backend: str) -> A
     Raises:
         TaskResultDoesNotExist: The invocation isn't a task, or has just expired.
     """
-    details = stored.details
+    details, payloads = stored.details, ingress._client.payloads
     if details["service"].partition(".")[0] != DjangoTask.service_name:
         raise TaskResultDoesNotExist(id)
     if details["handler"] != "run":  # a schedule's handler, which calls the task
         raise TaskResultDoesNotExist(id)
     try:
-        call = decode(stored.input, Enqueued) if stored.input else _guess_call(details, backend)
+        call = (
+            decode(stored.input, Enqueued, payloads)
+            if stored.input
+            else _guess_call(details, backend)
+        )
     except ValueError as error:
         raise TaskResultDoesNotExist(id) from error
     result = make_result(details["key"], id, call)
-    decode_text = find_payloads().decode_text
+    decode_text = payloads.decode_text
     for event in details.get("events", ()):
         failure = event.get("failure", {})
         texts = {name: decode_text(failure.get(name, "")) for name in ("message", "stacktrace")}
@@ -139,7 +144,7 @@ def _add_outcome(result: Any, details: dict[str, Any], ingress: SyncClient) -> N
             result.worker_ids.append(details.get("deployment", ""))
         return
     else:
-        last = decode(output, Outcome)
+        last = decode(output, Outcome, ingress._client.payloads)
         set_fields(result, status=TaskResultStatus.SUCCESSFUL, _return_value=last.value)
     # The last worker knows the number of attempts, but not which workers ran the earlier ones.
     result.worker_ids.extend(last.workers[len(result.worker_ids) :] or last.workers[-1:])

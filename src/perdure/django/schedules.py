@@ -26,7 +26,13 @@ from msgspec.structs import replace
 
 from perdure.core.errors import BadRequest
 from perdure.django.backend import as_call
-from perdure.django.declarations import scheduled_tasks
+from perdure.django.declarations import (
+    name_of,
+    named_tasks,
+    options_of,
+    pooled_tasks,
+    scheduled_tasks,
+)
 from perdure.django.execution import DjangoTask, Enqueued, read_clock, separate_queue_of, service_of
 from perdure.django.json_values import to_json_value
 from perdure.django.lookup import find_task
@@ -83,9 +89,9 @@ def check_schedules() -> Iterator[Any]:
             break
     for problem in problems:
         yield checks.Error(problem, id="perdure.E005")
-    for path in scheduled_tasks:
+    for path in sorted({*scheduled_tasks, *pooled_tasks, *named_tasks.values()}):
         if not _is_discovered(path):
-            message = f"Workers may not import {path}, in which case its schedule won't run."
+            message = f"Workers may not import {path}, and would miss its schedule, name or pools."
             hint = "Move the task to the `tasks` module of an installed app, or import it there."
             yield checks.Warning(message, hint, id="perdure.W005")
 
@@ -101,8 +107,9 @@ def _read_entries() -> tuple[dict[str, Entry], list[str]]:
     for _, fields in declarations:  # importing a task can declare further schedules
         with suppress(LookupError, TypeError, AttributeError):
             find_task(fields["task"])
+    names = {path: name for name, path in named_tasks.items()}
     for path, schedule in scheduled_tasks.items():
-        declarations.append((path, {"task": path, "schedule": schedule}))
+        declarations.append((names.get(path, path), {"task": path, "schedule": schedule}))
     entries, problems = dict[str, Entry](), []
     for name, fields in declarations:
         handler_name = re.sub(r"[^A-Za-z0-9]", "_", str(name))
@@ -135,7 +142,7 @@ def _read_entry(fields: Any) -> Entry:
         raise TypeError("a task's Schedule can't have a `key` or an `input`")
     if schedule.zone is DEFAULT_ZONE:
         schedule = replace(schedule, zone=settings.TIME_ZONE or DEFAULT_ZONE)
-    schedule = replace(schedule, key=entry.task)
+    schedule = replace(schedule, key=options_of(task).name or entry.task)
     schedule_text(schedule)  # validates its durations
     return replace(entry, schedule=schedule)
 
@@ -167,7 +174,7 @@ def _make_handler(name: str, entry: Entry) -> Handler[..., Any]:
     def plan_call() -> _PlannedCall:
         task = find_task(entry.task)
         _, call = as_call(task, *entry.args, **entry.kwargs)
-        return _PlannedCall(task.module_path, separate_queue_of(task.backend, call.queue), call)
+        return _PlannedCall(name_of(task), separate_queue_of(task.backend, call.queue), call)
 
     # A step, so that a run survives a deploy that changes the task's arguments or queue.
     plan = step(plan_call, thread=False)

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable
 from itertools import groupby
 from typing import Any
 
+from perdure.django.execution import call_options
 from perdure.django.outbox import Entry
 from perdure.sdk.client.bulk_sends import BulkSend
 from perdure.sdk.client.sync_client import InlineRunner, SyncCall
@@ -45,4 +46,5 @@ def send_tasks(
 def _options_of(entry: Entry) -> object:
     """Returns the options that tasks must have in common to share a bulk request."""
     call = entry.call
-    return entry.path, entry.separate_queue, call.priority, call.run_after, entry.context
+    options = call_options(entry.path, call)
+    return entry.path, entry.separate_queue, options, call.run_after, entry.context

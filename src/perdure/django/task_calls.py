@@ -11,7 +11,7 @@ from typing import Any, ParamSpec, Protocol, TypeVar, overload
 from django.utils import timezone
 
 from perdure.django.backend import as_call
-from perdure.django.execution import Enqueued, urgency_of
+from perdure.django.execution import Enqueued, call_options
 from perdure.django.tasks_api import Task
 from perdure.sdk.api.calls import Call
 from perdure.sdk.api.context import sleep_until
@@ -46,7 +46,7 @@ def run_task(task: Any, /, *args: Any, **kwargs: Any) -> Any:
 
         text = run_task(read_page, 1)
 
-    The task runs on its own queue, with its priority, attempts and ``run_after``. Cancelling the
+    The task runs on its own queue, with its priority, options and ``run_after``. Cancelling the
     handler cancels the task. As with ``enqueue``, arguments and results are converted to JSON.
 
     Args:
@@ -109,9 +109,8 @@ def start_task(task: Any, /, *args: Any, **kwargs: Any) -> Any:
 
 
 def call_task(handler: Any, call: Enqueued) -> Call[Any]:
-    """Calls a task's handler at the task's priority, and returns a future for its return value."""
-    headers = {"x-perdure-urgency": str(urgency_of(call.priority))}
-    future: Call[Any] = handler.using(headers=headers)(call)
+    """Calls a task's handler with the task's options, and returns a future for its return value."""
+    future: Call[Any] = handler.using(**call_options(handler.target[1], call))(call)
 
     def read_value(notification: Notification) -> Any:
         return read_result(handler.target[0].signature.result, notification).value

@@ -120,3 +120,18 @@ def test_handlers_that_name_pools_are_found() -> None:
         "Agent/run"
     }
     assert not declaring(registry().deployments["dp_1"].services.values(), METADATA)
+
+
+@pytest.mark.parametrize("common", [(), ("@all",)])
+def test_key_adds_its_own_pools(common: tuple[str, ...]) -> None:
+    declared = registry(" ".join(common))
+    service = declared.deployments["dp_1"].services["Agent"]
+    metadata = service.handlers["run"].metadata
+    metadata["perdure.pool:a:b"] = "@own"
+    pools = pools_in_effect(declared, Ruleset())["Agent/run"]
+    assert pools.enter(None, TemplateValues(key="a:b")).pools == (*common, "@own")
+    other = pools.enter(None, TemplateValues(key="a"))
+    assert other.pools == common if common else other is None
+    metadata["perdure.pool:c"] = "invalid"
+    with pytest.raises(BadRequest, match="pool:c of Agent/run"):
+        check_declared([service])

@@ -120,3 +120,9 @@ async def run(name: str, args: list[str]) -> Any:
 @shop.handler
 async def add_many(number: int) -> None:
     await asyncio.gather(*(add(str(each)) for each in range(number)))
+
+
+@task
+@task_options(name="orders.place")
+async def place_order(name):
+    await Order.objects.acreate(name=name)

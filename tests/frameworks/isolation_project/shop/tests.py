@@ -5,7 +5,7 @@ import subprocess
 import sys
 import tempfile
 import threading
-from contextlib import closing
+from contextlib import closing, suppress
 from unittest import mock
 
 from django.core import mail
@@ -17,7 +17,7 @@ from django.test import SimpleTestCase, TestCase, TransactionTestCase, override_
 from perdure import Embedded, InvocationPaused, SyncClient, step
 from perdure.testing import AsyncDurable, Durable, Stuck
 from shop.models import Order
-from shop.tasks import ONCE, add_many, notify, run
+from shop.tasks import ONCE, add_many, notify, place_order, run
 
 
 class DatabaseTests:
@@ -26,7 +26,6 @@ class DatabaseTests:
     def setUp(self):
         self.durable = self.enterContext(Durable())
         Order.objects.create(name="first")
-        notify.get_backend().clear()
 
     def test_process_step_uses_the_test_databases(self):
         Order.objects.using("other").bulk_create([Order(name="a"), Order(name="b")])
@@ -58,6 +57,24 @@ class DatabaseTests:
     def test_once_step_commits_and_enqueues(self):
         assert self.durable.run(run, "add_once", []).result == 2
         assert len(notify.get_backend().results) == 1
+
+    def test_committed_tasks_run_on_request(self):
+        place_order.enqueue("before")
+        self.durable.run_tasks()
+        with transaction.atomic():
+            with suppress(OSError), transaction.atomic():
+                place_order.enqueue("rolled back")
+                raise OSError
+            place_order.enqueue("after")
+            assert Order.objects.count() == 2
+        assert [each.name for each in Order.objects.order_by("pk")] == ["first", "before", "after"]
+
+    async def test_async_test_runs_tasks(self):
+        await place_order.aenqueue("before")
+        async with AsyncDurable(self.durable) as durable:
+            await durable.run_tasks()
+            await place_order.aenqueue("after")
+        assert await Order.objects.acount() == 3
 
     def test_crash_rolls_back_a_step_whose_thread_continues(self):
         has_crashed, may_continue, has_ended = (threading.Event() for _ in range(3))
@@ -91,7 +108,15 @@ class DatabaseTests:
 
 
 class InTransaction(DatabaseTests, TestCase):
-    pass
+    @classmethod
+    def setUpTestData(cls):
+        place_order.enqueue("belongs to no test")
+
+    def test_captured_callback_does_not_repeat_a_task(self):
+        self.durable.run_tasks()
+        with self.captureOnCommitCallbacks(execute=True):
+            place_order.enqueue("once")
+        assert (len(notify.get_backend().results), Order.objects.count()) == (1, 2)
 
 
 class Committing(DatabaseTests, TransactionTestCase):
