@@ -29,6 +29,7 @@ from perdure.embed.testing.service_link import Interruption
 from perdure.embed.testing.services import ServicesInTest, call_by_name, send_signals
 from perdure.embed.testing.stubs import Replaceable, Stub
 from perdure.embed.testing.task_runner import TaskRunner
+from perdure.embed.testing.virtual_time import freezing_step_threads
 from perdure.embed.testing.watchdog import Watchdog
 from perdure.engine.tables.invocations import Success
 from perdure.node.ingress.invoke_request import QUERY_HEADER
@@ -565,7 +566,8 @@ class Durable:
     def _do(self, work: Awaitable[T]) -> T:
         self._watchdog.start()
         self._engine.clock.follow_test()
-        return self._engine.loop.run_until_complete(work)
+        with freezing_step_threads():
+            return self._engine.loop.run_until_complete(work)
 
     def _query(self, work: Coroutine[Any, Any, T]) -> T:
         """Like ``_do``, but also works while another thread is running the engine."""

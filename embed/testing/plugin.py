@@ -45,8 +45,8 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, Any]:
 
 def pytest_runtest_logfinish() -> None:
     """Discards the Django tasks and messages that a test has recorded."""
-    if testing := sys.modules.get("perdure.django.testing"):
-        testing.end_test()
+    if recordings := sys.modules.get("perdure.django.recordings"):
+        recordings.end_test()
 
 
 def pytest_configure(config: pytest.Config) -> None:

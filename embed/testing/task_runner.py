@@ -80,13 +80,13 @@ class TaskRunner:
         In an async test, the caller is blocking either the test's event loop or the thread that
         runs its queries. Async steps therefore stay on the engine's loop in the meantime.
         """
-        hooks, work = self._durable._hooks, partial(context_outside_view().run, function)
+        hooks, context = self._durable._hooks, context_outside_view()
         run_async, hooks.run_async = hooks.run_async, None
         try:
             if asyncio._get_running_loop() is None:
-                return work()
+                return context.run(function)
             with ThreadPoolExecutor(1) as thread:  # event loops can't be nested
-                return thread.submit(work).result()
+                return thread.submit(context.run, function).result()
         finally:
             hooks.run_async = run_async
 

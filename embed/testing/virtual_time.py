@@ -5,12 +5,16 @@ Whenever the event loop is idle, the clock jumps ahead to the next timer or engi
 
 import asyncio
 import selectors
+import sys
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from datetime import UTC, datetime
 from math import inf
 from typing import TypeVar
+from unittest import mock
 
 from perdure.core.clock import SystemClock
+from perdure.sdk.serialization.frozen_dates import FREEZEGUN
 
 T = TypeVar("T")
 
@@ -26,6 +30,8 @@ _TURNS_BETWEEN_POLLS = 16
 _CORRECTION_S = 1.0
 # The system clock is frozen if it shows the same time for this long.
 _TICK_S = 20e-6
+# A step's function and its callers, excluding those in the ``threading`` module.
+_STEP_FRAMES = 3
 
 
 class VirtualClock:
@@ -57,6 +63,8 @@ class VirtualClock:
         # freezegun's ``time.time`` would return the real time near the bottom of a thread's stack.
         seen, now_s = datetime.now(UTC), self._now_s()
         seen_s = seen.timestamp()
+        if seen_s < 0:
+            raise ValueError(f"the test's clock shows {seen}, but the engine's starts in 1970")
         if seen_s < self._followed_s - _CORRECTION_S:
             now_s = seen_s
         self.skip(seen_s - now_s)
@@ -164,3 +172,14 @@ class InlineExecutor:
 
     def close(self) -> None:
         """Does nothing, because this executor has no thread to shut down."""
+
+
+def freezing_step_threads() -> AbstractContextManager[object]:
+    """Makes freezegun's ``time.time`` return the frozen time in synchronous steps.
+
+    It returns the real time if ``threading`` is among its five closest callers.
+    """
+    freezegun, setting = sys.modules.get(FREEZEGUN), "call_stack_inspection_limit"
+    if getattr(freezegun, setting, 0) <= _STEP_FRAMES:
+        return nullcontext()
+    return mock.patch.object(freezegun, setting, _STEP_FRAMES)

@@ -69,6 +69,11 @@ def find_defaults(handler: "Handler[..., Any]") -> Defaults:
     return tuple(defaults)
 
 
+def find_in_value(value: object, pointer: str) -> str | None:
+    """Returns the text that the server would select from a JSON value with ``pointer``."""
+    return find_in_input(msgspec.json.encode(value), pointer)
+
+
 def _texts_in(value: object) -> Iterator[str]:
     if isinstance(value, str):
         yield value

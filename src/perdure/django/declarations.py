@@ -125,7 +125,8 @@ def name_of(task: Any) -> str:
 
 
 def _check(options: TaskOptions) -> None:
-    tries, name = options.tries, options.name
+    tries = options.tries
+    name: object = options.name
     retry = UNTIL_IT_WORKS if options.retry is None else options.retry
     if tries is not None and (type(tries) is not int or tries < 1):
         raise ValueError(f"tries must be a whole number of at least 1, not {tries!r}")

@@ -20,8 +20,8 @@ from perdure.django.commits import (
     raise_after_callbacks,
 )
 from perdure.django.messages import Message, post
+from perdure.django.recordings import clear_after_test
 from perdure.django.servers import connect, find_backend, is_remote
-from perdure.django.testing import clear_after_test
 from perdure.sdk.client import redirection
 from perdure.sdk.client.sync_client import InlineRunner
 from perdure.sdk.errors import TerminalError

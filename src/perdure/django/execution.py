@@ -228,7 +228,8 @@ def _step_of(
     work: Callable[..., Any] = _run_async if is_async else _run
     retry = Retry(tries=tries, first=_FIRST_DELAY_S)
     if (own := options.retry) is not None:
-        retry = TaskRetry(**msgspec.structs.asdict(own) | {"tries": own.tries or tries})
+        fields: dict[str, Any] = {**msgspec.structs.asdict(own), "tries": own.tries or tries}
+        retry = TaskRetry(**fields)
     return step(
         work,
         name=name,

@@ -49,6 +49,9 @@ class TaskRetry(Retry, frozen=True, kw_only=True):
     # ``get_result`` only finds the errors of attempts that the server has retried.
     _is_scheduled_by_server: ClassVar[bool] = True
 
+    def __post_init__(self) -> None:
+        """Skips the checks and warnings, which the declared policy has been through."""
+
     def is_mistake(self, error: BaseException) -> bool:
         return error.is_mistake if isinstance(error, AttemptFailed) else super().is_mistake(error)
 

@@ -12,8 +12,8 @@ from django.utils import timezone
 from perdure.django import results
 from perdure.django.commits import simulate_commit
 from perdure.django.outbox import Entry
+from perdure.django.recordings import clear_after_test
 from perdure.django.tasks_api import TaskResultDoesNotExist
-from perdure.django.testing import clear_after_test
 from perdure.sdk.client.async_client import Client
 from perdure.sdk.client.sync_client import SyncClient
 

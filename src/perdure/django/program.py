@@ -14,7 +14,7 @@ def load_task_services() -> list[Any]:
     """Imports every app's ``tasks`` module, and returns the services for tasks and schedules."""
     autodiscover_modules("tasks")
     declare_schedules()
-    services = [DjangoTask, *map(service_of, sorted(find_separate_queues()))]
+    services: list[Any] = [DjangoTask, *map(service_of, sorted(find_separate_queues()))]
     pools = {
         f"{entry}:{key}": text
         for path, options in sorted(pooled_tasks.items())

@@ -12,12 +12,10 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 from zlib import crc32
 
-import msgspec
-
 from perdure.core.limits import SHARED_POOLS_PER_CALL_MAX
 from perdure.core.pool_names import as_name
 from perdure.django.json_values import to_json_value
-from perdure.proto.input_values import find_in_input
+from perdure.sdk.api.input_templates import find_in_value
 from perdure.sdk.api.pools import MEMBERSHIPS, Pool, pool_metadata
 
 QUEUES_POOL = "@tasks"
@@ -66,7 +64,7 @@ def make_pool_headers(
         if name not in values and len(parameters) == 1:  # a single argument's name is optional
             name, rest = parameters[0].name, pointer
         with suppress(TypeError, ValueError):  # the default is missing, or isn't JSON
-            text = find_in_input(msgspec.json.encode(to_json_value(values.get(name))), rest)
+            text = find_in_value(to_json_value(values.get(name)), rest)
             if text is not None:
                 headers[_header(pointer)] = as_name(text)
     return headers

@@ -5,7 +5,7 @@ import os
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from functools import cache, partial
+from functools import partial
 from typing import Any
 
 from django.apps import apps
@@ -20,7 +20,6 @@ from perdure.sdk.steps.once.database import TABLE
 from perdure.sdk.steps.once.table import create_step_table
 
 _PYTEST_PLUGIN = "perdure.embed.testing.plugin"
-_recorded = dict[int, Any]()  # the collections to clear after the running test, by identity
 
 
 @contextmanager
@@ -52,19 +51,6 @@ def holds_calls(options: Mapping[str, Any]) -> bool:
         return False
     is_asked = "url" in options and "send_in_tests" not in options
     return is_django_test() or (_PYTEST_PLUGIN in sys.modules and not is_asked)
-
-
-def clear_after_test(*collections: Any) -> None:
-    """Arranges for collections of recorded calls to be emptied when the running test ends."""
-    _recorded.update((id(each), each) for each in collections)
-    if _PYTEST_PLUGIN not in sys.modules:
-        _watch_test_cases()
-
-
-def end_test() -> None:
-    """Discards the tasks and messages that a test has recorded."""
-    while _recorded:
-        _recorded.popitem()[1].clear()
 
 
 def note_real_databases() -> None:
@@ -121,19 +107,3 @@ def reset_step_table(sender: Any, using: str, **_: Any) -> None:
                 cursor.execute(f"delete from {TABLE}")
         elif router.allow_migrate(using, "perdure"):
             create_step_table(partial(transaction.atomic, using))
-
-
-@cache
-def _watch_test_cases() -> None:
-    """Calls ``end_test`` after each ``TestCase``, because Django's runner has no signal for it."""
-    from unittest import TestCase  # workers don't need it
-
-    clean_up = TestCase.doCleanups
-
-    def clean_up_and_end(test: TestCase) -> Any:
-        try:
-            return clean_up(test)
-        finally:
-            end_test()
-
-    setattr(TestCase, "doCleanups", clean_up_and_end)  # noqa: B010
