@@ -141,3 +141,9 @@ def test_only_the_latest_rerun_of_an_invocation_is_retried() -> None:
 def test_a_retry_does_not_rely_on_refunded_work_from_before_continue_as_new() -> None:
     child = t.Call(3, (t.Book(4), t.Continue(5), BUG), "workflow", is_undone_by_caller=True)
     assert play(t.Call(1, (t.Saga(2, (child,)),))) == ["book", "refund"]
+
+
+def test_resuming_a_saga_does_not_repeat_a_failed_step_after_it() -> None:
+    saga = t.Saga(3, (t.Book(4, refund=t.Step(failure="declined")), t.Sleep(5, 6)))
+    call = t.Call(1, (t.Try(2, (saga,)), BUG, t.Book(6)))
+    assert play(call, s.Manage("cancel", 1, after=2)) == ["book"]

@@ -120,6 +120,8 @@ def read_saga(store: PartitionStore, id: InvocationId, row: Invocation) -> SagaS
         first = failures[0]
         repeated = later[later.index(first) + 1 :]
         is_final = all(each.has_failed and each.callee is None for each in repeated)
+        # Any additional failure is other work, which the handler began after catching the error.
+        is_final &= len(failures) <= len(failed)
         # A cancelled step has no result either, so only the SDK knows whether any were running.
         if ending.has_concurrent_steps and _has_open_step(journal, first.entry):
             is_final = False
