@@ -17,6 +17,7 @@ from perdure.cli.dev_settings import configure_dev
 from perdure.cli.output import print_message, print_warning, style
 from perdure.cli.program_options import concurrency_option
 from perdure.core.clock import SystemClock
+from perdure.core.json_escaping import escape_json
 from perdure.core.limits import DISK_FREE_BYTES_MIN
 from perdure.node.config import resolution
 from perdure.node.config.enums import UiMode
@@ -120,7 +121,7 @@ class _Printer:
             self.opens_browser = False
             open_page(ui_url(report.admin_url))
         if self._as_json:
-            click.echo(msgspec.json.encode(report))
+            click.echo(escape_json(msgspec.json.encode(report).decode()))
             return
         match report:
             case Started() if self._is_running:

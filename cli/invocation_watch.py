@@ -1,6 +1,5 @@
 """``perdure invocations watch``: shows the progress of an invocation until it ends."""
 
-import json
 import sys
 import threading
 from typing import TYPE_CHECKING, cast
@@ -21,7 +20,7 @@ from perdure.cli.invocation_text import (
 )
 from perdure.cli.invocation_timeline import Step, Timeline, time_ms
 from perdure.cli.options import CliContext, admin_options, identifier
-from perdure.cli.output import plain
+from perdure.cli.output import format_json, plain
 from perdure.core.clock import SystemClock
 from perdure.core.durations import format_duration
 
@@ -77,7 +76,7 @@ def _follow(context: CliContext, invocation_id: str, timeline: Timeline, interva
     while True:
         for change in poll(context, invocation_id, timeline):
             if context.as_json:
-                click.echo(json.dumps(change, ensure_ascii=False))
+                click.echo(format_json(change))
             else:
                 click.echo(describe(change, timeline))
         if timeline.is_over:

@@ -13,6 +13,7 @@ import click
 
 from perdure.core.colours import are_colours_allowed
 from perdure.core.escaping import escape
+from perdure.core.json_escaping import escape_json
 
 Row = TypeVar("Row", bound=Mapping[str, object])
 Columns = Mapping[str, str | Callable[[Row], object]]
@@ -42,9 +43,14 @@ def style(text: str, colour: str | None = None, *, bold: bool = False) -> str:
     return click.style(text, fg=colour, bold=bold) if are_colours_allowed() else text
 
 
+def format_json(document: object, indent: int | None = None) -> str:
+    """Formats data as JSON, escaping control characters."""
+    return escape_json(json.dumps(document, indent=indent, ensure_ascii=False))
+
+
 def emit_json(document: object) -> None:
     """Prints data as JSON to stdout."""
-    click.echo(json.dumps(document, indent=2, ensure_ascii=False))
+    click.echo(format_json(document, indent=2))
 
 
 def emit_table(

@@ -1,13 +1,12 @@
 """``perdure sql``: runs a SQL statement, and prints the result as a table or JSON."""
 
-import json
 from typing import cast
 
 import click
 
 from perdure.cli.admin_client import Document
 from perdure.cli.options import CliContext, admin_options
-from perdure.cli.output import emit_table, print_message
+from perdure.cli.output import emit_table, format_json, print_message
 from perdure.core.errors import UnexpectedAnswer
 
 
@@ -33,7 +32,7 @@ def sql(context: CliContext, statement: str, as_lines: bool) -> None:
     found = cast(list[Document], rows)
     if as_lines:
         for row in found:
-            click.echo(json.dumps(row, ensure_ascii=False))
+            click.echo(format_json(row))
         return
     context.emit(found, lambda: _show(_columns(document, found), found))
 

@@ -8,8 +8,9 @@ import click
 
 from perdure.cli.admin_client import Document, path_to, rows_of
 from perdure.cli.options import CliContext, CommandGroup, admin_options
-from perdure.cli.output import emit_rows, print_message
+from perdure.cli.output import emit_rows, format_json, print_message
 from perdure.cli.stream_subscriptions import subscriptions
+from perdure.core.json_escaping import escape_json
 
 
 @click.group(cls=CommandGroup)
@@ -104,14 +105,14 @@ class _Printer:
             with contextlib.suppress(ValueError):
                 messages = json.loads(text)
         if not isinstance(messages, list):
-            self._write(text)
+            self._write(escape_json(text) if self._is_json else text)
             return
         for message in messages:
             if isinstance(message, str) and not self._is_json:
                 self._write(message)
             else:
                 self._end_line()
-                self._write(f"{json.dumps(message, ensure_ascii=False)}\n")
+                self._write(f"{format_json(message)}\n")
 
     def say(self, remark: str) -> None:
         """Prints a notice to stderr, starting a new line first if stdout is a terminal."""

@@ -7,11 +7,13 @@ outside the log.
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Container
 from datetime import UTC, datetime
 from hashlib import sha256
 
 import msgspec
+
+from perdure.core.json_escaping import escape_json
 
 _TEXT_MAX = 1024
 _BEFORE_KEY = re.compile(r"^[^\s/]+/|key=")
@@ -27,6 +29,8 @@ SHOWN_VALUE_MAX = 200
 """The length to which a request's field values are truncated in the audit log."""
 PENDING_FILE = "pending-audit"
 """A file in the data directory that holds an ``AuditedRequest`` to record at the next startup."""
+MISSED_ERASURES_KEY = "audit/erasures/missed"
+"""The register for erasures that some nodes have missed. Its prefix keeps it out of snapshots."""
 REJECTED = "refused"
 """The operation recorded for a rejected request. Its subject is the error code."""
 
@@ -105,7 +109,7 @@ def seal(event: Event, node: str, head: Head) -> Sealed:
         times=event.times,
         chain=head.digest,
     )
-    data = msgspec.json.encode(line)
+    data = _encode(line)
     return Sealed(data, Head(seq=line.seq, digest=digest_of(data)))
 
 
@@ -114,7 +118,7 @@ def digest_of(line: bytes) -> str:
     return sha256(line).hexdigest()
 
 
-def shown_forms(values: Sequence[str]) -> frozenset[str]:
+def shown_forms(values: Collection[str]) -> frozenset[str]:
     """Returns the strings to search for when redacting ``values`` from the audit log.
 
     Long values may have been truncated when they were logged, so the result includes their
@@ -124,7 +128,7 @@ def shown_forms(values: Sequence[str]) -> frozenset[str]:
     return frozenset({*values, *(f"{value[:SHOWN_VALUE_MAX]}…" for value in long)})
 
 
-def redact(data: bytes, erased: frozenset[str]) -> bytes:
+def redact(data: bytes, erased: Container[str]) -> bytes:
     """Returns a copy of an audit line with erased values masked.
 
     ``erased`` lists the object keys and label values to replace with "(erased)". A changed line
@@ -139,10 +143,10 @@ def redact(data: bytes, erased: frozenset[str]) -> bytes:
     if subject == line.on:
         return data
     was = line.was or digest_of(data)
-    return msgspec.json.encode(msgspec.structs.replace(line, on=subject, was=was))
+    return _encode(msgspec.structs.replace(line, on=subject, was=was))
 
 
-def _without(subject: str, erased: frozenset[str]) -> str:
+def _without(subject: str, erased: Container[str]) -> str:
     """Returns ``subject`` with erased object keys and label values replaced by a placeholder.
 
     A value may itself contain separators, so the longest match at each position is replaced.
@@ -160,6 +164,10 @@ def _without(subject: str, erased: frozenset[str]) -> str:
             kept.append(subject[position:start])
             position = matches[-1]
     return ERASED_TEXT.join([*kept, subject[position:]])
+
+
+def _encode(line: Line) -> bytes:
+    return escape_json(msgspec.json.encode(line).decode()).encode()
 
 
 def _shorten(text: str) -> str:
