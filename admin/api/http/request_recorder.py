@@ -32,13 +32,13 @@ REJECTIONS = (
 _READING_METHODS = ("GET", "HEAD")
 CONFIDENTIAL = frozenset(
     {
-        *("query", "get_journal_entry", "get_object"),
+        *("query", "get_journal_entry", "get_object", "get_attempts", "get_schedule"),
         *("list_registers", "get_register", "back_up_metadata"),
     }
 )
 """IDs of operations that are audited as reads although they don't need the ``read`` permission.
 
-Their responses may contain payloads, state or credentials.
+Their responses may contain payloads, state, log lines or credentials.
 """
 
 

@@ -141,3 +141,9 @@ def test_log_is_shown_and_exported(closed_node: RunningNode) -> None:
     assert verifier.finish() == []
     assert ask(closed_node, "GET", "/perdure/audit/export?after=x").status == 400
     assert ask(closed_node, "GET", "/perdure/audit", caller="operator").status == 403
+
+
+@pytest.mark.parametrize("operation", ["get_attempts", "get_schedule"])
+def test_reading_log_lines_or_a_scheduled_input_is_audited(operation: str) -> None:
+    (route,) = (each for each in ROUTES if each.operation_id == operation)
+    assert is_read(route)
