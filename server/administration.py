@@ -12,6 +12,7 @@ import msgspec
 
 from perdure.admin.api.application import AdminApplication
 from perdure.admin.api.deployments import version_retirement
+from perdure.admin.api.erasure.node_redaction import follow_missed_erasures
 from perdure.admin.api.http.context import Context
 from perdure.admin.api.http.forwarding import LeaderForwarder
 from perdure.admin.maintenance.component_problems import count_worker_problems
@@ -61,11 +62,14 @@ class Administration:
             admin_url=lambda: listeners.urls.get(Listener.ADMIN, ""),
         )
         self.application = AdminApplication(context)
-        self._tasks = (
+        self._tasks = [
             node.supervisor.start("admin.totals", self.application.poll_totals()),
             node.supervisor.start("admin.versions", version_retirement.poll_forever(context)),
             node.supervisor.start("admin.workers", node.workers.run()),
-        )
+        ]
+        if context.cluster.control_plane is not None:
+            catching_up = follow_missed_erasures(context)
+            self._tasks.append(node.supervisor.start("admin.erasures", catching_up))
         if node.audit is not None:
             node.supervisor.start("audit", node.audit.run())
             known = node.authenticators.store

@@ -15,6 +15,7 @@ from perdure.cluster.protocol.segment_chain import PartitionMeta
 from perdure.core.errors import MetadataUnavailable, NotFound
 from perdure.core.structured_logging import logger
 from perdure.node.access import sessions
+from perdure.node.access.audit import MISSED_ERASURES_KEY
 from perdure.node.workers import hash_seed_store
 
 log = logger("metadata")
@@ -140,7 +141,7 @@ class MetadataInspector:
 
 
 def _register(key: str, stored: Versioned) -> Register:
-    if key in (sessions.KEY, hash_seed_store.KEY):
+    if key in (sessions.KEY, hash_seed_store.KEY, MISSED_ERASURES_KEY):
         return Register(key, stored.version, "***")
     kind = next((kind for prefix, kind in _TYPES if key.startswith(prefix)), None)
     try:

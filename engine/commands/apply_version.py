@@ -143,6 +143,8 @@ SIGNAL_KEY_LIFETIMES = 8
 """A signal's idempotency key is forgotten if a rerun discards the signal, or if it expires."""
 PURGED_PROMISES = 8
 """All replicas support ``PurgePromises``."""
+MISSED_ERASURES = 8
+"""All nodes catch up on the erasures that they missed while they were down."""
 RETRY_FACTS = 8
 """Partitions record what bulk retries need to know.
 

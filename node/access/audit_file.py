@@ -8,7 +8,7 @@ again before each write. All operations block, and must run on a dedicated threa
 """
 
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
@@ -26,7 +26,6 @@ from perdure.node.access.audit import (
     digest_of,
     redact,
     seal,
-    shown_forms,
 )
 from perdure.storage.disk import DiskFullError, OsDisk, OsFile, make_durable_folder, sync_path
 
@@ -96,7 +95,7 @@ class AuditFiles:
             raise
         return lines
 
-    def redact(self, values: Sequence[str], now_ms: int) -> int:
+    def redact(self, erased: Container[str], now_ms: int) -> int:
         """Redacts the given values in every file, and returns the number of changed lines.
 
         Before a file is rewritten, the new digests of its changed lines are appended to the log.
@@ -105,7 +104,7 @@ class AuditFiles:
         Raises:
             OSError: The disk is full or has failed.
         """
-        erased, count = shown_forms(values), 0
+        count = 0
 
         def changes(path: Path) -> dict[bytes, bytes]:
             with path.open("rb") as file:

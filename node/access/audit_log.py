@@ -9,7 +9,7 @@ the published head, so even truncation on a stopped node is detectable.
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -141,18 +141,16 @@ class AuditLog:
         ):
             self._append(event)
 
-    async def redact(self, values: Sequence[str]) -> int:
+    async def redact(self, erased: Container[str]) -> int:
         """Redacts the given object keys and label values from the whole log.
 
-        Returns the number of lines that were changed.
+        ``erased`` must contain their ``shown_forms``. Returns the number of changed lines.
 
         Raises:
             AuditUnwritable: Redaction failed, and some lines may still contain the values.
         """
-        if not (values := [value for value in values if value]):
-            return 0
         await self._is_idle.wait()
-        job = partial(self._files.redact, values, self._clock.now_ms())
+        job = partial(self._files.redact, erased, self._clock.now_ms())
         try:
             return await run_in_executor(self._writer, job)
         except OSError as error:

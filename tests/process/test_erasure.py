@@ -54,7 +54,7 @@ async def play(cluster: ClusterServers, folders: list[Path], has_snapshots: bool
     body = {"label": f"customer={_CUSTOMER}", "compact": True}
     report = await admin(first, "POST", _AT, body)
     assert report["invocations"] == 24
-    assert ["node n3" in failure for failure in report["failures"]] == [True]
+    assert report["failures"] == []
     assert [node["node"] for node in report["files"]["nodes"] if node["problems"]] == ["n3"]
     assert report["files"]["pending"]["tables"] is None
 
@@ -68,10 +68,6 @@ async def play(cluster: ClusterServers, folders: list[Path], has_snapshots: bool
     )
     assert files_with(_STREET, *folders) == []
     assert not [node for node in cluster.nodes if "another snapshot" in node.log_path.read_text()]
-    # Only the audit log of the node that was down needs the request again.
-    assert [Path(each).parent for each in files_with(_CUSTOMER, *folders)] == [third.data / "audit"]
-    again = await admin(first, "POST", _AT, {"label": body["label"]})
-    assert (again["invocations"], again["failures"]) == (0, [])
     assert files_with(_CUSTOMER, *folders) == []
     listed = await admin(third, "GET", "/perdure/invocations?limit=100")
     assert len(listed["invocations"]) == 24

@@ -8,12 +8,12 @@ repeats idempotent steps until no matching data remains, so an interrupted reque
 
 from collections.abc import Iterator
 from typing import Annotated
-from urllib.parse import unquote
 
 import msgspec
 from msgspec.structs import replace
 
 from perdure.admin.api.erasure.inventory import list_gaps
+from perdure.admin.api.erasure.node_redaction import redact_locally
 from perdure.admin.api.erasure.pages import ErasedObject, ErasedPage, ErasureStep
 from perdure.admin.api.erasure.progress import (
     ERASURE_AT,
@@ -21,15 +21,17 @@ from perdure.admin.api.erasure.progress import (
     read_last_erasures,
     read_status,
 )
+from perdure.admin.api.erasure.searches import mentions
 from perdure.admin.api.erasure.steps import run_step
 from perdure.admin.api.erasure.traversal import STEP_AT, Traversal, make_request
 from perdure.admin.api.http.context import Context, Routes
+from perdure.admin.api.http.job_registry import JobFailure, JobNote
 from perdure.admin.api.http.json_types import Count
 from perdure.admin.api.http.requests import Request
-from perdure.core.errors import BadRequest, PartitionUnavailable, PerdureError
+from perdure.core.errors import BadRequest, PerdureError
 from perdure.core.limits import ADMIN_BODY_BYTES_MAX, SCRUB_DELAY_MS
-from perdure.engine.commands.apply_version import ERASURE
-from perdure.node.access.audit import ERASED_TEXT
+from perdure.engine.commands.apply_version import ERASURE, MISSED_ERASURES
+from perdure.node.access.audit import ERASED_TEXT, shown_forms
 from perdure.node.access.permissions import Permission
 from perdure.node.runtime.scrubber import schedule_scrub
 
@@ -170,14 +172,15 @@ async def _redact_everywhere(
     """Redacts ``values`` from every node's audit log and jobs, and returns any failure messages.
 
     If ``scrub`` is given, each node also schedules the removal of the erased data from its files.
+    A node that is down catches up when it returns.
     """
     if not values:
         return []
     scrub = scrub or Redaction([])
     await _redact(context, replace(scrub, values=[*values]))
-    plane, failures = context.cluster.control_plane, list[str]()
+    plane, failures = context.cluster.control_plane, dict[int, str]()
     if plane is None:
-        return failures
+        return []
     parts = (replace(scrub, values=each.values) for each in _split(values))
     requests = [replace(make_request(0, _REDACT_AT, each), is_of_node=True) for each in parts]
     for node in {*plane.membership.members()} - {context.runtime.identity.node_id}:
@@ -186,8 +189,25 @@ async def _redact_everywhere(
                 await context.forwarder.query_node(node, request)
         except PerdureError as error:
             name = plane.membership.nodes[node].name
-            failures.append(f"the audit log of node {name} was not redacted: {error.message}")
-    return sorted(failures)
+            failures[node] = f"the audit log of node {name} was not redacted: {error.message}"
+    return await _defer(context, failures, values, scrub) if failures else []
+
+
+async def _defer(
+    context: Context, failures: dict[int, str], values: set[str], scrub: Redaction
+) -> list[str]:
+    """Leaves a redaction for the nodes in ``failures``. Returns their messages if that fails."""
+    from perdure.admin.api.erasure.missed_erasures import record_missed  # only clusters need it
+
+    erased = shown_forms(values - {""})
+    try:
+        context.gateway.check_version(MISSED_ERASURES, "deferred redactions")
+        await record_missed(
+            context.metadata, context.entropy, failures, erased, scrub.lsns, scrub.delay_ms
+        )
+    except PerdureError as error:
+        return sorted(f"{each} (it won't catch up: {error.message})" for each in failures.values())
+    return []
 
 
 def _split(values: set[str]) -> Iterator[Redaction]:
@@ -203,21 +223,14 @@ def _split(values: set[str]) -> Iterator[Redaction]:
 
 
 async def _redact(context: Context, redaction: Redaction) -> int:
-    values, partitions = redaction.values, range(context.gateway.partition_count)
-    lsns = {each: lsn for each in partitions if (lsn := redaction.lsns.get(str(each)))}
-    try:
-        await context.scrubber.adopt(lsns, redaction.delay_ms)
-    except OSError as error:
-        raise PartitionUnavailable(f"the scrub request can't be stored: {error}") from error
-    erased = {*values} - {""}
-
-    def is_erased(text: str) -> bool:
-        label_values = (unquote(pair.partition("=")[2]) for pair in text.split(","))
-        return text in erased or not erased.isdisjoint(label_values)
-
+    values = {*redaction.values} - {""}
     for job in context.jobs.jobs.values():
-        job.status.filter = {
-            name: ERASED_TEXT if is_erased(text) else text
-            for name, text in job.status.filter.items()
-        }
-    return await context.audit.redact(values) if context.audit is not None else 0
+        groups: list[JobFailure | JobNote] = [
+            *job.status.failures,
+            *job.status.skips,
+            *job.status.warnings,
+        ]
+        for group in groups:
+            if mentions(group.reason, values):
+                group.reason = ERASED_TEXT
+    return await redact_locally(context, shown_forms(values), redaction.lsns, redaction.delay_ms)

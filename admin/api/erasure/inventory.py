@@ -52,7 +52,7 @@ _WITH_OBJECT = Erased(
 _WITH_POOL = Erased("deleted with its pool, or when its invocation leaves the pool")
 _WITH_STREAM = Erased("deleted with its stream")
 _SCRUBBED = Erased("rewritten or deleted by the scrub, whose progress is in the report")
-_REDACTED = Erased("redacted on every node; a node that fails to do so is listed in failures")
+_REDACTED = Erased("redacted on every node, or when the node returns")
 
 TABLES: dict[TableId, Treatment] = {
     TableId.META: _NO_USER_DATA,
@@ -126,6 +126,7 @@ OUTSIDE_TABLES: dict[str, Treatment] = {
     "snapshots": _SCRUBBED,
     "audit log": _REDACTED,
     "jobs": _REDACTED,
+    "caches": Erased("cleared on every node"),
     "history": Erased("step names and examples are dropped when a scrub is scheduled"),
     "metadata": OutOfReach("saved views and other settings that operators have entered"),
     "other systems": OutOfReach("process logs, traces, and copies of snapshots or audit logs"),

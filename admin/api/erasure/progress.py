@@ -64,6 +64,8 @@ async def read_status(context: Context, *, is_local: bool = False) -> ErasureSta
     If ``is_local`` is true, only this node is included.
     """
     nodes = [_read_local(context)] if is_local else await _read_nodes(context)
+    if not is_local:
+        await _report_unredacted(context, nodes)
     pending: dict[str, Time | None] = {}
     for scrub_target in SCRUB_TARGETS:
         if times := [node.pending[scrub_target] for node in nodes if scrub_target in node.pending]:
@@ -72,6 +74,25 @@ async def read_status(context: Context, *, is_local: bool = False) -> ErasureSta
     if pinned:
         pending["snapshots"] = None
     return ErasureStatus(pending=pending, nodes=nodes, pinned_sets=pinned)
+
+
+async def _report_unredacted(context: Context, nodes: list[NodeErasure]) -> None:
+    """Keeps the log pending on the nodes that have yet to redact their audit logs."""
+    if (plane := context.cluster.control_plane) is None:
+        return
+    from perdure.admin.api.erasure.missed_erasures import read_waiting_nodes  # only for clusters
+
+    try:
+        waiting = await read_waiting_nodes(context.metadata)
+        names = {node.name for id, node in plane.membership.nodes.items() if id in waiting}
+        problem = "its audit log hasn't been redacted yet"
+    except PerdureError as error:
+        names = {context.config.node_name}
+        problem = f"it can't tell whether all audit logs have been redacted: {error.message}"
+    for node in nodes:
+        if node.node in names:
+            node.pending["log"] = None
+            node.problems.append(problem)
 
 
 async def _read_pinned(context: Context, nodes: list[NodeErasure]) -> list[str]:

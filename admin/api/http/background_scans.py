@@ -86,6 +86,7 @@ class BackgroundScans:
 
     def __init__(self) -> None:
         self._scans: dict[Hashable, _Scan] = {}
+        self._detached: set[asyncio.Task[None]] = set()  # keeps tasks alive after ``clear``
 
     async def read(
         self, key: Hashable, initial: T, progress: AsyncGenerator[T, None]
@@ -119,6 +120,14 @@ class BackgroundScans:
         if scan.is_partial:
             raise PartitionUnavailable("reading was interrupted: retry the request")
         return cast(T, scan.result)
+
+    def clear(self) -> None:
+        """Forgets all results. Running scans serve only the requests that await them."""
+        for scan in self._scans.values():
+            if scan.task is not None and not scan.task.done():
+                self._detached.add(scan.task)
+                scan.task.add_done_callback(self._detached.discard)
+        self._scans.clear()
 
     def _find(self, key: Hashable, initial: object) -> _Scan:
         now = asyncio.get_running_loop().time()

@@ -36,6 +36,7 @@ class SharedResults:
     def __init__(self) -> None:
         self._made: dict[str, _CacheEntry] = {}
         self._tasks: dict[str, asyncio.Task[Any]] = {}
+        self._running: set[asyncio.Task[Any]] = set()  # keeps tasks alive after ``clear``
 
     async def get(self, name: str, seconds: float, make: Callable[[], Awaitable[T]]) -> T:
         """Returns the result cached under ``name``, calling ``make`` if it is missing or stale.
@@ -52,14 +53,22 @@ class SharedResults:
             task = asyncio.create_task(self._run(name, make), name=f"admin {name}")
             task.add_done_callback(partial(self._on_done, name))
             self._tasks[name] = task
+            self._running.add(task)
         if made is not None and made.fits(_KEPT_SECONDS_MAX, now):
             return cast(T, made.result)
         # If this client disconnects, the computation must continue for the others.
         return cast(T, await asyncio.shield(task))
 
+    def clear(self) -> None:
+        """Forgets all results. Running computations serve only the requests that await them."""
+        self._made.clear()
+        self._tasks.clear()
+
     async def _run(self, name: str, make: Callable[[], Awaitable[T]]) -> T:
         started_at, cpu_at = asyncio.get_running_loop().time(), process_time()
         result = await make()
+        if self._tasks.get(name) is not asyncio.current_task():  # the cache has been cleared
+            return result
         now = asyncio.get_running_loop().time()
         self._made = {
             each: made for each, made in self._made.items() if made.fits(_KEPT_SECONDS_MAX, now)
@@ -68,7 +77,9 @@ class SharedResults:
         return result
 
     def _on_done(self, name: str, task: asyncio.Task[Any]) -> None:
-        del self._tasks[name]
+        self._running.discard(task)
+        if self._tasks.get(name) is task:
+            del self._tasks[name]
         if not task.cancelled():
             # All clients may have disconnected. Retrieve the exception so that asyncio doesn't log
             # it.

@@ -12,7 +12,9 @@ from tests.cli.terminal import Terminal
 from tests.support.planted_text import files_with
 from tests.support.polling import wait_for
 
+from perdure.admin.api.dashboard import overview
 from perdure.admin.api.erasure import erase as erasure
+from perdure.admin.api.http.job_registry import JobFailure
 from perdure.admin.maintenance import scrub_progress
 from perdure.core.limits import ADMIN_BODY_BYTES_MAX
 from perdure.node.config.model import Config
@@ -107,6 +109,19 @@ def test_keys_of_labelled_workflows_are_redacted(node: RunningNode, tmp_path: Pa
     assert "/audit/" in " ".join(files_with("ep-kept", tmp_path))
     jobs = node.admin("GET", "/perdure/jobs").body.decode()
     assert [text in jobs for text in ("ep-erased", CUSTOMER, "ep-kept")] == [False, False, True]
+
+
+@pytest.mark.slow
+def test_erased_error_leaves_the_overview_and_jobs(node: RunningNode, monkeypatch) -> None:
+    monkeypatch.setattr(overview, "OVERVIEW_SHARED_MS", 3_600_000)
+    node.wait_status(node.send("/Probe/trip/send", **LABEL), "backing-off")
+    assert b"tripped" in node.admin("GET", "/perdure/overview").body
+    node.admin("POST", "/perdure/jobs", {"verb": "start", "filter": {"service": "Flow"}})
+    (job,) = node.node.administration.context.jobs.jobs.values()
+    job.status.failures.append(JobFailure(reason=f"Flow/{CUSTOMER} is in use", count=1, example=""))
+    assert node.admin("POST", AT, {"label": f"customer={CUSTOMER}"}).status == 200
+    assert b"tripped" not in node.admin("GET", "/perdure/overview").body
+    assert CUSTOMER.encode() not in node.admin("GET", "/perdure/jobs").body
 
 
 def test_many_keys_are_sent_in_requests_that_fit() -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from perdure.node.access.audit import AuditedRequest, Event, Head, Verifier, seal
+from perdure.node.access.audit import AuditedRequest, Event, Head, Verifier, seal, shown_forms
 from perdure.node.access.audit_file import AUDIT_RESERVE_BYTES, AuditFiles, list_files
 from perdure.node.access.audit_reader import read_newest, read_page
 from perdure.storage.disk import OsFile
@@ -215,7 +215,8 @@ def test_redacted_log_verifies(tmp_path: Path) -> None:
 def test_redaction_of_many_keys(tmp_path: Path) -> None:
     files, long = AuditFiles(tmp_path, "n", Head()), "x" * 300
     files.append(subjects("Flow/ep-7/done", "Flow/ep-7 b/c", f"key={long[:200]}…", "Flow/ep-x"))
-    assert files.redact([*(f"ep-{n}" for n in range(100_000)), "ep-7 b/c", long], 0) == 3
+    erased = shown_forms([*(f"ep-{n}" for n in range(100_000)), "ep-7 b/c", long])
+    assert files.redact(erased, 0) == 3
     files.close()
     (path,) = list_files(tmp_path)
     shown = [msgspec.json.decode(line)["on"] for line in path.read_bytes().splitlines()[:4]]
