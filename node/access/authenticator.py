@@ -22,6 +22,7 @@ from perdure.core.errors import (
 )
 from perdure.core.limits import SESSION_MS
 from perdure.node.access.caller import ANONYMOUS, NO_LIMITS, Caller, Limits
+from perdure.node.access.evidence import CertificateEvidence, Evidence, KeyEvidence, TokenEvidence
 from perdure.node.access.keys import DIGEST_BYTES, LENGTH, PREFIX, digest_of, has_valid_checksum
 from perdure.node.access.permissions import ROLE_PERMISSIONS, Permission, Role
 from perdure.node.access.register import Access, AuthMode, Port
@@ -85,6 +86,8 @@ class Identities(Protocol):
 
     def by_certificate(self, exchange: Exchange) -> Caller | None: ...
 
+    def recheck(self, evidence: TokenEvidence | CertificateEvidence, now_ms: int) -> Caller: ...
+
     def behind_proxy(self, proxy: Caller, exchange: Exchange) -> Caller: ...
 
     def without_proxy_headers(self, headers: Headers) -> Headers: ...
@@ -95,7 +98,7 @@ class KnownKey(msgspec.Struct, frozen=True):
 
     caller: Caller
     expires_at_ms: int | None
-    # The digest of the key's newest secret.
+    # The digest of the key's newest secret with the same grant.
     newest: bytes
 
     def is_valid(self, now_ms: int) -> bool:
@@ -113,9 +116,12 @@ def compile_access(access: Access) -> AccessTable:
     """Builds an ``AccessTable`` by indexing the API keys in ``access`` by digest."""
     known_keys: dict[bytes, KnownKey] = {}
     for name, key in access.keys.items():
-        caller = Caller(f"key/{name}", [key.grant], Limits(key.rate, key.at_once))
+        limits = Limits(key.rate, key.at_once)
         for digest in key.digests:
-            known_keys[digest.sha256] = KnownKey(caller, digest.expires_at_ms, key.newest.sha256)
+            grant = msgspec.structs.replace(key.grant, is_anonymous=digest.is_anonymous)
+            caller = Caller(f"key/{name}", [grant], limits, KeyEvidence(digest.sha256))
+            newest = next(each for each in key.digests if each.is_anonymous == digest.is_anonymous)
+            known_keys[digest.sha256] = KnownKey(caller, digest.expires_at_ms, newest.sha256)
     return AccessTable(access, known_keys)
 
 
@@ -169,6 +175,11 @@ class Authenticator:
         self._note_use = note_use
 
     @property
+    def access(self) -> Access:
+        """The access settings that are in effect."""
+        return self._table().access
+
+    @property
     def is_closed(self) -> bool:
         """True if callers need credentials."""
         auth_mode = self.setting
@@ -193,6 +204,22 @@ class Authenticator:
         return key is not None and any(
             table.by_digest[digest.sha256].is_valid(now_ms) for digest in key.digests
         )
+
+    def recheck(self, evidence: Evidence) -> Caller:
+        """Returns the caller, with its current permissions, for credentials verified earlier.
+
+        Raises:
+            CredentialsRefused, NoRuleFits: The credentials are no longer valid.
+        """
+        now_ms = self._clock.now_ms()
+        if isinstance(evidence, KeyEvidence):
+            known = self._table().by_digest.get(evidence.digest)
+            if known is None or not known.is_valid(now_ms):
+                raise CredentialsRefused("this API key was rotated or removed, or has expired")
+            return known.caller
+        if self.identities is None:
+            raise CredentialsRefused("this node accepts neither tokens nor client certificates")
+        return self.identities.recheck(evidence, now_ms)
 
     def statistics(self) -> PortStatistics:
         return PortStatistics(self.port, self.is_exposed, self._rejected_count)

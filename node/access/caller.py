@@ -4,6 +4,7 @@ from collections.abc import Iterable
 
 import msgspec
 
+from perdure.node.access.evidence import Evidence
 from perdure.node.access.permissions import Grant, Permission
 
 
@@ -22,12 +23,20 @@ NO_LIMITS = Limits()
 class Caller:
     """An authenticated or anonymous client, and the permissions granted to it."""
 
-    __slots__ = ("_everywhere", "_limited", "grants", "limits", "name", "permissions")
+    __slots__ = ("_everywhere", "_limited", "evidence", "grants", "limits", "name", "permissions")
 
-    def __init__(self, name: str, grants: Iterable[Grant], limits: Limits = NO_LIMITS) -> None:
+    def __init__(
+        self,
+        name: str,
+        grants: Iterable[Grant],
+        limits: Limits = NO_LIMITS,
+        evidence: Evidence | None = None,
+    ) -> None:
         # The kind of credentials followed by their name, such as ``key/shop``.
         self.name = name
         self.limits = limits
+        # None unless this node has verified the caller's key, token or certificate.
+        self.evidence = evidence
         self.grants = tuple(grants)
         self._everywhere = _union(each for each in self.grants if not each.is_limited)
         self._limited = [(each.all_permissions(), each) for each in self.grants if each.is_limited]
@@ -60,6 +69,11 @@ class Caller:
             permission in permissions and grant.reaches_part(service)
             for permissions, grant in self._limited
         )
+
+    def authenticated(self) -> "Caller":
+        """Returns this caller without the grants that anyone could obtain from an open port."""
+        grants = () if self.name == ANONYMOUS.name else self.grants
+        return Caller(self.name, (each for each in grants if not each.is_anonymous))
 
     def __repr__(self) -> str:
         return f"Caller({self.name})"

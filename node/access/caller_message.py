@@ -22,6 +22,7 @@ class GrantMessage(msgspec.Struct, frozen=True):
     services: tuple[str, ...]
     handlers: tuple[str, ...]
     keys: tuple[str, ...]
+    is_anonymous: bool = False
 
 
 class CallerMessage(msgspec.Struct, frozen=True):
@@ -37,7 +38,11 @@ def to_message(caller: Caller) -> CallerMessage:
         caller.name,
         tuple(
             GrantMessage(
-                tuple(sorted(grant.all_permissions())), grant.services, grant.handlers, grant.keys
+                tuple(sorted(grant.all_permissions())),
+                grant.services,
+                grant.handlers,
+                grant.keys,
+                grant.is_anonymous,
             )
             for grant in caller.grants
         ),
@@ -62,6 +67,7 @@ def from_message(message: CallerMessage | None) -> Caller:
                 services=grant.services,
                 handlers=grant.handlers,
                 keys=grant.keys,
+                is_anonymous=grant.is_anonymous,
             )
             for grant in message.grants
         ),

@@ -1,6 +1,7 @@
 """Rule-based authentication by token, client certificate or trusted proxy."""
 
 import asyncio
+import ssl
 from collections.abc import Callable
 from functools import partial
 from ipaddress import ip_address
@@ -13,7 +14,9 @@ from perdure.core.errors import CredentialsRefused, NoRuleFits
 from perdure.core.limits import HELD_BODY_BYTES_MAX, HELD_REQUEST_MS, HELD_REQUESTS_MAX
 from perdure.node.access.browser_sign_in import SignedIn
 from perdure.node.access.caller import Caller
+from perdure.node.access.evidence import CertificateEvidence, TokenEvidence
 from perdure.node.access.issuers import Issuers, caller_name
+from perdure.node.access.permissions import Permission
 from perdure.node.access.register import Access
 from perdure.node.access.rules import find_grants
 from perdure.web.codec_interface import Headers
@@ -95,12 +98,31 @@ class IdentityRules:
         rules, session = self._access.certificates, exchange.get_extra_info("ssl_object")
         if not rules or session is None or _is_cross_site(exchange):
             return None
-        claims = read_names(cast("dict[str, Any] | None", session.getpeercert()) or {})
-        if not claims:
+        certificate = cast("dict[str, Any] | None", session.getpeercert()) or {}
+        if not (names := read_names(certificate)):
             return None
+        return self._holder_of(CertificateEvidence(names, certificate.get("notAfter", "")))
+
+    def recheck(self, evidence: TokenEvidence | CertificateEvidence, now_ms: int) -> Caller:
+        """Returns the caller for a token or certificate that was verified earlier.
+
+        Raises:
+            CredentialsRefused, NoRuleFits: It is no longer valid.
+        """
+        if isinstance(evidence, TokenEvidence):
+            return self.issuers.recheck(evidence)
+        # TLS checks the date only during the handshake.
+        if now_ms > ssl.cert_time_to_seconds(evidence.not_after) * 1000:
+            raise CredentialsRefused("this client certificate has expired")
+        return self._holder_of(evidence)
+
+    def _holder_of(self, certificate: CertificateEvidence) -> Caller:
+        claims = certificate.names
         first = next(claims[kind][0] for kind in _KINDS.values() if kind in claims)
         name = f"certificate/{quote(first, safe=_NAME_SAFE)}"
-        return Caller(name, find_grants(rules, claims, name))
+        return Caller(
+            name, find_grants(self._access.certificates, claims, name), evidence=certificate
+        )
 
     def behind_proxy(self, proxy: Caller, exchange: Exchange) -> Caller:
         """Returns the user on whose behalf a trusted proxy sent the request.
@@ -129,7 +151,10 @@ class IdentityRules:
             "groups": [each.strip() for each in groups.decode("latin-1").split(",")],
         }
         name = f"proxy/{quote(str(claims['user']), safe=_NAME_SAFE)}"
-        return Caller(name, find_grants(settings.rules, claims, name))
+        grants = find_grants(settings.rules, claims, name)
+        if not proxy.authenticated().may(Permission.SPEAK):
+            grants = [msgspec.structs.replace(each, is_anonymous=True) for each in grants]
+        return Caller(name, grants)
 
     def without_proxy_headers(self, headers: Headers) -> Headers:
         """Strips the user and group headers, which only a proxy may set."""

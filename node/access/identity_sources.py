@@ -23,7 +23,18 @@ _encode = msgspec.json.Encoder(order="deterministic").encode
 
 def rule_id(rule: Rule) -> str:
     """Returns a rule's ID, which is a hash of its content."""
-    return sha256(_encode(rule)).hexdigest()[:_ID_LENGTH]
+    return sha256(_encode(with_origin(rule, is_anonymous=False))).hexdigest()[:_ID_LENGTH]
+
+
+def with_origin(rule: Rule, *, is_anonymous: bool) -> Rule:
+    """Returns a copy of a rule that records whether it goes back to an anonymous caller."""
+    return replace(rule, grant=replace(rule.grant, is_anonymous=is_anonymous))
+
+
+def mark_anonymous(access: Access, source: str) -> Access:
+    """Returns a copy in which all the rules of a source count as added by an anonymous caller."""
+    rules = (with_origin(each, is_anonymous=True) for each in rules_of(access, source))
+    return _with_rules(access, source, tuple(rules))
 
 
 def rules_of(access: Access, source: str) -> tuple[Rule, ...]:
@@ -87,7 +98,10 @@ def remove_source(access: Access, source: str) -> Access:
 
 
 def add_rule(access: Access, source: str, rule: Rule) -> Access:
-    """Returns a copy with a rule added. Adding an existing rule has no effect.
+    """Returns a copy with a rule added.
+
+    Adding an existing rule has no effect, except that an authenticated caller thereby confirms a
+    rule from an anonymous one.
 
     Raises:
         NotFound: There is no such issuer.
@@ -95,8 +109,11 @@ def add_rule(access: Access, source: str, rule: Rule) -> Access:
         Conflict: There are too many rules.
     """
     rules = rules_of(access, source)
-    if rule in rules:
+    if rule in rules or with_origin(rule, is_anonymous=False) in rules:
         return access
+    if (unconfirmed := with_origin(rule, is_anonymous=True)) in rules:
+        confirmed = tuple(rule if each == unconfirmed else each for each in rules)
+        return _with_rules(access, source, confirmed)
     if len(_encode(rule)) > IDENTITY_RULE_BYTES_MAX:
         raise Unprocessable(
             f"a rule is limited to {IDENTITY_RULE_BYTES_MAX} bytes: split it into several rules"

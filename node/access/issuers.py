@@ -21,6 +21,7 @@ from perdure.core.errors import CredentialsRefused, IssuerUnavailable, PerdureEr
 from perdure.core.limits import HELD_REQUEST_MS, ISSUER_TIMEOUT_MS
 from perdure.core.structured_logging import logger
 from perdure.node.access.caller import Caller
+from perdure.node.access.evidence import TokenEvidence
 from perdure.node.access.issuer_client import IssuerClient
 from perdure.node.access.rules import Issuer, find_grants
 from perdure.node.access.tokens import (
@@ -184,14 +185,37 @@ class Issuers:
         known = self._known.get(digest)
         if known is not None and now_ms < known[1]:
             return known[0]
-        name, issuer, claims = self._check(token, address)
-        full_name = caller_name(name, str(claims.get("sub", "")))
-        caller = Caller(full_name, find_grants(issuer.rules, claims, full_name))
+        unchecked = read_unchecked(token)
+        name, issuer, claims = self._check(token, unchecked, address)
+        caller = _make_caller(
+            issuer, TokenEvidence(name, unchecked.algorithm, unchecked.key_id, claims)
+        )
         until_ms = min(now_ms + TOKENS_REMEMBERED_MS, int(claims["exp"] * 1000))
         self._known[digest] = caller, until_ms
         if len(self._known) > TOKENS_REMEMBERED:
             self._known.popitem(last=False)
         return caller
+
+    def recheck(self, token: TokenEvidence) -> Caller:
+        """Returns the caller for a token whose signature was verified earlier.
+
+        Raises:
+            CredentialsRefused: The token has expired, or its issuer or signing key was withdrawn.
+            NoRuleFits: No rule matches its claims any more.
+        """
+        source = next((each for each in self._sources if each.name == token.issuer_name), None)
+        if source is None:
+            raise CredentialsRefused("the issuer of this token is no longer trusted")
+        issuer = source.issuer
+        check_claims(token.claims, issuer.url, issuer.audience, self._clock.now_ms() / 1000)
+        if source.keys is not None:
+            try:
+                source.keys.find(token.key_id, token.algorithm)
+            except UnknownKey:
+                raise CredentialsRefused(
+                    f"issuer {source.name} no longer publishes the key that signed this token"
+                ) from None
+        return _make_caller(issuer, token)
 
     async def wait_for_key(self, token: str) -> None:
         """Waits for the token's signing key to be fetched from the issuer.
@@ -203,9 +227,10 @@ class Issuers:
         if fetch is not None:
             await asyncio.wait((fetch,), timeout=HELD_REQUEST_MS / 1000)
 
-    def _check(self, token: str, address: str) -> tuple[str, Issuer, Claims]:
+    def _check(
+        self, token: str, unchecked: UnverifiedToken, address: str
+    ) -> tuple[str, Issuer, Claims]:
         """Verifies a token, and returns the issuer's name, the issuer and the claims."""
-        unchecked = read_unchecked(token)
         sources = [each for each in self._sources if each.issuer.url == unchecked.issuer]
         if not sources:
             raise CredentialsRefused("the issuer of this token is not trusted here")
@@ -303,3 +328,8 @@ class Issuers:
         finally:
             source.fetch = None
             fetch.set_result(None)
+
+
+def _make_caller(issuer: Issuer, token: TokenEvidence) -> Caller:
+    name = caller_name(token.issuer_name, str(token.claims.get("sub", "")))
+    return Caller(name, find_grants(issuer.rules, token.claims, name), evidence=token)

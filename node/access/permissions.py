@@ -82,6 +82,9 @@ class Grant(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     services: tuple[str, ...] = ()
     handlers: tuple[str, ...] = ()
     keys: tuple[str, ...] = ()
+    # True if the grant was issued without credentials on an open port, or by the holder of such a
+    # grant. Anyone could have obtained it, so it doesn't count as authentication for inspections.
+    is_anonymous: bool = False
 
     @property
     def is_limited(self) -> bool:

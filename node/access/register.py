@@ -59,6 +59,8 @@ class KeyDigest(msgspec.Struct, frozen=True, kw_only=True):
     made_at_ms: int
     # None if the secret never expires.
     expires_at_ms: int | None = None
+    # See ``Grant.is_anonymous``. This is per secret, because whoever rotates a key receives one.
+    is_anonymous: bool = False
 
     def is_valid(self, now_ms: int) -> bool:
         return self.expires_at_ms is None or now_ms < self.expires_at_ms
@@ -84,16 +86,19 @@ class ApiKey(msgspec.Struct, frozen=True, kw_only=True):
 class Access(msgspec.Struct, frozen=True, kw_only=True):
     """A cluster's access settings: which ports require authentication, and who may use them.
 
-    This is the value stored in the ``access`` register. A new cluster starts with the defaults.
+    This is the value stored in the ``access`` register.
     """
 
     ingress: AuthMode = AuthMode.AUTO
     admin: AuthMode = AuthMode.AUTO
     keys: dict[str, ApiKey] = {}
-    # The remaining fields identify callers that have no API key.
+    # The next three fields identify callers that have no API key.
     issuers: dict[str, Issuer] = {}
     certificates: tuple[Rule, ...] = ()
     proxy: Proxy | None = None
+    # True if an open loopback ingress rejects other websites. Clusters from before release 0.8.0
+    # may depend on such requests.
+    refuses_cross_site: bool = False
 
     def auth_mode(self, port: Port) -> AuthMode:
         return self.ingress if port is Port.INGRESS else self.admin

@@ -36,7 +36,8 @@ async def create_access(metadata: MetadataStore) -> None:
     make the cluster look like one from an earlier release, and its ports would require no
     authentication.
     """
-    await edit_register(metadata, KEY, Access, lambda known: Access() if known is None else None)
+    initial = Access(refuses_cross_site=True)
+    await edit_register(metadata, KEY, Access, lambda known: initial if known is None else None)
 
 
 class AccessStore(WatchedRegister[Access]):

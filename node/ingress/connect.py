@@ -13,7 +13,7 @@ This includes loopback ports, because a reverse proxy may expose them.
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from typing import TYPE_CHECKING, Any
 from urllib.parse import parse_qs, unquote, urlsplit
@@ -25,7 +25,6 @@ from perdure.core.clock import Clock
 from perdure.core.errors import (
     BadRequest,
     CredentialsMissing,
-    CredentialsRefused,
     DeploymentNotFound,
     MethodNotAllowed,
     PerdureError,
@@ -36,7 +35,7 @@ from perdure.core.task_set import TaskSet
 from perdure.engine.commands.apply_version import STEP_OWNERS, WORKER_HEARTBEATS
 from perdure.node.access.audit import AuditedRequest
 from perdure.node.access.audit_log import AuditLog
-from perdure.node.access.authenticator import Authenticator, check_permission, require_any_target
+from perdure.node.access.authenticator import Authenticator, require_any_target
 from perdure.node.access.caller import ANONYMOUS, Caller
 from perdure.node.access.local_user import local_user
 from perdure.node.access.permissions import Permission
@@ -45,7 +44,8 @@ from perdure.node.ingress.public_routes import CONNECT
 from perdure.node.registry.catalogue import locate
 from perdure.node.registry.model import Deployment, Registry
 from perdure.node.registry.versions import PROGRAM, VERSION, is_program
-from perdure.node.workers.connections import Admit, ConnectedWorkers, WorkerInfo
+from perdure.node.workers.connections import ConnectedWorkers, WorkerInfo
+from perdure.node.workers.credentials import WorkerCredentials, check_connect
 from perdure.node.workers.ownership import Claimant
 from perdure.node.workers.registration import Announced, Announcement
 from perdure.web.codec_interface import Headers
@@ -237,7 +237,7 @@ class ConnectEndpoint:
 
         ``gate`` rechecks the worker's credentials periodically. Pass None to skip those checks.
         """
-        admit = None if gate is None else _reauthenticator(gate, worker.caller, deployment)
+        admit = None if gate is None else WorkerCredentials(gate, worker, deployment.services).check
         origin, _, _ = locate(deployment.uri, deployment.http_version)
         if self._connected_workers.take(worker, origin, transport, admit):
             log.info(
@@ -267,39 +267,6 @@ class ConnectEndpoint:
             ),
             200,
         )
-
-
-def check_connect(caller: Caller, services: Iterable[str]) -> None:
-    """Checks that a caller may connect as a worker for ``services``.
-
-    Raises:
-        RightMissing: The caller lacks the ``connect`` permission for one of the services.
-    """
-    for service in services:
-        check_permission(caller, Permission.CONNECT, service)
-
-
-def _reauthenticator(gate: Authenticator, caller_name: str, deployment: Deployment) -> Admit:
-    """Returns a callback that rechecks a connected worker's credentials.
-
-    The callback raises an error if the worker may no longer serve ``deployment``.
-    """
-
-    def admit(request: Exchange | None) -> None:
-        nonlocal caller_name
-        if request is None:
-            # A blocked event loop can't respond, so silence alone doesn't disconnect a worker. But
-            # it must not let a worker outlast the last key that it presented.
-            kind, _, name = caller_name.partition("/")
-            if kind == "key" and not gate.has_key(name):
-                raise CredentialsRefused(f"the worker's API key ({name}) was revoked or expired")
-            return
-        if gate.admit(request) is ANONYMOUS:
-            raise CredentialsMissing("the worker no longer has a valid API key")
-        check_connect(request.caller, deployment.services)
-        caller_name = request.caller.name  # the worker may have switched to another key
-
-    return admit
 
 
 def _query(exchange: Exchange) -> dict[str, str]:
@@ -350,6 +317,7 @@ def _read_worker(
         pid=int(pid) if pid.isdecimal() else 0,
         deployment=deployment.id,
         caller=caller.name,
+        evidence=caller.evidence,
         since_ms=now_ms,
         is_supervised=bool(details.get("beside")),
         is_draining="process" not in details,

@@ -1,7 +1,7 @@
 """Tracks the workers connected to this node, and periodically reauthenticates them.
 
 Keys can be revoked, tokens expire and access rules change. The node therefore requests each
-worker's credentials again at intervals over the existing connection, and never stores them.
+worker's credentials again at intervals over the existing connection, and never stores secrets.
 """
 
 import asyncio
@@ -10,11 +10,12 @@ from typing import Any, cast
 
 import msgspec
 
-from perdure.core.errors import IssuerUnavailable, PerdureError, TooManyRequests
+from perdure.core.errors import PerdureError
 from perdure.core.host_names import normalize_host
 from perdure.core.limits import DEPARTED_WORKERS_MAX
 from perdure.core.structured_logging import logger
 from perdure.core.task_set import TaskSet
+from perdure.node.access.evidence import Evidence
 from perdure.node.workers.crash_loops import CrashLoops
 from perdure.node.workers.liveness import Liveness
 from perdure.web.buffered_response import WholeResponse, fetch
@@ -62,6 +63,7 @@ class WorkerInfo(msgspec.Struct, frozen=True, kw_only=True):
     relay_node: int = 0  # the node that relays its connections
     relay_zone: str = ""  # the relaying node's zone
     has_heartbeat: bool = False  # it sends heartbeats while its event loop is blocked
+    evidence: Evidence | None = None  # of the credentials that it connected with
 
     def effective_zone(self, node_zone: str) -> str:
         """Returns the worker's zone, defaulting to the zone of the node that it connected to."""
@@ -100,6 +102,7 @@ class ConnectedWorkers:
         self._checks = TaskSet()
         self._liveness = Liveness(are_heartbeats_forwarded, self._on_silent)
         self._silent: set[str] = set()  # workers that were dropped by the liveness check
+        self._heartbeat_times: dict[str, float] = {}  # of each worker's latest heartbeat
         self.crash_loops = CrashLoops()
         self.on_new: Callable[[WorkerInfo], None] = _ignore
         """Called with each newly connected worker."""
@@ -117,6 +120,7 @@ class ConnectedWorkers:
                     self.crash_loops.on_lost(id, (worker.machine, worker.deployment))
                 del self._connections[id], self._connected_workers[id]
                 self._liveness.forget(id)
+                self._heartbeat_times.pop(id, None)
                 host = normalize_host(worker.machine)
                 del self._by_host[host][id]
                 if not self._by_host[host]:
@@ -220,6 +224,11 @@ class ConnectedWorkers:
         worker = self._connected_workers.get(id)
         if worker is not None and worker.deployment == deployment:
             self._liveness.on_heartbeat(id)
+            self._heartbeat_times[id] = asyncio.get_running_loop().time()
+
+    def _has_recent_heartbeat(self, id: str) -> bool:
+        since = asyncio.get_running_loop().time() - CONNECTED_CHECK_MS / 1000 / 2
+        return self._heartbeat_times.get(id, since) > since
 
     def _on_silent(self, id: str) -> None:
         if all(each.is_closed for each in self._connections[id]):
@@ -322,15 +331,18 @@ class ConnectedWorkers:
             await asyncio.sleep(CONNECTED_CHECK_MS / 1000)
             if connection.is_retired() and connection.stream_count == 0:
                 return
-            response = await self._request_credentials(connection)
+            # A full or retired connection can't carry the request, but the worker keeps a spare.
+            candidates = (connection, *self._connections.get(worker.id, ()))
+            usable = next((each for each in candidates if each.has_capacity()), connection)
+            response = await self._request_credentials(usable)
             request = None
             if isinstance(response, WholeResponse) and response.status == _OK:
                 request = _exchange(peer, response.headers)
             try:
                 admit(request)
-            except (IssuerUnavailable, TooManyRequests):
-                continue  # The check itself failed, so the credentials may still be valid.
             except PerdureError as error:
+                if request is None and self._has_recent_heartbeat(worker.id):
+                    continue  # Heartbeats are authenticated, so it has renewed its credentials.
                 log.warning(
                     "handlers.disconnected",
                     process=worker.id,

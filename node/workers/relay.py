@@ -7,6 +7,8 @@ elsewhere, the worker asks the reachable node to act as a proxy.
 import asyncio
 from collections.abc import Callable
 
+import msgspec
+
 from perdure.cluster.control.membership import Membership
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import NodeRole
@@ -14,12 +16,14 @@ from perdure.cluster.protocol.message_codec import Message, Peer, Request
 from perdure.cluster.transport.interface import Respond, Transport
 from perdure.cluster.transport.tunnels import PipeExpected, Take
 from perdure.core.clock import Clock
+from perdure.node.access.evidence import Evidence
 from perdure.node.workers.connections import WorkerInfo
 from perdure.web.codec_interface import Headers
 from perdure.web.relay import Relay
 
 NODE, NODES = b"x-perdure-node", b"x-perdure-nodes"
 """Header names: ``NODE`` says which node a connection serves, and ``NODES`` which to connect to."""
+_decode_evidence = msgspec.json.Decoder(Evidence).decode
 
 
 class RelayWorker(Request[PipeExpected], frozen=True, tag=0x0423):
@@ -42,6 +46,7 @@ class RelayWorker(Request[PipeExpected], frozen=True, tag=0x0423):
     is_draining: bool = False
     zone: str = ""
     has_heartbeat: bool = False
+    evidence: bytes = b""  # as JSON
 
 
 class WorkerHeartbeat(Message, frozen=True, tag=0x0424):
@@ -119,6 +124,7 @@ class OtherNodes:
             is_draining=worker.is_draining,
             zone=worker.zone,
             has_heartbeat=worker.has_heartbeat,
+            evidence=b"" if worker.evidence is None else msgspec.json.encode(worker.evidence),
         )
         there, data = await self._transport.open_pipe(node, request)
         if (here := upgrade(self._headers(node))) is None:
@@ -169,6 +175,7 @@ class OtherNodes:
             is_draining=request.is_draining,
             zone=request.zone,
             has_heartbeat=request.has_heartbeat,
+            evidence=_decode_evidence(request.evidence) if request.evidence else None,
             relay_node=peer.node,
             relay_zone=relay.zone if relay is not None else "",
         )

@@ -281,16 +281,18 @@ class Caller(_message.Message):
     def __init__(self, name: _Optional[str] = ..., grants: _Optional[_Iterable[_Union[Grant, _Mapping]]] = ...) -> None: ...
 
 class Grant(_message.Message):
-    __slots__ = ("rights", "services", "handlers", "keys")
+    __slots__ = ("rights", "services", "handlers", "keys", "is_anonymous")
     RIGHTS_FIELD_NUMBER: _ClassVar[int]
     SERVICES_FIELD_NUMBER: _ClassVar[int]
     HANDLERS_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
+    IS_ANONYMOUS_FIELD_NUMBER: _ClassVar[int]
     rights: _containers.RepeatedScalarFieldContainer[str]
     services: _containers.RepeatedScalarFieldContainer[str]
     handlers: _containers.RepeatedScalarFieldContainer[str]
     keys: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, rights: _Optional[_Iterable[str]] = ..., services: _Optional[_Iterable[str]] = ..., handlers: _Optional[_Iterable[str]] = ..., keys: _Optional[_Iterable[str]] = ...) -> None: ...
+    is_anonymous: bool
+    def __init__(self, rights: _Optional[_Iterable[str]] = ..., services: _Optional[_Iterable[str]] = ..., handlers: _Optional[_Iterable[str]] = ..., keys: _Optional[_Iterable[str]] = ..., is_anonymous: _Optional[bool] = ...) -> None: ...
 
 class ForwardedResponse(_message.Message):
     __slots__ = ("status", "headers", "body", "is_checked")

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n$perdure/proto/cluster/registry.proto\x12\x0fperdure.cluster\"\x0e\n\x0cReadRegistry\"\x0e\n\x0cRegistryRead\"\xd7\x01\n\x0bTakeProcess\x12\x12\n\ndeployment\x18\x01 \x01(\t\x12\x0f\n\x07process\x18\x02 \x01(\t\x12\x0f\n\x07machine\x18\x03 \x01(\t\x12\x0b\n\x03pid\x18\x04 \x01(\x04\x12\x0e\n\x06\x63\x61ller\x18\x05 \x01(\t\x12\x10\n\x08is_local\x18\x06 \x01(\x08\x12\x12\n\nis_reserve\x18\x07 \x01(\x08\x12\x15\n\rpid_namespace\x18\x08 \x01(\t\x12\x13\n\x0bis_draining\x18\t \x01(\x08\x12\x0c\n\x04zone\x18\n \x01(\t\x12\x15\n\rhas_heartbeat\x18\x0b \x01(\x08\"6\n\x0fWorkerHeartbeat\x12\x12\n\ndeployment\x18\x01 \x01(\t\x12\x0f\n\x07process\x18\x02 \x01(\tb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n$perdure/proto/cluster/registry.proto\x12\x0fperdure.cluster\"\x0e\n\x0cReadRegistry\"\x0e\n\x0cRegistryRead\"\xe9\x01\n\x0bTakeProcess\x12\x12\n\ndeployment\x18\x01 \x01(\t\x12\x0f\n\x07process\x18\x02 \x01(\t\x12\x0f\n\x07machine\x18\x03 \x01(\t\x12\x0b\n\x03pid\x18\x04 \x01(\x04\x12\x0e\n\x06\x63\x61ller\x18\x05 \x01(\t\x12\x10\n\x08is_local\x18\x06 \x01(\x08\x12\x12\n\nis_reserve\x18\x07 \x01(\x08\x12\x15\n\rpid_namespace\x18\x08 \x01(\t\x12\x13\n\x0bis_draining\x18\t \x01(\x08\x12\x0c\n\x04zone\x18\n \x01(\t\x12\x15\n\rhas_heartbeat\x18\x0b \x01(\x08\x12\x10\n\x08\x65vidence\x18\x0c \x01(\x0c\"6\n\x0fWorkerHeartbeat\x12\x12\n\ndeployment\x18\x01 \x01(\t\x12\x0f\n\x07process\x18\x02 \x01(\tb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -36,7 +36,7 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_REGISTRYREAD']._serialized_start=73
   _globals['_REGISTRYREAD']._serialized_end=87
   _globals['_TAKEPROCESS']._serialized_start=90
-  _globals['_TAKEPROCESS']._serialized_end=305
-  _globals['_WORKERHEARTBEAT']._serialized_start=307
-  _globals['_WORKERHEARTBEAT']._serialized_end=361
+  _globals['_TAKEPROCESS']._serialized_end=323
+  _globals['_WORKERHEARTBEAT']._serialized_start=325
+  _globals['_WORKERHEARTBEAT']._serialized_end=379
 # @@protoc_insertion_point(module_scope)

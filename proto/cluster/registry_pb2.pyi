@@ -13,7 +13,7 @@ class RegistryRead(_message.Message):
     def __init__(self) -> None: ...
 
 class TakeProcess(_message.Message):
-    __slots__ = ("deployment", "process", "machine", "pid", "caller", "is_local", "is_reserve", "pid_namespace", "is_draining", "zone", "has_heartbeat")
+    __slots__ = ("deployment", "process", "machine", "pid", "caller", "is_local", "is_reserve", "pid_namespace", "is_draining", "zone", "has_heartbeat", "evidence")
     DEPLOYMENT_FIELD_NUMBER: _ClassVar[int]
     PROCESS_FIELD_NUMBER: _ClassVar[int]
     MACHINE_FIELD_NUMBER: _ClassVar[int]
@@ -25,6 +25,7 @@ class TakeProcess(_message.Message):
     IS_DRAINING_FIELD_NUMBER: _ClassVar[int]
     ZONE_FIELD_NUMBER: _ClassVar[int]
     HAS_HEARTBEAT_FIELD_NUMBER: _ClassVar[int]
+    EVIDENCE_FIELD_NUMBER: _ClassVar[int]
     deployment: str
     process: str
     machine: str
@@ -36,7 +37,8 @@ class TakeProcess(_message.Message):
     is_draining: bool
     zone: str
     has_heartbeat: bool
-    def __init__(self, deployment: _Optional[str] = ..., process: _Optional[str] = ..., machine: _Optional[str] = ..., pid: _Optional[int] = ..., caller: _Optional[str] = ..., is_local: _Optional[bool] = ..., is_reserve: _Optional[bool] = ..., pid_namespace: _Optional[str] = ..., is_draining: _Optional[bool] = ..., zone: _Optional[str] = ..., has_heartbeat: _Optional[bool] = ...) -> None: ...
+    evidence: bytes
+    def __init__(self, deployment: _Optional[str] = ..., process: _Optional[str] = ..., machine: _Optional[str] = ..., pid: _Optional[int] = ..., caller: _Optional[str] = ..., is_local: _Optional[bool] = ..., is_reserve: _Optional[bool] = ..., pid_namespace: _Optional[str] = ..., is_draining: _Optional[bool] = ..., zone: _Optional[str] = ..., has_heartbeat: _Optional[bool] = ..., evidence: _Optional[bytes] = ...) -> None: ...
 
 class WorkerHeartbeat(_message.Message):
     __slots__ = ("deployment", "process")

@@ -20,7 +20,7 @@ from perdure.node.access.audit_log import AuditLog
 from perdure.node.access.authenticator import Authenticator, check_permission
 from perdure.node.access.caller import Caller
 from perdure.node.access.permissions import Permission
-from perdure.node.ingress.connect import ConnectEndpoint, check_connect
+from perdure.node.ingress.connect import ConnectEndpoint
 from perdure.node.registry.catalogue import STICKY
 from perdure.node.registry.discovery_protocol import HTTP_2, Endpoint, ManifestFound
 from perdure.node.registry.edits import Registered
@@ -33,6 +33,7 @@ from perdure.node.ruleset.store import RuleStore, StartTask
 from perdure.node.runtime.base import Runtime
 from perdure.node.runtime.service_registration import check_discovered, prepare_hooks
 from perdure.node.workers.connections import ConnectedWorkers, WorkerInfo
+from perdure.node.workers.credentials import check_connect
 from perdure.node.workers.hash_seed_store import HashSeedStore
 from perdure.node.workers.ownership import Claimant
 from perdure.node.workers.registration import (

@@ -20,6 +20,7 @@ from tests.process.connected_program import STEPS
 from tests.process.tcp_balancer import TcpBalancer
 from tests.process.worker_processes import WorkersProcess
 from tests.support.child_process import ManagedProcess
+from tests.support.local_admin import request_locally
 from tests.support.polling import until
 from tests.support.ports import free_ports
 from tests.web.proxies import ReverseProxy
@@ -93,7 +94,9 @@ def test_process_that_reaches_one_node_serves_all_partitions(tmp_path: Path) -> 
 async def check_inspection(cluster: ClusterServers) -> None:
     """Inspects one invocation through every node, two of which have to forward the request."""
     first, body = cluster.nodes[0], {"name": "oncall", "rights": ["inspect"]}
-    key = (await post_json(first.admin_port, "/perdure/keys", body)).json()["key"]
+    guest = (await post_json(first.admin_port, "/perdure/keys", body | {"name": "guest"})).json()
+    created = await asyncio.to_thread(request_locally, first.data, "POST", "/perdure/keys", body)
+    key = created["key"]
     listing = await request(first.admin_port, "GET", "/perdure/invocations?limit=1")
     path = f"/perdure/invocations/{listing.json()['invocations'][0]['id']}/inspect"
     for node in cluster.nodes:
@@ -103,8 +106,9 @@ async def check_inspection(cluster: ClusterServers) -> None:
         # The key takes a moment to reach the other nodes, and the worker to reconnect to them.
         response = await until(signed, lambda got: "report" in got.json())
         assert len(response.json()["report"]["commands"]) == STEPS
-        anonymous = await request(node.admin_port, "POST", path)
-        assert anonymous.json()["unavailable"]["code"] == "needs-key"
+        for headers in ({}, {"authorization": f"Bearer {guest['key']}"}):
+            anonymous = await request(node.admin_port, "POST", path, b"", headers)
+            assert anonymous.json()["unavailable"]["code"] == "needs-key"
 
 
 def test_websocket_connections_are_relayed_to_other_nodes(tmp_path: Path) -> None:

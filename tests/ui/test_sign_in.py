@@ -35,6 +35,7 @@ class OpenNode(RunningShop):
 
     def __init__(self, folder: Path) -> None:
         self._processes = []
+        self._base_dir = folder / "data"
         node = self._start(
             *("up", str(Path(__file__).with_name("bookings.py")), "--json"),
             *("--base-dir", str(folder / "data")),
@@ -45,8 +46,9 @@ class OpenNode(RunningShop):
         self.shop = Shop(str(node["ingress_url"]))
 
     def login(self) -> dict[str, str]:
-        command = ["-m", "perdure", "auth", "login", "--json", "--admin-url", self.url]
-        link: dict[str, str] = json.loads(subprocess.check_output([sys.executable, *command]))
+        command = [sys.executable, "-m", "perdure", "auth", "login", "--json"]
+        environment = {**os.environ, "PERDURE_BASE_DIR": str(self._base_dir)}
+        link: dict[str, str] = json.loads(subprocess.check_output(command, env=environment))
         return link
 
 

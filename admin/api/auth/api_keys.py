@@ -133,6 +133,22 @@ async def get_key(context: Context, request: Request) -> KeySummary:
     return _summary(context, request.parameters["name"], access, used)
 
 
+def is_anonymous(request: Request) -> bool:
+    """Returns whether the caller can manage access only because the port is, or once was, open."""
+    return not request.caller.authenticated().may(Permission.OWN)
+
+
+def warn_if_anonymous(request: Request, grants: Iterable[Grant]) -> None:
+    """Warns an anonymous caller that the grants it is issuing won't be enough to inspect."""
+    if is_anonymous(request) and any(
+        Permission.INSPECT in each.all_permissions() for each in grants
+    ):
+        request.warnings.append(
+            "access that is granted anonymously on an open port doesn't allow inspection: if you "
+            "need that, run the command in the server's directory, without an admin URL or API key"
+        )
+
+
 def check_role(context: Context, role: str | None, permissions: Iterable[str]) -> None:
     """Checks that every node's release supports the given role and permissions.
 
@@ -164,7 +180,7 @@ async def create_key(context: Context, request: Request) -> NewKey:
         raise Unprocessable(str(error)) from error
     check_role(context, body.role or None, body.rights)
     context.authenticators.store.check_changeable(body.name)
-    key, digest = _draw(context, body.expires_in_ms or None)
+    key, digest = _draw(context, request, body.expires_in_ms or None)
     entry = ApiKey(
         digests=(digest,),
         grant=grant,
@@ -175,6 +191,7 @@ async def create_key(context: Context, request: Request) -> NewKey:
     access = await context.authenticators.store.change(
         lambda known: add_key(known, body.name, entry)
     )
+    warn_if_anonymous(request, [grant])
     return _with_secret(context, body.name, access, key)
 
 
@@ -193,10 +210,11 @@ async def roll(context: Context, request: Request) -> NewKey:
     context.authenticators.store.check_changeable(name)
     newest = find_key(context.authenticators.store.register, name).newest
     lifetime_ms = newest.expires_at_ms and newest.expires_at_ms - newest.made_at_ms
-    key, digest = _draw(context, lifetime_ms)
+    key, digest = _draw(context, request, lifetime_ms)
     access = await context.authenticators.store.change(
         lambda known: roll_key(known, name, digest, overlap_ms)
     )
+    warn_if_anonymous(request, [access.keys[name].grant])
     return _with_secret(context, name, access, key)
 
 
@@ -208,7 +226,7 @@ async def delete_key(context: Context, request: Request) -> None:
     await context.authenticators.store.change(lambda known: remove_key(known, name))
 
 
-def _draw(context: Context, lifetime_ms: int | None) -> tuple[str, KeyDigest]:
+def _draw(context: Context, request: Request, lifetime_ms: int | None) -> tuple[str, KeyDigest]:
     """Generates a new API key secret, and returns it along with the digest to store.
 
     ``lifetime_ms`` is capped at the configured maximum key lifetime, if there is one.
@@ -222,6 +240,7 @@ def _draw(context: Context, lifetime_ms: int | None) -> tuple[str, KeyDigest]:
         start=start_of(key),
         made_at_ms=now_ms,
         expires_at_ms=now_ms + lifetime_ms if lifetime_ms is not None else None,
+        is_anonymous=is_anonymous(request),
     )
 
 

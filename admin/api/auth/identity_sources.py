@@ -4,12 +4,19 @@ A source is a token issuer, TLS client certificates or an authenticating proxy. 
 rules that map a caller's claims to permissions.
 """
 
+from collections.abc import Callable
 from typing import Annotated, Any
 
 import msgspec
 from msgspec import UNSET
 
-from perdure.admin.api.auth.api_keys import GrantedPermissions, check_role, permissions_json
+from perdure.admin.api.auth.api_keys import (
+    GrantedPermissions,
+    check_role,
+    is_anonymous,
+    permissions_json,
+    warn_if_anonymous,
+)
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.json_types import Given, given
 from perdure.admin.api.http.requests import Request
@@ -18,12 +25,14 @@ from perdure.node.access.identity_sources import (
     CERTIFICATES,
     PROXY,
     add_rule,
+    mark_anonymous,
     remove_rule,
     remove_source,
     rule_id,
     rules_of,
     set_issuer,
     set_proxy,
+    with_origin,
 )
 from perdure.node.access.permissions import Permission
 from perdure.node.access.register import Access
@@ -135,7 +144,7 @@ async def put_source(context: Context, request: Request) -> IdentitySource:
             groups_header=(body.groups_header or known.groups_header).lower(),
             address_header=(body.address_header or known.address_header).lower(),
         )
-        await context.authenticators.store.change(lambda access: set_proxy(access, proxy))
+        await _change_settings(context, request, lambda access: set_proxy(access, proxy))
     else:
         if not body.url or not body.audience:
             raise Unprocessable(
@@ -156,7 +165,7 @@ async def put_source(context: Context, request: Request) -> IdentitySource:
             client_id=body.client_id or None,
             scope=body.scope or Issuer(url="", audience="").scope,
         )
-        await context.authenticators.store.change(lambda access: set_issuer(access, name, issuer))
+        await _change_settings(context, request, lambda access: set_issuer(access, name, issuer))
     return _source(context, name)
 
 
@@ -196,7 +205,10 @@ async def create_rule(context: Context, request: Request) -> IdentityRule:
         (rule,) = read_rules([text])
     except ValueError as error:
         raise Unprocessable(str(error)) from error
-    await context.authenticators.store.change(lambda access: add_rule(access, name, rule))
+    rule = with_origin(rule, is_anonymous=is_anonymous(request))
+    access = await context.authenticators.store.change(lambda known: add_rule(known, name, rule))
+    if rule in rules_of(access, name):
+        warn_if_anonymous(request, [rule.grant])
     return _rule(rule, is_in_file=False)
 
 
@@ -211,6 +223,22 @@ async def delete_rule(context: Context, request: Request) -> None:
     name, id = request.parameters["source"], request.parameters["rule"]
     _check_changeable(context, name)
     await context.authenticators.store.change(lambda access: remove_rule(access, name, id))
+
+
+async def _change_settings(
+    context: Context, request: Request, edit: Callable[[Access], Access]
+) -> None:
+    """Edits a source's settings. They decide who matches its rules, so this reissues the rules."""
+    name = request.parameters["source"]
+
+    def reissue(access: Access) -> Access:
+        edited = edit(access)
+        return (
+            mark_anonymous(edited, name) if edited != access and is_anonymous(request) else edited
+        )
+
+    rules = rules_of(await context.authenticators.store.change(reissue), name)
+    warn_if_anonymous(request, (rule.grant for rule in rules if rule.grant.is_anonymous))
 
 
 def _is_in_file(context: Context, name: str) -> bool:

@@ -72,6 +72,13 @@ _JOURNAL_GONE = NoReport(
 _JOURNAL_REPLACED = NoReport(
     "busy", "The invocation started a new run while its journal was being read.", "Try again."
 )
+_ISSUED_ANONYMOUSLY = NoReport(
+    "needs-key",
+    "Your access goes back to an anonymous request on an open admin port, so it doesn't allow "
+    "inspection.",
+    "In the server's directory, and without an admin URL or API key, run `perdure auth login` or "
+    "`perdure auth roll NAME`, or add your access rule again.",
+)
 ROUTES = Routes("reading")
 
 
@@ -122,6 +129,8 @@ async def _inspect_on(
     reply = await _send(context, choice, format_invocation_id(id), body)
     worker = _describe_worker(choice)
     if isinstance(reply, NoReport):
+        if reply.code == _ISSUED_ANONYMOUSLY.code and request.caller.name != ANONYMOUS.name:
+            reply = _ISSUED_ANONYMOUSLY
         return Inspection(unavailable=reply, worker=worker)
     inspection = Inspection(worker=worker, warnings=warnings)
     if isinstance(reply, bytes):
@@ -182,17 +191,20 @@ async def _make_body(
     current = store.invocations.get(id)
     if current is not None and current.spec.run != row.spec.run:
         return _JOURNAL_REPLACED
+    target = row.spec.target
     body = msgspec.msgpack.encode(
         InspectionRequest(
             invocation=text,
-            service=row.spec.target.service,
-            handler=row.spec.target.handler,
+            service=target.service,
+            handler=target.handler,
             protocol_version=version,
             frames=frames,
             failure=failure,
             first=request.get(FROM),
             limit=request.get(LIMIT),
-            is_authenticated=request.caller.name != ANONYMOUS.name,
+            is_authenticated=request.caller.authenticated().may(
+                Permission.INSPECT, target.service, target.handler, target.key
+            ),
             started_at_ms=0 if is_program(choice.deployment) else row.progress.started_at_ms,
         )
     )

@@ -10,6 +10,7 @@ import pytest
 from tests.admin.api.running_node import request
 from tests.cli.terminal import Terminal
 from tests.sdk.connected_processes import Server, connected, ledger, server, write_program
+from tests.support.local_admin import request_locally
 from tests.support.polling import wait_for
 
 from perdure.node.invoker.request_identity import read_signing_key
@@ -24,8 +25,8 @@ def start_waiting(node: Server, folder: Path) -> str:
     return id
 
 
-def make_key(node: Server, name: str, **grant) -> str:
-    return node.admin("POST", "perdure/keys", {"name": name, **grant})["key"]
+def make_key(folder: Path, name: str, **grant) -> str:
+    return request_locally(folder, "POST", "/perdure/keys", {"name": name, **grant})["key"]
 
 
 def inspect(node: Server, id: str, key: str):
@@ -36,13 +37,15 @@ def inspect(node: Server, id: str, key: str):
 def test_permission_versions_and_command(tmp_path: Path, capsys, monkeypatch) -> None:
     terminal = Terminal(capsys, monkeypatch)
     with server(tmp_path / "data") as node:
-        key = make_key(node, "oncall", rights=["inspect"], services=["Shop"])
+        key = make_key(tmp_path, "oncall", rights=["inspect"], services=["Shop"])
         program = write_program(tmp_path)
         with connected(program, node.ingress_url) as old:
             id = start_waiting(node, tmp_path)
-            assert inspect(node, id, make_key(node, "ops", role="operator")).status == 403
-            other = make_key(node, "other", rights=["inspect"], services=["Other"])
+            assert inspect(node, id, make_key(tmp_path, "ops", role="operator")).status == 403
+            other = make_key(tmp_path, "other", rights=["inspect"], services=["Other"])
             assert inspect(node, id, other).status == 404
+            guest = node.admin("POST", "perdure/keys", {"name": "guest", "role": "admin"})["key"]
+            assert "anonymous" in inspect(node, id, guest).json()["unavailable"]["message"]
             command = ("invocations", "inspect", id, "--admin-url", node.admin_url)
             refused = terminal.type(*command)
             assert refused.code == 1 and "perdure auth login" in refused.err
@@ -76,7 +79,7 @@ def test_worker_that_cant_inspect_is_passed_over(tmp_path: Path) -> None:
     lacks_route = "from perdure.sdk.serving import endpoint\nendpoint._INSPECT = '/none'\n"
     program.write_text(source + lacks_route)
     with server(tmp_path / "data") as node, connected(program, node.ingress_url):
-        key, id = make_key(node, "oncall", rights=["inspect"]), start_waiting(node, tmp_path)
+        key, id = make_key(tmp_path, "oncall", rights=["inspect"]), start_waiting(node, tmp_path)
         assert inspect(node, id, key).json()["unavailable"]["code"] == "unsupported"
         program.write_text(source)
         with connected(program, node.ingress_url):

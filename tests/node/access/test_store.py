@@ -76,7 +76,7 @@ def test_a_new_cluster_has_the_doors_of_now(tmp_path: Path) -> None:
         await create_access(metadata)
         store = AccessStore(metadata)
         await store.load()
-        assert store.register == Access()
+        assert store.register == Access(refuses_cross_site=True)
 
     asyncio.run(work())
 
@@ -210,17 +210,19 @@ def test_empty_file_revokes_keys_and_opens_no_port(
         await store.load()
         file.write_text(empty)
         await store.load()
-        assert store.table.access == Access(ingress=AuthMode.CLOSED)
+        assert store.table.access == Access(ingress=AuthMode.CLOSED, refuses_cross_site=True)
         assert "is empty" in store.file_problem
         assert events == ["access.file.empty"]
 
         restarted = AccessStore(metadata, AccessFile(file))
         await restarted.load()
-        assert restarted.table.access == Access(ingress=AuthMode.CLOSED, admin=AuthMode.CLOSED)
+        assert restarted.table.access == Access(
+            ingress=AuthMode.CLOSED, admin=AuthMode.CLOSED, refuses_cross_site=True
+        )
 
         file.write_text('doors.ingress = "auto"')
         await store.load()
-        assert (store.table.access, store.file_problem) == (Access(), "")
+        assert (store.table.access, store.file_problem) == (store.register, "")
         assert events[2:] == ["access.file.opened"]
 
     asyncio.run(work())

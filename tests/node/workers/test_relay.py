@@ -11,11 +11,20 @@ from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import NodeRole
 from perdure.core.clock import SystemClock
 from perdure.core.errors import DeploymentNotFound, Unreachable
+from perdure.node.access.evidence import KeyEvidence
 from perdure.node.workers.connections import WorkerInfo
 from perdure.node.workers.relay import OtherNodes
 
 ONE, TWO = NodeId(1), NodeId(2)
-PROCESS = WorkerInfo(id="p", machine="m", pid=7, deployment="dp", caller="key/shop", since_ms=1)
+PROCESS = WorkerInfo(
+    id="p",
+    machine="m",
+    pid=7,
+    deployment="dp",
+    caller="key/shop",
+    since_ms=1,
+    evidence=KeyEvidence(b"digest"),
+)
 
 
 class Node:
@@ -57,6 +66,7 @@ def test_bytes_pass_between_a_process_and_another_node(on) -> None:
         ((taken, is_local),) = two.taken
         assert (taken.id, taken.caller, taken.is_relayed, is_local) == ("p", "key/shop", True, True)
         assert (taken.zone, taken.relay_zone) == ("", "a")
+        assert taken.evidence == PROCESS.evidence
         there.write(b"request")
         await until(lambda: process.received == b"request")
         await second.fabric.aclose()  # as if that node had ended

@@ -145,7 +145,7 @@ def test_process_is_disconnected_when_its_key_is_revoked(
         node.stop()
 
 
-def test_worker_that_ignores_checks_stays_connected_until_its_key_is_revoked(tmp_path, monkeypatch):
+def test_worker_that_ignores_checks_stays_connected_until_its_key_is_rotated(tmp_path, monkeypatch):
     monkeypatch.setattr(connections, "CONNECTED_CHECK_MS", 100)
     checks = []
 
@@ -162,7 +162,7 @@ def test_worker_that_ignores_checks_stays_connected_until_its_key_is_revoked(tmp
             before = workers()
             wait_for(lambda: len(checks), lambda count: count >= 10)
             assert workers() == before
-            assert node.admin("DELETE", "/perdure/keys/service").status == 204
+            assert node.admin("POST", "/perdure/keys/service/roll").status == 200
             wait_for(workers, lambda connected: not connected)
     finally:
         node.stop()
