@@ -596,7 +596,7 @@ class StreamWriterReplaced(PerdureError):
 
 class CrossSiteRequest(PerdureError):
     code = "REQ0014"
-    title = "the admin API blocked a request from a browser"
+    title = "the server blocked a request from a browser"
     http_status = 403
 
 

@@ -617,7 +617,8 @@ class Startup:
         options = IngressOptions(
             body_bytes_max=config.request_bytes_max,
             concurrent_requests_max=config.concurrent_requests_max,
-            cors=config.cors,
+            cors=config.cors is not False,
+            is_cors_explicit=config.cors is not None,
             streams=stores.streams.options,
         )
         ingress = IngressApplication(

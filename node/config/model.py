@@ -141,12 +141,14 @@ class IngressConfig(msgspec.Struct, frozen=True, kw_only=True):
         ALL_NODES,
         "Maximum size of a request body. Larger requests are rejected with status 413.",
     )
-    cors: bool = setting(
-        True,
-        BOOLEAN,
+    cors: bool | None = setting(
+        None,
+        optional(BOOLEAN, "auto"),
         ALL_NODES.guarding(Risk.INGRESS),
         "Allow cross-origin requests (CORS) to the ingress from any origin, including requests "
-        "with credentials.",
+        "with credentials. `auto` allows them too, except that an ingress on a loopback address "
+        "that requires no API key rejects other websites with REQ0014. Data directories from "
+        "before release 0.8.0 only log a warning.",
     )
     access: AuthMode = setting(
         AuthMode.AUTO,

@@ -9,7 +9,7 @@ continues even if the client disconnects.
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
@@ -94,9 +94,11 @@ if TYPE_CHECKING:  # loaded with the first request that needs them
     from perdure.node.access.audit_log import AuditLog
     from perdure.node.ingress.bulk_sends import PendingBulkSend
     from perdure.node.ingress.connect import ConnectEndpoint
+    from perdure.node.ingress.cross_site import CrossSiteGuard
 
 log = logger("ingress")
 
+_BROWSER_HEADERS = frozenset({b"origin", b"sec-fetch-site"})
 _STOPPING = "this node is stopping: retry, or use another node"
 
 P = TypeVar("P", bound=Pending)
@@ -108,6 +110,8 @@ class IngressOptions(msgspec.Struct, frozen=True, kw_only=True):
     concurrent_requests_max: int | None = None
     # If true, web pages from any origin may call handlers.
     cors: bool = True
+    # False if ``cors`` is only the default, which doesn't apply to an open loopback port.
+    is_cors_explicit: bool = False
     streams: StreamOptions = StreamOptions()
 
 
@@ -174,6 +178,11 @@ class IngressApplication:
 
     def on_head(self, exchange: Exchange) -> None:
         """Authenticates the caller before the body is buffered."""
+        for name, _ in exchange.headers:  # inlined, because every request passes through here
+            if name in _BROWSER_HEADERS:
+                if self._refuse_cross_site(exchange):
+                    return
+                break
         is_call = exchange.method == "POST" and not exchange.target.startswith("/perdure/")
         try:
             self._gate.admit(exchange, needs_key=is_call or not is_free(exchange))
@@ -472,7 +481,7 @@ class IngressApplication:
             pending.id = command.id
         else:
             pending = self._track(PendingCall, exchange, call.service, "call")
-            pending.expect(command.id, command.target.kind, route.handler.output)
+            pending.expect(command.id, command.target, route.handler.output)
         pending.has_options = has_options
         # If the client generated the idempotency key, that key determines the partition. The
         # response then advises the client on which keys to generate next.
@@ -584,6 +593,22 @@ class IngressApplication:
         exchange.body = b""  # already parsed, and the request may wait for a long time
         self._idle.clear()
         return pending
+
+    @cached_property
+    def _cross_site(self) -> "CrossSiteGuard":
+        from perdure.node.ingress.cross_site import CrossSiteGuard  # only browsers need it
+
+        options = self._options
+        return CrossSiteGuard(self._gate, options.cors if options.is_cors_explicit else None)
+
+    def _refuse_cross_site(self, exchange: Exchange) -> bool:
+        """Rejects a browser's request if its website may not use this port. Returns True if so."""
+        if (error := self._cross_site.find_refusal(exchange.headers)) is None:
+            return False
+        self._stats.count(status_of(error.http_status, False))
+        response = responses.rejection(error)
+        exchange.respond(response.status, response.headers, response.body)  # without CORS headers
+        return True
 
     def _respond_at_once(self, exchange: Exchange, response: Response) -> None:
         self._stats.count(Status.COMPLETED)

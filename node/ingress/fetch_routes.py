@@ -5,7 +5,7 @@ from functools import partial
 
 from perdure.core.errors import NotFound, NotReady, PerdureError
 from perdure.core.ids import InvocationId, format_invocation_id
-from perdure.engine.tables.invocations import Target
+from perdure.engine.tables.invocations import Failure, Target
 from perdure.node.access.caller import Caller
 from perdure.node.access.permissions import Permission
 from perdure.node.ingress import responses
@@ -13,6 +13,7 @@ from perdure.node.ingress.invocation_targets import ByUniqueKey
 from perdure.node.ingress.pending_requests import PendingFetch
 from perdure.node.ingress.responses import Response
 from perdure.node.ingress.routes import Verb
+from perdure.node.ingress.tracebacks import visible_failure
 from perdure.node.partition.gateway import FoundInvocation, Gateway
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.registry.model import OutputRules
@@ -86,8 +87,11 @@ class FetchRoutes:
             return
         pending.service = lookup.target.service
         if verb is Verb.STATUS:
+            result = lookup.result
+            if isinstance(result, Failure):
+                result = visible_failure(result, pending.exchange.caller, lookup.target)
             pending.respond(
-                responses.status(format_invocation_id(invocation), lookup.is_started, lookup.result)
+                responses.status(format_invocation_id(invocation), lookup.is_started, result)
             )
             return
         if lookup.result is None and verb is Verb.OUTPUT:
@@ -98,7 +102,7 @@ class FetchRoutes:
                 )
             )
             return
-        pending.expect(invocation, lambda: self._output_rules(lookup.target))
+        pending.expect(invocation, lookup.target, lambda: self._output_rules(lookup.target))
         if lookup.result is not None:
             pending.respond_stored(lookup.result, lookup.expires_at_ms)
         else:

@@ -15,11 +15,12 @@ from perdure.engine.commands.actions import Accepted, Existing, OperatorResult, 
 from perdure.engine.invocations.completions import NOT_FOUND
 from perdure.engine.invocations.workflow_uses import NOT_RUNNING
 from perdure.engine.outcomes import ALREADY_INVOKED
-from perdure.engine.tables.invocations import HandlerKind, Result, Success
+from perdure.engine.tables.invocations import HandlerKind, Result, Success, Target
 from perdure.node.ingress import responses
 from perdure.node.ingress.content_types import output_content_type
 from perdure.node.ingress.responses import Response
 from perdure.node.ingress.routes import Verb
+from perdure.node.ingress.tracebacks import visible_failure
 from perdure.node.registry.model import OutputRules
 from perdure.web.exchange import Exchange
 
@@ -51,6 +52,7 @@ class Pending:
     __slots__ = (
         "_application",
         "_stop_waiting",
+        "_target",
         "advice",
         "exchange",
         "has_automatic_key",
@@ -62,6 +64,8 @@ class Pending:
         "service",
         "started",
     )
+
+    _target: Target  # set only for requests that expect a result
 
     def __init__(
         self, application: RequestOwner, exchange: Exchange, started: float, service: str, kind: str
@@ -135,7 +139,8 @@ class Pending:
                 content_type = output_content_type(rules, result.value)
             self._close(responses.output(content_type, id_text, expires_at_ms, result.value), False)
         else:
-            self._close(responses.failure(result, id_text, expires_at_ms), True)
+            failure = visible_failure(result, self.exchange.caller, self._target)
+            self._close(responses.failure(failure, id_text, expires_at_ms), True)
 
     def _wait(self, callback: Callable[[Result | PerdureError], None]) -> None:
         if self.is_closed:
@@ -150,12 +155,12 @@ class Pending:
 class PendingCall(Pending):
     """A request-response call, which stays pending until its invocation has a result."""
 
-    __slots__ = ("_handler_kind", "_rules")
+    __slots__ = ("_rules",)
 
-    def expect(self, invocation: InvocationId, handler_kind: int, rules: OutputRules) -> None:
+    def expect(self, invocation: InvocationId, target: Target, rules: OutputRules) -> None:
         """Stores the invocation ID and handler details that are needed to build the response."""
         self.id = invocation
-        self._handler_kind = handler_kind
+        self._target = target
         self._rules = rules
 
     def on_applied(self, outcome: Outcome) -> None:
@@ -174,7 +179,7 @@ class PendingCall(Pending):
         if isinstance(outcome, Accepted | Existing) and outcome.invocation is not None:
             self.id = outcome.invocation
         if isinstance(outcome, Existing):
-            if self._handler_kind == HandlerKind.WORKFLOW_RUN and not outcome.is_repeat:
+            if self._target.kind == HandlerKind.WORKFLOW_RUN and not outcome.is_repeat:
                 self._respond_result(self._rules, ALREADY_INVOKED, 0)
                 return
             if outcome.result is not None:
@@ -242,13 +247,16 @@ class PendingFetch(Pending):
 
     __slots__ = ("_rules_of_target",)
 
-    def expect(self, invocation: InvocationId, rules_of_target: Callable[[], OutputRules]) -> None:
+    def expect(
+        self, invocation: InvocationId, target: Target, rules_of_target: Callable[[], OutputRules]
+    ) -> None:
         """Records which invocation the request is for.
 
         ``rules_of_target`` returns the output rules of the invocation's handler, or raises if that
         handler isn't registered.
         """
         self.id = invocation
+        self._target = target
         self._rules_of_target = rules_of_target
 
     def wait(self) -> None:

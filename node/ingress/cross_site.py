@@ -1,0 +1,107 @@
+"""Keeps websites from using a developer's local ingress through the browser.
+
+An open port on a loopback address trusts whoever can reach it, and a browser lets every page reach
+it. Such a port may also be published by a reverse proxy, whose requests are left alone. A page
+can't imitate a proxy: adding a header takes a preflight request, which is refused.
+"""
+
+from ipaddress import IPv4Address, IPv6Address, ip_address
+from urllib.parse import urlsplit
+
+from perdure.core.errors import CrossSiteRequest
+from perdure.core.structured_logging import logger
+from perdure.node.access.authenticator import Authenticator
+from perdure.web.codec_interface import Headers
+
+log = logger("ingress")
+
+# Each origin is logged once, and only this many, so that a page can't flood the log.
+ORIGINS_LOGGED_MAX = 16
+
+_ORIGIN_CHARACTERS_MAX = 200
+_PROXY_PREFIXES = (b"forwarded", b"via", b"x-forwarded-", b"x-real-ip")
+_ALLOW = "to allow all websites, set `ingress.cors = true`"
+_PROTECT = f"require API keys with `perdure auth close ingress` or, {_ALLOW}"
+
+
+class CrossSiteGuard:
+    """Decides which browser requests to refuse. ``cors`` is the setting, or None if it is unset."""
+
+    def __init__(self, gate: Authenticator, cors: bool | None) -> None:
+        self._gate = gate
+        self._cors = cors
+        self._logged: set[str] = set()
+
+    def find_refusal(self, headers: Headers) -> CrossSiteRequest | None:
+        """Returns the error with which to reject a request, or None to serve it."""
+        if self._cors or not self._gate.is_local or self._gate.is_closed:
+            return None
+        if (origin := find_foreign_origin(headers)) is None:
+            return None
+        origin = origin[:_ORIGIN_CHARACTERS_MAX]
+        if not self._gate.access.refuses_cross_site:
+            if self._cors is None and self._is_first(origin):
+                log.warning("ingress.cross_site.allowed", origin=origin, advice=_PROTECT)
+            return None
+        if self._is_first(origin):
+            log.warning("ingress.cross_site.refused", origin=origin, advice=_ALLOW)
+        return CrossSiteRequest(
+            "this ingress is local and requires no API key, so it rejects requests from other "
+            f"websites: serve the page from localhost or, {_ALLOW}"
+        )
+
+    def _is_first(self, origin: str) -> bool:
+        if origin in self._logged or len(self._logged) >= ORIGINS_LOGGED_MAX:
+            return False
+        self._logged.add(origin)
+        return True
+
+
+def find_foreign_origin(headers: Headers) -> str | None:
+    """Returns the origin of a request that a non-local website has sent straight to this port.
+
+    The origin is ``"null"`` if the page conceals it. Returns None for all other requests.
+    """
+    fields = {name: value.decode("latin-1").lower() for name, value in headers}
+    if any(name.startswith(_PROXY_PREFIXES) for name in fields) or not _is_cross_site(fields):
+        return None
+    # Images and links send no origin, but a GET request is enough to call some handlers.
+    scheme, authority, host = _split(fields.get(b"origin") or fields.get(b"referer", ""))
+    if not scheme:
+        return "null"
+    # Other schemes belong to installed software, such as browser extensions and desktop apps.
+    is_website = scheme in ("http", "https") and not _is_local(host)
+    return f"{scheme}://{authority}" if is_website else None
+
+
+def _is_cross_site(fields: dict[bytes, str]) -> bool:
+    _, authority, host = _split(f"//{fields.get(b'host', 'localhost')}")
+    if (site := fields.get(b"sec-fetch-site")) is not None:
+        # Browsers send this header only to local addresses or over HTTPS, so a public name means
+        # that someone has published the port.
+        return site == "cross-site" and (_is_local(host) or _parse_address(host) is not None)
+    # A page can avoid the header by using 0.0.0.0, or a public name for 127.0.0.1.
+    is_browser = fields.get(b"user-agent", "").startswith("mozilla/")
+    return is_browser and b"origin" in fields and _split(fields[b"origin"])[1] != authority
+
+
+def _split(url: str) -> tuple[str, str, str]:
+    """Returns a URL's scheme, authority and host name, which are all empty if it is malformed."""
+    try:
+        parts = urlsplit(url)
+    except ValueError:
+        return "", "", ""
+    return parts.scheme, parts.netloc, parts.hostname or ""
+
+
+def _is_local(host: str) -> bool:
+    if (address := _parse_address(host)) is not None:
+        return address.is_loopback or address.is_unspecified
+    return host.removesuffix(".").rpartition(".")[2] == "localhost"
+
+
+def _parse_address(host: str) -> IPv4Address | IPv6Address | None:
+    try:
+        return ip_address(host)
+    except ValueError:
+        return None
