@@ -70,20 +70,20 @@ def test_operations_reach_all_partitions() -> None:
     async def scenario() -> None:
         client = backend.client()
         shop.is_broken = True
-        orders = [await client.send(shop.buy, order, 1) for order in range(12)]
+        orders = [await client.send(shop.buy, order, 1) for order in range(24)]
         await asyncio.sleep(5)
         assert [len(life.host.plane.leaderships.led()) for life in backend._lives()] == [1, 1, 1]
         assert all(store.invocations.scan(b"", 1) for store in backend.stores())
-        assert len(await client.list(status="failed", labels={"shop": "tea"})) == 12
+        assert len(await client.list(status="failed", labels={"shop": "tea"})) == 24
         shop.is_broken = False
         rerun = await orders[0].rerun(from_step="pack")
         assert await rerun.result() == "first"
-        assert (await client.list(status="failed").retry()).done == 11
-        slow = [await client.send(shop.buy, order, 100) for order in range(12, 18)]
+        assert (await client.list(status="failed").retry()).done == 23
+        slow = [await client.send(shop.buy, order, 100) for order in range(24, 30)]
         await asyncio.sleep(5)
         assert (await client.list(status="running").cancel()).done == len(slow)
-        streaming = await client.send(shop.buy, 18, 1)
-        assert [message async for message in streaming.stream()] == [18]
+        streaming = await client.send(shop.buy, 30, 1)
+        assert [message async for message in streaming.stream()] == [30]
         await client.erase(labels={"shop": "tea"})
         assert not await client.list()
         assert (await backend.admin("GET", "/services/Unknown"))[0] == 404

@@ -5,7 +5,9 @@ That is enough to recognize a value in an audit line. The digests are deleted as
 needs them, because they would also confirm a guess.
 """
 
+import asyncio
 from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
+from contextlib import suppress
 from hashlib import blake2b
 
 import msgspec
@@ -13,14 +15,16 @@ from msgspec.structs import replace
 
 from perdure.cluster.metadata.register_edits import edit_register
 from perdure.cluster.metadata.register_store import MetadataStore
-from perdure.cluster.metadata.watched_register import WatchedRegister
 from perdure.core.entropy import Entropy
-from perdure.core.errors import PerdureError
-from perdure.core.limits import SCRUB_DELAY_MS
+from perdure.core.errors import MetadataUnavailable, PerdureError
+from perdure.core.limits import REGISTER_REFRESH_MS, SCRUB_DELAY_MS
 from perdure.core.structured_logging import logger
 from perdure.node.access.audit import MISSED_ERASURES_KEY
 
 log = logger("admin")
+
+# Notifications can be lost, so nodes also poll, though rarely: most catch up at startup.
+MISSED_ERASURES_POLL_MS = 60_000
 
 _DIGEST_BYTES = 8  # so that the register has room for about 100,000 values
 _SALT_BYTES = 16
@@ -76,13 +80,10 @@ async def read_waiting_nodes(metadata: MetadataStore) -> frozenset[int]:
     Raises:
         MetadataUnavailable: The register can't be read now.
     """
-    stored = await metadata.get(MISSED_ERASURES_KEY)
-    if stored is None:
-        return frozenset()
-    return msgspec.msgpack.decode(stored.value, type=MissedErasures).nodes
+    return (await _read(metadata)).nodes
 
 
-class ErasureCatchUp(WatchedRegister[MissedErasures]):
+class ErasureCatchUp:
     """Applies the erasures that ``node`` has missed, for as long as ``follow`` runs.
 
     ``removed`` returns the nodes that have left the cluster, and so will never catch up.
@@ -95,17 +96,34 @@ class ErasureCatchUp(WatchedRegister[MissedErasures]):
         removed: Callable[[], Iterable[int]],
         redact: Callable[[Container[str], Mapping[str, int], int], Awaitable[object]],
     ) -> None:
-        super().__init__(metadata, MISSED_ERASURES_KEY)
+        self._metadata = metadata
         self._node = node
         self._removed = removed
         self._redact = redact
-        self._missed = MissedErasures()
         self._reported = ""
+
+    async def follow(self) -> None:
+        """Catches up now, after each change of the register and at intervals, until cancelled."""
+        notified = asyncio.Event()
+        unwatch = self._metadata.watch(MISSED_ERASURES_KEY, lambda _: notified.set())
+        try:
+            while True:
+                notified.clear()
+                try:
+                    await self.catch_up()
+                    pause_ms, self._reported = MISSED_ERASURES_POLL_MS, ""
+                except PerdureError as failure:
+                    pause_ms = REGISTER_REFRESH_MS
+                    self._report(failure)
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(pause_ms / 1000):
+                        await notified.wait()
+        finally:
+            unwatch()
 
     async def catch_up(self) -> None:
         """Applies the missed erasures, and then takes this node off the register."""
-        await self.load()
-        missed = self._missed
+        missed = await _read(self._metadata)
         if self._node in missed.nodes:
             await self._redact(missed, missed.lsns, missed.delay_ms)
         waiting = missed.nodes - {self._node, *self._removed()}
@@ -114,28 +132,22 @@ class ErasureCatchUp(WatchedRegister[MissedErasures]):
             # If the register has changed in the meantime, the next round starts over.
             await edit_register(
                 self._metadata,
-                self._key,
+                MISSED_ERASURES_KEY,
                 MissedErasures,
                 lambda known: rest if known == missed else None,
             )
 
-    async def _reload(self) -> None:
-        try:
-            await self.catch_up()
-            self._reported = ""
-        except PerdureError as failure:
-            self._report_stale(failure)
-
-    def _report_stale(self, failure: Exception) -> None:
-        if self._node in self._missed.nodes and str(failure) != self._reported:
+    def _report(self, failure: PerdureError) -> None:
+        # An outage of the metadata is reported elsewhere, and there may be nothing to redact.
+        if not isinstance(failure, MetadataUnavailable) and str(failure) != self._reported:
             self._reported = str(failure)
             log.warning("erasure.scrub.failed", place="audit log", reason=failure)
 
-    def _decode(self, encoded: bytes) -> MissedErasures:
-        return msgspec.msgpack.decode(encoded, type=MissedErasures)
 
-    def _apply(self, value: MissedErasures) -> None:
-        self._missed = value
+async def _read(metadata: MetadataStore) -> MissedErasures:
+    if (stored := await metadata.get(MISSED_ERASURES_KEY)) is None:
+        return MissedErasures()
+    return msgspec.msgpack.decode(stored.value, type=MissedErasures)
 
 
 def _digest(value: str, salt: bytes) -> bytes:

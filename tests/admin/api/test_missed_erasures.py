@@ -3,7 +3,7 @@
 import asyncio
 
 import msgspec
-import pytest
+from tests.simulator.environment.loop import run
 from tests.support.planted_text import files_with
 
 from perdure.admin.api.erasure.missed_erasures import (
@@ -15,6 +15,7 @@ from perdure.admin.api.erasure.missed_erasures import (
 from perdure.cluster.metadata.file_store import FileMetadata
 from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import AuditUnwritable
+from perdure.core.task_set import cancel_and_wait
 from perdure.node.access.audit import MISSED_ERASURES_KEY
 from perdure.node.snapshots.saved_registers import registers_to_save
 from perdure.storage.disk import OsDisk
@@ -61,11 +62,9 @@ def test_neither_a_failure_nor_a_concurrent_erasure_loses_a_redaction(tmp_path):
 
     async def work():
         await miss(metadata, [2], VALUES[0])
-        node = ErasureCatchUp(metadata, 2, list, redact)
-        with pytest.raises(AuditUnwritable):
-            await node.catch_up()
-        for _ in range(3):
-            await node.catch_up()
+        following = asyncio.create_task(ErasureCatchUp(metadata, 2, list, redact).follow())
+        await asyncio.sleep(300)
+        await cancel_and_wait(following)
         assert rounds == [False, False, True]
 
-    asyncio.run(work())
+    run(0, lambda _: work())
