@@ -1,9 +1,10 @@
 """Streams a model's answer to any number of browsers as it is generated.
 
     perdure dev examples/python/tokens.py
+    python -m http.server --bind 127.0.0.1 --directory examples/python
 
-Then open ``tokens.html`` in this folder. Try reloading the page, disconnecting it or restarting the
-program in the middle of an answer. The answer resumes without any duplicated text.
+Then open http://localhost:8000/tokens.html. Try reloading the page, disconnecting it or restarting
+the program in the middle of an answer. The answer resumes without any duplicated text.
 """
 
 import asyncio
