@@ -747,8 +747,10 @@ STREAM_FOLLOWERS_MAX = 10_000
 # Maximum number of spans queued for export. Above it, the oldest are dropped.
 TRACE_SPANS_WAITING_MAX = 8_192
 TRACE_SPANS_PER_BATCH_MAX = 512
-# Timeout for sending a batch. A stopping node waits about as long for a collector.
-TRACE_EXPORT_MS = 2_000
+# Default timeout for sending a batch, including retries. It is OpenTelemetry's default.
+TRACE_EXPORT_MS = 10_000
+# How long a stopping node keeps sending its remaining spans.
+TRACE_SHUTDOWN_MS = 2_000
 
 # --- Engine processes ---------------------------------------------------------------------------
 # Maximum number of engine processes per machine, and the number of ports reserved for each one's

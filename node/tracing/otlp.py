@@ -9,33 +9,32 @@ import threading
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Protocol
+from math import inf
 
 from opentelemetry.sdk.resources import OTELResourceDetector
 
 from perdure.core.clock import Clock, SystemClock
+from perdure.core.entropy import SystemEntropy
 from perdure.core.executor import start_thread
-from perdure.core.limits import TRACE_EXPORT_MS, TRACE_SPANS_PER_BATCH_MAX, TRACE_SPANS_WAITING_MAX
+from perdure.core.limits import (
+    TRACE_SHUTDOWN_MS,
+    TRACE_SPANS_PER_BATCH_MAX,
+    TRACE_SPANS_WAITING_MAX,
+)
+from perdure.core.retry import with_jitter
 from perdure.core.structured_logging import logger
 from perdure.node.tracing.collector_address import CollectorAddress, read_collector_addresses
 from perdure.node.tracing.otlp_encoding import encode_request
+from perdure.node.tracing.otlp_exporter import Exporter, TransientFailure, read_timeout_s
 from perdure.node.tracing.otlp_http import HttpExporter
 from perdure.node.tracing.spans import Span, Value
 
 log = logger("traces")
 
 _EXPORT_INTERVAL_MS = 1_000
-_CLOSE_MS = 3 * TRACE_EXPORT_MS  # only reached if a request overruns its own timeout
-
-
-class Exporter(Protocol):
-    """A connection to the collector, implemented in ``otlp_http.py`` and ``otlp_grpc.py``."""
-
-    def export(self, request: bytes) -> bool:
-        """Sends an encoded batch, and returns whether the collector accepted it."""
-        ...
-
-    def close(self) -> None: ...
+_CLOSE_MS = 2 * TRACE_SHUTDOWN_MS  # only reached if a request from before the shutdown hangs
+# As in OpenTelemetry's exporters, a batch gets six attempts within its timeout.
+_RETRY_DELAYS_MS = (1_000, 2_000, 4_000, 8_000, 16_000)
 
 
 class OtlpSink:
@@ -111,7 +110,7 @@ class Sender:
 
 
 class StoppableExporter:
-    """An exporter that detects the collector's protocol and limits delays at shutdown.
+    """An exporter that detects the collector's protocol, retries, and limits delays at shutdown.
 
     The ``senders`` are tried in order, and the first to succeed is used from then on. Once
     ``begin_shutdown`` has been called, exporting stops at a deadline or on the first failure.
@@ -122,7 +121,9 @@ class StoppableExporter:
         self._senders = list(senders)
         self._endpoint = endpoint
         self._clock = clock
-        self._shutdown_deadline: float | None = None
+        self._timeout_s = read_timeout_s()
+        self._is_stopping = threading.Event()
+        self._shutdown_deadline = inf
         self._has_failed = False
 
     @property
@@ -136,7 +137,8 @@ class StoppableExporter:
     def begin_shutdown(self) -> None:
         """Sets the deadline for exporting the spans that are still queued."""
         self._has_failed = False
-        self._shutdown_deadline = self._clock.monotonic() + TRACE_EXPORT_MS / 1000
+        self._shutdown_deadline = self._clock.monotonic() + TRACE_SHUTDOWN_MS / 1000
+        self._is_stopping.set()
 
     def export(self, encode: Callable[[], bytes]) -> bool:
         """Sends a batch of spans, and returns whether the collector accepted it.
@@ -144,10 +146,10 @@ class StoppableExporter:
         ``encode`` produces the request body. Failures are logged once per outage, and never raised.
         During shutdown, batches are dropped after the deadline or the first failure.
         """
-        if self._is_late() or (self._shutdown_deadline is not None and self._has_failed):
+        if self._is_stopping.is_set() and self._has_failed:
             return False
         try:
-            has_failed = not self._send(encode())
+            has_failed = not self._send_with_retries(encode())
         except Exception:  # bulkhead: the loss is reported below, and the next batch may succeed
             has_failed = True
         if has_failed and not self._has_failed:
@@ -162,17 +164,36 @@ class StoppableExporter:
         for sender in self._senders:
             sender.close()
 
-    def _is_late(self) -> bool:
-        deadline = self._shutdown_deadline
-        return deadline is not None and self._clock.monotonic() >= deadline
+    def _send_with_retries(self, request: bytes) -> bool:
+        deadline = self._clock.monotonic() + self._timeout_s
+        for backoff_ms in _RETRY_DELAYS_MS:
+            try:
+                return self._send(request, deadline)
+            except TransientFailure as failure:
+                delay_s = failure.delay_s
+            if delay_s is None:
+                delay_s = with_jitter(backoff_ms, SystemEntropy()) / 1000
+            if self._clock.monotonic() + delay_s >= deadline or self._is_stopping.wait(delay_s):
+                return False
+        return self._send(request, deadline)
 
-    def _send(self, request: bytes) -> bool:
-        for sender in self._senders:
-            if sender.open().export(request):
-                self._keep(sender)
-                return True
-            if self._is_late():
-                break
+    def _send(self, request: bytes, deadline: float) -> bool:
+        """Tries each protocol once. Raises ``TransientFailure`` if any of them is worth a retry."""
+        failures: list[TransientFailure] = []
+        for index, sender in enumerate(self._senders):
+            exporter = sender.open()
+            remaining_s = min(deadline, self._shutdown_deadline) - self._clock.monotonic()
+            if remaining_s <= 0:
+                return False
+            try:
+                # A request in the wrong protocol may hang, and must leave time for the other.
+                if exporter.export(request, remaining_s / (len(self._senders) - index)):
+                    self._keep(sender)
+                    return True
+            except TransientFailure as failure:
+                failures.append(failure)
+        if failures:
+            raise max(failures, key=lambda failure: failure.delay_s is not None)
         return False
 
     def _keep(self, sender: Sender) -> None:

@@ -5,26 +5,29 @@ reads the same ``OTEL_EXPORTER_OTLP_…`` variables for headers, certificates an
 """
 
 import gzip
-import os
-import threading
 import zlib
+from calendar import timegm
 from collections.abc import Callable, Sequence
-from importlib.metadata import entry_points
+from contextlib import suppress
+from email.utils import parsedate_to_datetime
+from math import isfinite
 
 import requests
-from opentelemetry.util.re import parse_env_headers
 
 from perdure.core.clock import SystemClock
-from perdure.core.errors import InvalidConfiguration
-from perdure.core.limits import TRACE_EXPORT_MS
+from perdure.node.tracing.otlp_exporter import (
+    TransientFailure,
+    load_credentials,
+    read_compression,
+    read_headers,
+    read_variable,
+)
 
 _COMPRESSORS: dict[str, Callable[[bytes], bytes]] = {
     "gzip": gzip.compress,
     "deflate": zlib.compress,
 }
-_RETRYABLE_STATUSES = (408, 429, 500, 502, 503, 504)
-# The first retry is for a kept-alive connection that the collector has just closed.
-_DELAYS_S = (0.0, 0.05, 1.0)
+_RETRYABLE_STATUSES = (429, 502, 503, 504)
 
 
 class HttpExporter:
@@ -32,10 +35,12 @@ class HttpExporter:
 
     def __init__(self, url: str, headers: Sequence[tuple[str, str]]) -> None:
         self._url = url
-        self._session = _open_session()
-        self._session.headers.update(parse_env_headers(read_variable("HEADERS"), liberal=True))
-        self._session.headers.update([*headers, ("content-type", "application/x-protobuf")])
-        compression = read_variable("COMPRESSION").strip().lower()
+        self._session: requests.Session = (
+            load_credentials("OTEL_PYTHON_EXPORTER_OTLP_HTTP") or requests.Session()
+        )
+        self._session.headers.update(read_headers(headers))
+        self._session.headers["content-type"] = "application/x-protobuf"
+        compression = read_compression()
         self._compress = _COMPRESSORS.get(compression)
         if self._compress is not None:
             self._session.headers["content-encoding"] = compression
@@ -44,45 +49,30 @@ class HttpExporter:
         if certificate:
             self._session.cert = (certificate, key) if key else certificate
 
-    def export(self, request: bytes) -> bool:
-        """Sends a batch, retrying transient failures, and returns whether it was accepted."""
+    def export(self, request: bytes, timeout_s: float) -> bool:
         body = request if self._compress is None else self._compress(request)
-        clock = SystemClock()
-        deadline = clock.monotonic() + TRACE_EXPORT_MS / 1000
-        for delay_s in _DELAYS_S:
-            if (timeout := deadline - clock.monotonic() - delay_s) <= 0:
-                break
-            threading.Event().wait(delay_s)
-            try:
-                response = self._session.post(
-                    self._url, body, timeout=timeout, verify=self._authority or True
-                )
-            except OSError:  # the library's errors, and unreadable certificates
-                continue
-            if response.status_code not in _RETRYABLE_STATUSES or "retry-after" in response.headers:
-                return response.ok
-        return False
+        response = self._post(body, timeout_s)
+        if response.status_code in _RETRYABLE_STATUSES:
+            raise TransientFailure(_parse_retry_after(response.headers.get("retry-after", "")))
+        return response.ok
 
     def close(self) -> None:
         self._session.close()
 
+    def _post(self, body: bytes, timeout_s: float) -> requests.Response:
+        clock, verify = SystemClock(), self._authority or True
+        deadline = clock.monotonic() + timeout_s
+        for _ in range(2):  # The collector may just have closed a kept-alive connection.
+            if (remaining_s := deadline - clock.monotonic()) > 0:
+                with suppress(OSError):  # the library's errors, and unreadable certificates
+                    return self._session.post(self._url, body, timeout=remaining_s, verify=verify)
+        raise TransientFailure
 
-def read_variable(name: str, prefix: str = "OTEL_EXPORTER_OTLP") -> str:
-    """Reads an exporter option from the environment, or returns an empty string.
 
-    ``{prefix}_TRACES_{name}`` takes precedence over ``{prefix}_{name}``.
-    """
-    return os.environ.get(f"{prefix}_TRACES_{name}") or os.environ.get(f"{prefix}_{name}", "")
-
-
-def _open_session() -> requests.Session:
-    name = read_variable("CREDENTIAL_PROVIDER", "OTEL_PYTHON_EXPORTER_OTLP_HTTP")
-    if not name:
-        return requests.Session()
-    for provider in entry_points(group="opentelemetry_otlp_credential_provider", name=name):
-        session: requests.Session = provider.load()()
-        return session
-    raise InvalidConfiguration(
-        f"the OpenTelemetry credential provider {name!r} is not installed. Install it, or unset "
-        "OTEL_PYTHON_EXPORTER_OTLP_HTTP_CREDENTIAL_PROVIDER"
-    )
+def _parse_retry_after(text: str) -> float | None:
+    """Converts a number of seconds or a date to a delay. Returns None for anything else."""
+    with suppress(ValueError):
+        return float(text) if isfinite(float(text)) else None
+    with suppress(ValueError, OverflowError):
+        return timegm(parsedate_to_datetime(text).utctimetuple()) - SystemClock().now_ms() / 1000
+    return None

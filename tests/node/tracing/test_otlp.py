@@ -1,21 +1,33 @@
 """The bytes and requests that a collector receives, read with the official protobuf classes."""
 
+import datetime
 import gzip
 import threading
 import zlib
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
 
+import grpc
 import pytest
+from google.rpc.error_details_pb2 import RetryInfo
+from google.rpc.status_pb2 import Status
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 from opentelemetry.proto.common.v1.common_pb2 import AnyValue, InstrumentationScope, KeyValue
 from opentelemetry.proto.resource.v1.resource_pb2 import Resource
 from opentelemetry.proto.trace.v1 import trace_pb2 as pb
+from tests.support.polling import DEADLINE_SECONDS
 
+from perdure.cli.private_authority import issue, make_authority
 from perdure.core.errors import InvalidConfiguration
 from perdure.core.limits import TRACE_SPANS_PER_BATCH_MAX
-from perdure.node.tracing.otlp import open_sink
+from perdure.node.tracing.collector_address import CollectorAddress
+from perdure.node.tracing.otlp import Sender, StoppableExporter, open_sink
 from perdure.node.tracing.otlp_encoding import encode_request
+from perdure.node.tracing.otlp_exporter import Exporter, read_timeout_s
+from perdure.node.tracing.otlp_grpc import GrpcExporter
 from perdure.node.tracing.otlp_http import HttpExporter
 from perdure.node.tracing.spans import Context, Span, SpanEvent, SpanKind, Value
 
@@ -95,6 +107,7 @@ class _Collector(HTTPServer):
         super().__init__(("127.0.0.1", 0), _Handler)
         self.url = f"http://127.0.0.1:{self.server_port}/v1/traces"
         self.statuses = list[int]()  # of the next responses, before 200
+        self.retry_after = ""
         self.requests = list[tuple[dict[str, str], bytes]]()
 
 
@@ -104,6 +117,8 @@ class _Handler(BaseHTTPRequestHandler):
         headers = {name.lower(): value for name, value in self.headers.items()}
         self.server.requests.append((headers, self.rfile.read(int(headers["content-length"]))))
         self.send_response_only(self.server.statuses.pop(0) if self.server.statuses else 200)
+        if self.server.retry_after:
+            self.send_header("retry-after", self.server.retry_after)
         self.end_headers()
 
 
@@ -137,20 +152,155 @@ def test_variables_set_headers_and_compression(
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_HEADERS", "X-Team=a%20b,X-Token=overridden")
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_COMPRESSION", "none")
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_TRACES_COMPRESSION", name)
-    assert HttpExporter(collector.url, [("x-token", "setting")]).export(b"batch")
+    assert HttpExporter(collector.url, [("x-token", "setting")]).export(b"batch", DEADLINE_SECONDS)
     [(headers, body)] = collector.requests
     assert (headers["x-team"], headers["x-token"]) == ("a b", "setting")
     assert headers["content-type"] == "application/x-protobuf"
     assert (headers["content-encoding"], decompress(body)) == (name, b"batch")
 
 
-@pytest.mark.parametrize(("status", "requests"), [(503, 2), (400, 1)])
-def test_only_transient_failures_are_retried(
-    collector: _Collector, status: int, requests: int
+class _VirtualTime(threading.Event):
+    """A clock, and an event whose waits advance that clock instead of blocking."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.delays = list[float]()
+
+    def monotonic(self) -> float:
+        return sum(self.delays)
+
+    def wait(self, timeout: float) -> bool:
+        self.delays.append(max(timeout, 0))
+        return False
+
+
+def export(*exporters: Exporter) -> tuple[bool, list[float]]:
+    """Returns whether a batch was accepted, and the delays before its retries."""
+    time = _VirtualTime()
+    senders = [Sender("any", lambda each=each: each) for each in exporters]
+    retrying = StoppableExporter(senders, "collector", time)
+    retrying._is_stopping = time
+    try:
+        return retrying.export(lambda: b"batch"), time.delays
+    finally:
+        retrying.shutdown()
+
+
+def backoff(*seconds: float) -> object:
+    return pytest.approx([1.15 * each for each in seconds], rel=0.15)
+
+
+@pytest.mark.parametrize(
+    ("statuses", "retry_after", "expected"),
+    [
+        ([400], "1", (False, [])),
+        ([500], "", (False, [])),
+        ([502, 503, 504], "", (True, backoff(1, 2, 4))),
+        ([503] * 6, "", (False, backoff(1, 2, 4, 8, 16))),
+        ([429], "30", (True, [30])),
+        ([429], "Sat, 01 Jan 2000 00:00:00 GMT", (True, [0])),
+        ([429], "soon", (True, backoff(1))),
+        ([429, 429], "70", (False, [70])),
+    ],
+)
+def test_http_retries_transient_failures_within_the_timeout(
+    collector: _Collector,
+    monkeypatch: pytest.MonkeyPatch,
+    statuses: list[int],
+    retry_after: str,
+    expected: object,
 ) -> None:
-    collector.statuses.append(status)
-    assert HttpExporter(collector.url, ()).export(b"batch") is (requests == 2)
-    assert len(collector.requests) == requests
+    monkeypatch.setenv("OTEL_EXPORTER_OTLP_TIMEOUT", "120")
+    collector.statuses, collector.retry_after = [*statuses], retry_after
+    assert export(HttpExporter(collector.url, ())) == expected
+
+
+@pytest.mark.parametrize("text", ["10s", "0", "nan"])
+def test_invalid_timeout_is_reported(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, text: str
+) -> None:
+    monkeypatch.setenv("OTEL_EXPORTER_OTLP_TRACES_TIMEOUT", text)
+    with caplog.at_level("INFO", logger="perdure"):
+        assert read_timeout_s() == 10
+    assert "traces.variable.ignored" in caplog.messages
+
+
+@contextmanager
+def grpc_collector(
+    on_call: Callable[[grpc.ServicerContext], None], tls: grpc.ServerCredentials | None = None
+) -> Iterator[CollectorAddress]:
+    handler = grpc.unary_unary_rpc_method_handler(lambda _, context: on_call(context) or b"")
+    name, address = "opentelemetry.proto.collector.trace.v1.TraceService", "127.0.0.1:0"
+    with ThreadPoolExecutor(1) as threads:
+        server = grpc.server(
+            threads, [grpc.method_handlers_generic_handler(name, {"Export": handler})]
+        )
+        port = server.add_secure_port(address, tls) if tls else server.add_insecure_port(address)
+        server.start()
+        try:
+            yield CollectorAddress(True, tls is not None, f"127.0.0.1:{port}")
+        finally:
+            server.stop(None).wait()
+
+
+@pytest.mark.parametrize(
+    ("code", "trailer", "expected"),
+    [
+        ("INVALID_ARGUMENT", "other-bin", (False, [])),
+        ("UNAVAILABLE", "other-bin", (True, backoff(1))),
+        ("UNAVAILABLE", "google.rpc.retryinfo-bin", (True, [3])),
+        ("RESOURCE_EXHAUSTED", "grpc-status-details-bin", (True, [3])),
+    ],
+)
+def test_grpc_retries_transient_failures(
+    monkeypatch: pytest.MonkeyPatch, code: str, trailer: str, expected: object
+) -> None:
+    monkeypatch.setenv("OTEL_EXPORTER_OTLP_TIMEOUT", "120")
+    codes, retry, status = [grpc.StatusCode[code]], RetryInfo(retry_delay={"seconds": 3}), Status()
+    status.details.add().Pack(retry)
+
+    def fail_once(context: grpc.ServicerContext) -> None:
+        if codes:
+            message = status if "status" in trailer else retry
+            context.set_trailing_metadata([(trailer, message.SerializeToString())])
+            context.abort(codes.pop(), "busy")
+
+    with grpc_collector(fail_once) as address:
+        assert export(GrpcExporter(address, ())) == expected
+
+
+def test_other_protocol_is_tried_before_any_retry() -> None:
+    with grpc_collector(lambda _: None) as address:
+        http = HttpExporter(f"http://{address.target}/v1/traces", ())
+        assert export(http, GrpcExporter(address, ())) == (True, [])
+
+
+def test_variables_set_grpc_headers_and_certificates(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    now = datetime.datetime.now(datetime.UTC)
+    authority = make_authority(now)
+    own = issue(authority, ["127.0.0.1"], now, 1)
+    files = {
+        "CERTIFICATE": authority.certificate,
+        "CLIENT_CERTIFICATE": own.certificate,
+        "CLIENT_KEY": own.key,
+    }
+    for name, content in files.items():
+        (tmp_path / name).write_bytes(content)
+        monkeypatch.setenv(f"OTEL_EXPORTER_OTLP_{name}", str(tmp_path / name))
+    monkeypatch.setenv("OTEL_EXPORTER_OTLP_HEADERS", "X-Team=a%20b,X-Token=overridden")
+    monkeypatch.setenv("OTEL_EXPORTER_OTLP_COMPRESSION", "gzip")
+    tls = grpc.ssl_server_credentials([(own.key, own.certificate)], authority.certificate, True)
+    headers = dict[str, str]()
+    with (
+        grpc_collector(
+            lambda context: headers.update(context.invocation_metadata()), tls
+        ) as address,
+        closing(GrpcExporter(address, [("X-Token", "setting")])) as exporter,
+    ):
+        assert exporter.export(b"batch", DEADLINE_SECONDS)
+    assert (headers["x-team"], headers["x-token"]) == ("a b", "setting")
 
 
 def test_missing_credential_provider_is_reported(

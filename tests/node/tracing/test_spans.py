@@ -15,7 +15,8 @@ from perdure.engine.tables.journal import Entry
 from perdure.node import tracing
 from perdure.node.tracing.attempt_spans import AttemptTrace
 from perdure.node.tracing.export import start_tracing
-from perdure.node.tracing.otlp import Exporter, Sender, StoppableExporter
+from perdure.node.tracing.otlp import Sender, StoppableExporter
+from perdure.node.tracing.otlp_exporter import Exporter
 from perdure.node.tracing.spans import (
     Context,
     Span,
@@ -139,7 +140,7 @@ class _CountingExporter:
         self.tries = 0
         self._is_accepted = is_accepted
 
-    def export(self, request: bytes) -> bool:
+    def export(self, request: bytes, timeout_s: float) -> bool:
         self.tries += 1
         return self._is_accepted
 
