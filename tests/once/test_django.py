@@ -7,14 +7,18 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
+from io import StringIO
 from secrets import token_hex
 from typing import Any
 
+import psycopg
+import psycopg2
 import pytest
 from django.core.cache.backends.db import DatabaseCache
 from django.db import connections, models, transaction
 from django.test import override_settings
 from psycopg.sql import SQL
+from sqlalchemy import create_engine
 from tests.once.libraries import django_alias
 from tests.once.servers import Server, Servers
 
@@ -180,3 +184,58 @@ def test_block_that_is_left_open_is_refused() -> None:
     with pytest.raises(PauseForPeople, match="`atomic` block open"):
         run(book)
     assert (connections["shop"].in_atomic_block, purchases.count()) == (False, 0)
+
+
+@pytest.mark.parametrize("is_debugging", [False, True])
+def test_copy_may_read_from_another_database_but_not_write(
+    postgres: Server, is_debugging: bool
+) -> None:
+    def read() -> None:
+        with (
+            connections["side"].cursor().copy("copy (select count(*) from side) to stdout") as copy
+        ):
+            assert [*copy.rows()] == [("0",)]
+
+    def write() -> None:
+        with connections["side"].cursor().copy(statement='COPY "side"(value) FROM STDIN') as copy:
+            copy.write_row(["a"])
+
+    connections["side"].force_debug_cursor = is_debugging
+    with pytest.raises(PauseForPeople, match="writes to the database 'side'"):
+        run(write)
+    run(read)
+    create_step_table(partial(transaction.atomic, "side"))
+    run(write, partial(transaction.atomic, "side"))
+    assert postgres.query("select value from side") == [("a",)]
+
+
+@pytest.mark.parametrize(
+    ("driver", "load"),
+    [
+        (psycopg, lambda cursor: cursor.copy("copy side from stdin")),
+        (psycopg2, lambda cursor: cursor.copy_expert("copy side from stdin", StringIO())),
+        (psycopg2, lambda cursor: cursor.copy_from(StringIO(), "side")),
+    ],
+)
+def test_copy_through_a_sqlalchemy_engine_is_refused(
+    postgres: Server, driver: Any, load: Any
+) -> None:
+    connections["side"].ensure_connection()
+    connect = partial(driver.connect, connections["side"].connection.info.dsn)
+    engine = create_engine(f"postgresql+{driver.__name__}://", creator=connect)
+
+    def write() -> None:
+        with engine.begin() as connection:
+            assert connection.exec_driver_sql("select 1").scalar() == 1
+            load(connection.connection.cursor())
+
+    with pytest.raises(PauseForPeople, match="outside its transaction"):
+        run(write)
+    with closing(engine.raw_connection()) as pooled:
+        assert type(pooled.cursor()).__module__.startswith("psycopg")
+    engine.dispose()
+
+
+def test_script_for_another_database_is_refused() -> None:
+    with pytest.raises(PauseForPeople, match="writes to the database 'other'"):
+        run(lambda: connections["other"].cursor().executescript("delete from once_purchase"))

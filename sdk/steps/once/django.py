@@ -16,9 +16,11 @@ import msgspec
 from django.conf import settings
 from django.db import DEFAULT_DB_ALIAS, Error, connections, transaction
 from django.db.backends.signals import connection_created
+from django.db.backends.utils import CursorWrapper
 from django.utils.module_loading import import_string
 
 from perdure.sdk.errors import text_of
+from perdure.sdk.steps.once.cursors import checked_class
 from perdure.sdk.steps.once.database import TABLE, Database, Refused, Result, fill
 from perdure.sdk.steps.once.guard import current_guard, is_repeatable
 from perdure.sdk.steps.once.sqlite import begin_writing
@@ -284,18 +286,31 @@ def _watch(connection: Any, **_: Any) -> None:
     if _check not in connection.execute_wrappers:
         # Insert first, because Django's `execute_wrapper` pops the last entry.
         connection.execute_wrappers.insert(0, _check)
+        connection.make_cursor = partial(_make_cursor, connection.make_cursor)
+        connection.make_debug_cursor = partial(_make_cursor, connection.make_debug_cursor)
+
+
+def _make_cursor(make: Callable[[Any], Any], driver_cursor: Any) -> Any:
+    cursor = make(driver_cursor)
+    if current_guard() is not None and isinstance(cursor, CursorWrapper):
+        cursor.__class__ = checked_class(cursor.__class__, _check_sql)
+    return cursor
 
 
 def _check(execute: Any, sql: Any, params: Any, many: bool, context: Any) -> Any:
+    _check_sql(context["cursor"], sql)
+    return execute(sql, params, many, context)
+
+
+def _check_sql(cursor: Any, sql: Any) -> None:
     if (guard := current_guard()) is not None:
-        connection = context["connection"]
+        connection = cursor.db
         text = to_text(sql, connection.connection)
         if connection is guard.database.connection:
             guard.check(text)
         else:
             place = f"the database {connection.alias!r} on another connection"
             guard.check_other(text, connection.vendor, place)
-    return execute(sql, params, many, context)
 
 
 def _is_enqueue(callback: Any) -> bool:

@@ -8,9 +8,11 @@ import sqlalchemy as sa
 from sqlalchemy import event
 from sqlalchemy.orm import Session, scoped_session
 
+from perdure.sdk.steps.once.cursors import checked_class
 from perdure.sdk.steps.once.database import TABLE, Database, Refused, Result
 from perdure.sdk.steps.once.guard import CONTROLS, current_guard
 from perdure.sdk.steps.once.sqlite import begin_writing
+from perdure.sdk.steps.once.statements import to_text
 
 _AUTOCOMMIT = (
     "its connection is in autocommit mode, so it has no transaction. Give `once` an engine with "
@@ -196,6 +198,30 @@ def _on_commit(connection: Any, *_: Any) -> None:
         guard.refuse(CONTROLS.format("calls `commit()`"))
 
 
+def _on_checkout(_connection: Any, record: Any, _proxy: Any) -> None:
+    """Watches another psycopg or psycopg2 connection for COPY, which bypasses SQLAlchemy."""
+    if current_guard() is not None and hasattr(
+        driver := record.driver_connection, "cursor_factory"
+    ):
+        factory = record.info[__name__] = driver.cursor_factory
+        driver.cursor_factory = checked_class(
+            factory or type(driver.cursor()), _on_driver_statement
+        )
+
+
+def _on_checkin(connection: Any, record: Any) -> None:
+    if connection is not None and __name__ in record.info:
+        record.driver_connection.cursor_factory = record.info.pop(__name__)
+
+
+def _on_driver_statement(cursor: Any, sql: Any) -> None:
+    if (guard := current_guard()) is not None:
+        place = f"another connection (database {cursor.connection.info.dbname!r})"
+        guard.check_other(to_text(sql, cursor.connection), "postgresql", place)
+
+
 # These apply to all engines, because a step may write through any of them.
 event.listen(sa.engine.Engine, "before_cursor_execute", _on_statement)
 event.listen(sa.engine.Engine, "commit", _on_commit)
+event.listen(sa.pool.Pool, "checkout", _on_checkout)
+event.listen(sa.pool.Pool, "checkin", _on_checkin)

@@ -27,7 +27,8 @@ _MYSQL_IMPLICIT_COMMIT = re.compile(
 )
 _WRITE = re.compile(
     r"(insert|update|delete|merge|replace|truncate|create|alter|drop|rename|call|do|load\s+data"
-    r"|(with\b.*[()]|explain\b[^)]*\banalyze\b([^()]*\)|\s+verbose)?)\s*"
+    r'|copy\b(?!\s*\()("[^"]*"|[^"])*?\bfrom'
+    r"|(copy\s*\(|with\b.*[()]|explain\b[^)]*\banalyze\b([^()]*\)|\s+verbose)?)\s*"
     r"(insert|update|delete|merge|replace)(?=\s+[\w\"`]))\b",
     re.DOTALL,
 )
