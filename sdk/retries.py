@@ -1,5 +1,6 @@
 """Retry policies for steps and handlers."""
 
+import warnings
 from typing import ClassVar
 
 import msgspec
@@ -12,7 +13,8 @@ TRIES_OF_MISTAKES = 3
 
 It is more than one because a transient fault, such as a truncated response, can look like a bug.
 """
-_LONGEST_S_DEFAULT = 60.0
+_FIRST_S_DEFAULT = 0.5
+_LONGEST_S_DEFAULT = 60.0  # its identity distinguishes the default from an explicit 60
 _ALWAYS_RETRIED = (TimeoutError, RetryLater, PauseForPeople)
 
 
@@ -47,7 +49,7 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
 
     on: type[BaseException] | tuple[type[BaseException], ...] = ()
     tries: int | None = None
-    first: Duration = 0.5
+    first: Duration = _FIRST_S_DEFAULT
     factor: float = 2.0
     longest: Duration = _LONGEST_S_DEFAULT
     total: Duration | None = None
@@ -61,8 +63,17 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
         to_exceptions("on", self.on)
         check_duration("first", self.first)
         check_duration("longest", self.longest)
-        if self.longest == _LONGEST_S_DEFAULT < to_seconds("first", self.first):
-            msgspec.structs.force_setattr(self, "longest", self.first)
+        first, longest = self.first, self.longest
+        if to_seconds("longest", longest) < to_seconds("first", first):
+            if longest == _LONGEST_S_DEFAULT:
+                msgspec.structs.force_setattr(self, "longest", first)
+            if first != _FIRST_S_DEFAULT and longest is not _LONGEST_S_DEFAULT:
+                warnings.warn(
+                    f"Retry has first={first}, which exceeds longest={longest}, so retries wait "
+                    f"{self.delay(1):g} seconds. Raise longest, or lower first",
+                    RuntimeWarning,
+                    stacklevel=2,
+                )
         if self.total is not None and to_seconds("total", self.total) <= 0:
             raise ValueError(f"total must be a positive duration, not {self.total!r}")
         if self.jitter is not None and not 0 <= self.jitter <= 1:

@@ -1,14 +1,19 @@
 """Concurrency and rate limits that are declared in code."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 import msgspec
+
+from perdure.sdk.own_log import log
 
 MEMBERSHIPS = "perdure.pool"
 LIMITS = "perdure.limits"
 
 _PART = re.compile(r"(?:\{[^{}]*\}|[^/])+")  # slashes in braces belong to a JSON Pointer
+
+_unused = set[str]()
+"""The patterns of pools with limits that no handler is known to use."""
 
 
 class Pool(msgspec.Struct, frozen=True):
@@ -20,7 +25,8 @@ class Pool(msgspec.Struct, frozen=True):
         @search.handler(pools=[embed, per_tenant])
         async def index(tenant: str, text: str) -> None: ...
 
-    The limits that you declare are defaults, which an operator can override.
+    The limits that you declare are defaults, which an operator can override. They apply only if
+    you pass the pool to a handler.
 
     Args:
         name: Up to three parts separated by slashes, with an optional leading ``@``. If a part is a
@@ -39,6 +45,10 @@ class Pool(msgspec.Struct, frozen=True):
     rate: str | None = None
     burst: int | None = None
     queue: int | None = None
+
+    def __post_init__(self) -> None:
+        if _limits_of(self):
+            _unused.add(self.pattern)
 
     @property
     def pattern(self) -> str:
@@ -65,10 +75,7 @@ def pool_metadata(pools: str | Pool | Sequence[str | Pool]) -> dict[str, str]:
     limits: dict[str, dict[str, object]] = {}
     for pool in (each for each in given if isinstance(each, Pool)):
         names.append("/".join(_parts(pool)))
-        fields = msgspec.structs.asdict(pool)
-        wanted = {
-            key: value for key, value in fields.items() if key != "name" and value is not None
-        }
+        wanted = _limits_of(pool)
         if wanted and limits.setdefault(pool.pattern, wanted) != wanted:
             raise ValueError(f"a handler declares the pool {pool.pattern} with different limits")
     # A call counts at every level of its pool, so only the innermost name is needed.
@@ -77,6 +84,34 @@ def pool_metadata(pools: str | Pool | Sequence[str | Pool]) -> dict[str, str]:
         raise ValueError(f"pools with the same first part must be nested: {', '.join(names)}")
     found = {MEMBERSHIPS: " ".join(names)}
     return {**found, LIMITS: msgspec.json.encode(limits).decode()} if limits else found
+
+
+def warn_of_unused(options: Iterable[str | Pool | Sequence[str | Pool]]) -> None:
+    """Logs each pool whose limits have no effect, given the ``pools`` options of all handlers.
+
+    A pool is reported once, and only if a handler uses another with the same first part. Any other
+    pool may belong to a different program that shares a module with this one.
+    """
+    roots = set[str]()
+    for pools in options if _unused else ():
+        for pool in [pools] if isinstance(pools, str | Pool) else pools:
+            if isinstance(pool, Pool) and _limits_of(pool):
+                _unused.discard(pool.pattern)
+            names = pool.split() if isinstance(pool, str) else [pool.pattern]
+            roots.update(name.partition("/")[0] for name in names)
+    for pattern in sorted(_unused):
+        if pattern.partition("/")[0] in roots:
+            _unused.discard(pattern)
+            log.warning(
+                "the limits of the Pool %s have no effect, because no handler has it in pools=. To "
+                "limit one value of a template, use `perdure limits set`",
+                pattern,
+            )
+
+
+def _limits_of(pool: Pool) -> dict[str, object]:
+    fields = msgspec.structs.asdict(pool)
+    return {key: value for key, value in fields.items() if key != "name" and value is not None}
 
 
 def _parts(pool: Pool) -> list[str]:

@@ -10,6 +10,7 @@ many in days.
 
 import hmac
 import re
+import warnings
 from base64 import b64decode
 from collections.abc import Mapping
 
@@ -49,7 +50,7 @@ class AesGcmCodec:
             previous: The codec that you are migrating from. It decodes all payloads that this class
                 didn't encrypt.
             accept_plaintext: Whether to accept unencrypted payloads, such as old data and webhooks.
-                This is ignored if there is a ``previous`` codec.
+                With a ``previous`` codec, False has no effect and causes a warning.
             encrypt: If False, new payloads are encoded by ``previous``, or left as plaintext.
                 Deploy with False first, so that every process can decrypt before encryption starts.
 
@@ -70,6 +71,13 @@ class AesGcmCodec:
             raise ValueError('AesGcmCodec needs at least one key with an id, as in {"1": key}')
         if not encrypt and not accept_plaintext and previous is None:
             raise ValueError("encrypt=False writes plaintext, which accept_plaintext=False rejects")
+        if not accept_plaintext and previous is not None:
+            warnings.warn(
+                "accept_plaintext=False has no effect, because the previous codec decodes every "
+                "payload that AesGcmCodec didn't encrypt. Remove previous to require encryption",
+                RuntimeWarning,
+                stacklevel=2,
+            )
         self._cipher, self._invalid_tag = AESGCM, InvalidTag
         self._keys = {id: _read_key(id, key) for id, key in keys.items()}
         self._previous = previous

@@ -9,6 +9,7 @@ from typing import Any, Literal, cast, get_args
 
 from perdure.core.clock import Clock, SystemClock
 from perdure.sdk.api.handlers import Handler, ServiceLike, declared
+from perdure.sdk.api.pools import warn_of_unused
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol.output import Output
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
@@ -146,6 +147,10 @@ class App:
                 "full_coverage to True to encode them, or to False to silence this warning",
                 type(codec).__name__,
             )
+        services = (*declared, *self.services.values())
+        warn_of_unused(
+            each.options.pools for service in services for each in service.handlers.values()
+        )
         version = choose_version(accept)
         document = make_manifest(self.services.values(), version, is_streaming=is_streaming)
         return CONTENT_TYPE.format(version), document
