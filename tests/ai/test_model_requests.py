@@ -1,8 +1,9 @@
 """Waits that providers ask for."""
 
-from types import SimpleNamespace
-
+import httpx2
 import pytest
+from botocore.exceptions import ClientError
+from openai import RateLimitError
 
 from perdure.ai.model_requests import retry_after
 
@@ -25,8 +26,9 @@ _NOON_MS = 1_767_355_200_000  # 2 January 2026, 12:00 UTC
     ],
 )
 def test_headers_set_the_delay(headers: dict[str, str], seconds: float | None) -> None:
-    error = RuntimeError("busy")
-    error.response = SimpleNamespace(headers=headers)  # type: ignore[attr-defined]
+    request = httpx2.Request("POST", "http://model.invalid/")
+    response = httpx2.Response(429, headers=headers, request=request)
+    error = RateLimitError("busy", response=response, body=None)
     assert retry_after(error, _NOON_MS) == seconds
 
 
@@ -35,7 +37,7 @@ def test_other_errors_set_no_delay() -> None:
 
 
 def test_delay_is_read_from_a_wrapped_botocore_error() -> None:
-    cause, error = RuntimeError("throttled"), ValueError("the call failed")
-    cause.response = {"ResponseMetadata": {"HTTPHeaders": {"retry-after": "7"}}}  # type: ignore[attr-defined]
-    error.__cause__ = cause
+    error = ValueError("the call failed")
+    response = {"ResponseMetadata": {"HTTPHeaders": {"retry-after": "7"}}}
+    error.__cause__ = ClientError(response, "Converse")
     assert retry_after(error, _NOON_MS) == 7

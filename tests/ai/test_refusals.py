@@ -1,6 +1,5 @@
 """Errors of providers that end a request, and those after which it is tried again."""
 
-from types import SimpleNamespace
 from typing import Any
 
 import httpx2
@@ -11,6 +10,7 @@ from langchain_core import exceptions as langchain
 from openai import APIConnectionError, APIError, APIStatusError
 from openai.types.responses import ResponseError
 from pydantic_ai.exceptions import ModelAPIError, ModelHTTPError
+from sqlalchemy.exc import IntegrityError
 
 from perdure.ai.refusals import is_final_code, is_refused
 
@@ -80,18 +80,12 @@ def test_missing_credit_is_no_rate_limit() -> None:
 def test_errors_that_say_nothing_may_heal() -> None:
     assert not is_refused(APIConnectionError(request=REQUEST))
     assert not is_refused(ConnectionResetError())
-    database_error = RuntimeError("gone")
-    database_error.code = "gkpj"  # type: ignore[attr-defined]
-    assert not is_refused(database_error)
+    assert not is_refused(IntegrityError("insert", (), ValueError()))  # it has an unrelated code
 
 
 def test_status_of_a_response_or_in_the_code() -> None:
-    error = RuntimeError("no")
-    error.response = SimpleNamespace(status_code=400)  # type: ignore[attr-defined]
-    assert is_refused(error)
-    error = RuntimeError("no")
-    error.code = 403  # type: ignore[attr-defined]
-    assert is_refused(error)
+    assert is_refused(httpx2.HTTPStatusError("no", request=REQUEST, response=httpx2.Response(400)))
+    assert is_refused(gemini.ClientError(403, {}))
     assert not is_refused(APIError("no", REQUEST, body={"code": "502"}))
 
 
