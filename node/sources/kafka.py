@@ -9,7 +9,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Iterable
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from importlib.util import find_spec
 from itertools import count
@@ -41,6 +41,9 @@ KAFKA_POLL_MS = 500
 # How often to check whether the topic was recreated, and to commit offsets.
 KAFKA_CHECK_MS = 5_000
 KAFKA_REQUEST_MS = 5_000
+# How long a new subscription waits before it reads the offsets of a named group. Another node may
+# still be committing them for a subscription that has just been removed.
+KAFKA_HANDOVER_MS = 2_000
 
 
 T = TypeVar("T")
@@ -70,6 +73,7 @@ class KafkaClient:
 
     def __init__(self, id: str, subscription: Subscription, connection: Connection) -> None:
         check_installed()
+        self._id = id
         self._topic = split_source(subscription.source)[2]
         self._created_at_ms = subscription.created_at_ms
         try:
@@ -83,6 +87,8 @@ class KafkaClient:
         # The serial number of each assigned partition's reader. Only the thread accesses this.
         self._serials: dict[int, int] = {}
         self._source_partitions: dict[int, KafkaPartition] = {}
+        # The position to commit for each partition. It outlives its reader until the next commit.
+        self.applied: dict[int, bytes] = {}
         self.topic_id = ""  # unknown until the first lookup
         self._problem = ""
         self._tasks: list[asyncio.Task[None]] = []  # empty until connected
@@ -145,6 +151,8 @@ class KafkaClient:
         the reader is starting.
         """
         await self._find_topic()
+        if self._config["group.id"] != self._id:
+            await asyncio.sleep(KAFKA_HANDOVER_MS / 1000)
         partition = self._partition(source_partition)
         (committed,) = await self._run_job(
             lambda: self._consumer.committed([partition], timeout=KAFKA_REQUEST_MS / 1000)
@@ -253,6 +261,7 @@ class KafkaClient:
             )
         reader = KafkaPartition(self, int(source_partition), offset)
         self._source_partitions[int(source_partition)] = reader
+        self.applied[reader.number] = self.position(offset)
         await self._run_job(partial(self._assign, reader.number, reader.serial, offset))
         return reader
 
@@ -338,53 +347,66 @@ class KafkaClient:
         """
         while True:
             await asyncio.sleep(KAFKA_CHECK_MS / 1000)
-            if not self._source_partitions:
+            if not self.applied:
                 continue
             try:
                 await self.parts()
             except SourceUnavailable as error:
                 self._fail(self._source_partitions, str(error))
-            self._commit()
+            else:
+                self._jobs.append(partial(self._commit_in_background, self._take_offsets()))
 
     def _fail(self, numbers: Iterable[int], reason: str) -> None:
         for number in list(numbers):
             self._source_partitions[number].fail(reason)
 
-    def _commit(self) -> None:
-        """Queues a best-effort commit of the applied offsets to the Kafka consumer group.
+    def _take_offsets(self) -> "list[TopicPartition]":
+        """Returns the offsets to commit, and forgets those of partitions that are no longer read.
 
-        A failed commit is harmless, because readers resume from the offsets in perdure's tables.
+        Unchanged offsets are included, because their last commit may have failed.
         """
-        offsets = [
+        positions = {number: decode_position(each) for number, each in self.applied.items()}
+        self.applied = {number: self.applied[number] for number in self._source_partitions}
+        return [
             self._partition(str(number), offset)
-            for number, reader in self._source_partitions.items()
-            if (offset := reader.take_applied()) is not None
+            for number, (topic_id, offset) in positions.items()
+            if is_same_topic(topic_id, self.topic_id)
         ]
-        if offsets:
-            self._jobs.append(partial(self._commit_now, offsets))
 
-    def _commit_now(self, offsets: "list[TopicPartition]") -> None:
-        with suppress(Exception):  # bulkhead: nothing depends on it
-            self._consumer.commit(offsets=offsets, asynchronous=True)
+    def _commit_in_background(self, offsets: "list[TopicPartition]") -> None:
+        if offsets:
+            with suppress(Exception):  # bulkhead: the next round commits them again
+                self._consumer.commit(offsets=offsets, asynchronous=True)
 
     async def close(self) -> None:
-        """Commits the offsets of any readers that are still open, and closes the connection."""
+        """Commits the last offsets, and closes the connection.
+
+        A commit has no timeout of its own, so the thread is left to finish if the brokers are down.
+        """
         if self._is_closed:
             return
-        self._commit()
         self._is_closed = True
         if self._tasks:
             pump, check = self._tasks
             check.cancel()
             await asyncio.wait([pump])
-            await run_in_executor(self._thread, self._close)
+            try:
+                async with asyncio.timeout(KAFKA_REQUEST_MS / 1000):
+                    await run_in_executor(self._thread, partial(self._close, self._take_offsets()))
+            except Exception as error:  # bulkhead: the library has no common exception class
+                reason = _text(error) or "the brokers didn't respond in time"
+                log.warning("source.commit.failed", subscription=self._id, reason=reason)
         self._thread.close()
 
-    def _close(self) -> None:
-        """Runs the remaining jobs and closes the consumer. Must run on the consumer's thread."""
-        while self._jobs:
-            self._jobs.popleft()()
-        self._consumer.close()
+    def _close(self, offsets: "list[TopicPartition]") -> None:
+        """Runs the remaining jobs, commits and closes. Must run on the consumer's thread."""
+        with closing(self._consumer):
+            while self._jobs:
+                self._jobs.popleft()()
+            if offsets:
+                for result in self._consumer.commit(offsets=offsets, asynchronous=False):
+                    if result.error is not None:
+                        raise SourceUnavailable(result.error.str())
 
 
 class KafkaPartition:
@@ -396,7 +418,6 @@ class KafkaPartition:
         self.end = -1  # the high watermark at the last fetch, or -1 if unknown
         self._client = client
         self._offset = offset
-        self._applied: int | None = None
         self._messages: deque[Message] = deque()
         self._bytes = 0
         self._is_paused = False
@@ -488,15 +509,7 @@ class KafkaPartition:
 
     def on_applied(self, position: bytes) -> None:
         """Records the applied offset, to be committed to the consumer group later."""
-        self._applied = decode_position(position)[1]
-
-    def take_applied(self) -> int | None:
-        """Returns the next offset to commit to Kafka, or None if there is no new one.
-
-        The offset is cleared, so it is returned only once.
-        """
-        applied, self._applied = self._applied, None
-        return applied
+        self._client.applied[self.number] = position
 
     def lag(self) -> int | None:
         return max(self.end - self._offset, 0) if self.end >= 0 else None

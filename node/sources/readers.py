@@ -48,6 +48,8 @@ log = logger("sources")
 SOURCE_PARTITIONS_REFRESH_MS = 30_000
 # A node that has nothing to read for a subscription disconnects, and checks again this often.
 SOURCE_IDLE_MS = 300_000
+# How long a new reader waits for earlier readers of its source to acknowledge their last records.
+SOURCE_HANDOVER_MS = 10_000
 
 
 class SubscriptionTarget(msgspec.Struct, frozen=True):
@@ -76,6 +78,7 @@ class SourceReaders:
         self._catalogue = catalogue
         self._terms: dict[int, SourceLeaderTask] = {}  # by partition
         self._readers: dict[str, SubscriptionReader] = {}  # by id
+        self._stopping: dict[asyncio.Task[None], str] = {}  # the source of each stopping reader
         self._update_timer = Timer()
 
     def make(self, store: PartitionStore, leader: Leader) -> LeaderTask:
@@ -127,6 +130,11 @@ class SourceReaders:
         for reader in self._readers.values():
             reader.notify_capacity(None)
 
+    async def wait_for_handover(self, source: str) -> None:
+        """Waits for the stopping readers of a source, so that a new one can continue after them."""
+        if tasks := [task for task, each in self._stopping.items() if each == source]:
+            await asyncio.wait(tasks, timeout=SOURCE_HANDOVER_MS / 1000)
+
     def statistics(self) -> SourceStatistics:
         source_partitions = [
             each for reader in self._readers.values() for each in reader.statistics()
@@ -143,7 +151,9 @@ class SourceReaders:
         desired = self._find_wanted()
         for id, reader in list(self._readers.items()):
             if desired.get(id) != reader.wanted:
-                reader.stop()
+                task = reader.stop()
+                self._stopping[task] = reader.wanted.subscription.source
+                task.add_done_callback(self._stopping.pop)
                 del self._readers[id]
         for id, spec in desired.items():
             if id not in self._readers:
@@ -216,9 +226,10 @@ class SubscriptionReader:
         self._problem = ""
         self._task = asyncio.create_task(self._run(), name=f"source.{id}")
 
-    def stop(self) -> None:
-        """Cancels all consumers and then closes the client, in the background."""
+    def stop(self) -> asyncio.Task[None]:
+        """Cancels all consumers and then closes the client, in the task that is returned."""
         self._task.cancel()
+        return self._task
 
     def assign(self, terms: "dict[int, SourceLeaderTask]") -> None:
         """Starts any missing consumers for the source partitions that this node should read.
@@ -275,6 +286,7 @@ class SubscriptionReader:
 
         Errors are logged and retried. Cancellation stops the consumers and closes the client.
         """
+        await self._readers.wait_for_handover(self.wanted.subscription.source)
         backoff = Backoff(SOURCE_RETRY_MS_INITIAL, SOURCE_RETRY_MS_MAX)
         try:
             while True:

@@ -9,12 +9,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from confluent_kafka import Producer, TopicPartition
+from confluent_kafka import Consumer, Producer, TopicPartition
 from tests.admin.api.running_node import RunningNode, serve
 from tests.kafka.broker import KafkaBroker
 from tests.support.polling import DEADLINE_SECONDS, wait_for
 
 from perdure.engine.tables.ruleset import Connection, Subscription
+from perdure.node.sources import kafka
 from perdure.node.sources.interface import SourceBatch
 from perdure.node.sources.kafka import (
     UNKNOWN_TOPIC_ID,
@@ -110,8 +111,6 @@ def test_new_subscription_gets_what_comes_after_it(broker: KafkaBroker, node: Ru
 def test_offsets_of_the_group_count(broker: KafkaBroker, node: RunningNode) -> None:
     broker.create_topic("group")
     broker.send("group", *(("group", str(number)) for number in range(5)))
-    from confluent_kafka import Consumer
-
     consumer = Consumer({"bootstrap.servers": broker.address, "group.id": "known"})
     consumer.commit(offsets=[TopicPartition("group", 0, 3)], asynchronous=False)
     subscribe(node, "group", group_id="known")
@@ -123,6 +122,25 @@ def test_offsets_of_the_group_count(broker: KafkaBroker, node: RunningNode) -> N
 
     wait_for(committed, lambda offset: offset == 5)
     consumer.close()
+
+
+@pytest.mark.parametrize("verb", ["pause", "remove"])
+def test_next_subscription_in_a_group_continues_after_the_last_record(
+    broker: KafkaBroker, node: RunningNode, monkeypatch: pytest.MonkeyPatch, verb: str
+) -> None:
+    monkeypatch.setattr(kafka, "KAFKA_CHECK_MS", 3_600_000)  # no periodic commits
+    monkeypatch.setattr(kafka, "KAFKA_HANDOVER_MS", 0)
+    broker.create_topic(verb)
+    broker.send(verb, (verb, "a"), (verb, "b"))
+    id = subscribe(node, verb, group_id=verb, auto_offset_reset="earliest")
+    wait_notes(node, verb, ["0 a", "1 b"])
+    if verb == "pause":
+        assert node.admin("POST", f"/perdure/subscriptions/{id}/pause").status == 200
+    else:
+        assert node.admin("DELETE", f"/subscriptions/{id}").status == 202
+    subscribe(node, verb, group_id=verb, auto_offset_reset="earliest")
+    broker.send(verb, (verb, "c"))
+    wait_notes(node, verb, ["0 a", "1 b", "2 c"])
 
 
 def test_topic_that_was_made_again(broker: KafkaBroker, node: RunningNode) -> None:
@@ -199,7 +217,7 @@ def test_seek_to_a_time(broker: KafkaBroker, node: RunningNode) -> None:
 
 
 def test_node_and_broker_that_end_and_return(
-    broker: KafkaBroker, service: str, tmp_path: Path
+    broker: KafkaBroker, service: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     broker.create_topic("return", 2)
     node = start(tmp_path, broker, service)
@@ -227,6 +245,9 @@ def test_node_and_broker_that_end_and_return(
             lambda: [each["waits_for"] for each in describe(node, id)["parts"]],
             all,
         )
+        node.admin("POST", f"/perdure/subscriptions/{id}/pause")
+        wait_for(lambda: "source.commit.failed" in caplog.messages)
+        node.admin("POST", f"/perdure/subscriptions/{id}/resume")
         broker.start()
         send(20)
         wait_notes(node, "return", expected)
