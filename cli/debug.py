@@ -15,6 +15,7 @@ from perdure.cli.exit_codes import FAILED
 from perdure.cli.options import client_options, identifier, open_client_of
 from perdure.cli.output import emit_json, plain, print_error, print_message, print_warning
 from perdure.core import hash_seed
+from perdure.core.import_path import python_path
 
 if TYPE_CHECKING:  # imported lazily at runtime, so that other commands start faster
     from perdure.cli.debugging.account import Account
@@ -168,7 +169,7 @@ def _adopt_hash_seed(admin: "JournalClient") -> str:
 def _restart(seed: hash_seed.HashSeed) -> NoReturn:
     arguments = click.get_current_context().meta[_ARGUMENTS]
     command = [sys.executable, "-P", "-m", "perdure", "debug", *arguments]
-    os.execve(sys.executable, command, os.environ | hash_seed.to_environment(seed))
+    os.execve(sys.executable, command, os.environ | python_path() | hash_seed.to_environment(seed))
 
 
 def _report(

@@ -23,6 +23,7 @@ from contextlib import suppress
 
 from perdure.core import hash_seed
 from perdure.core.executor import start_thread
+from perdure.core.import_path import python_path
 
 _VARIABLE = "_PERDURE_LIFELINE"
 _F_SETSIG: int | None = getattr(fcntl, "F_SETSIG", None)  # only Linux has it
@@ -165,7 +166,7 @@ def start_child(
             stderr=stderr,
             pass_fds=(*pass_fds, theirs),
             start_new_session=True,
-            env={**os.environ, **seed, **(env or {}), _VARIABLE: identity},
+            env={**os.environ, **python_path(), **seed, **(env or {}), _VARIABLE: identity},
         )
         lifeline.attach(popen.pid)
     except BaseException:

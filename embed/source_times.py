@@ -13,6 +13,8 @@ from importlib.util import cache_from_source
 from pathlib import Path
 from types import ModuleType
 
+from perdure.sdk.installed_files import is_library_file
+
 
 class SourceTimes:
     """An import hook that records when each source file was last modified.
@@ -71,7 +73,8 @@ def changed_at(file: Path) -> int:
 
 def is_installed(file: Path) -> bool:
     """Returns whether a file belongs to Python or to an installed package."""
-    return "site-packages" in file.parts or not _prefixes().isdisjoint(file.parents)
+    is_in_environment = "site-packages" in file.parts or not _prefixes().isdisjoint(file.parents)
+    return is_in_environment or is_library_file(str(file))
 
 
 @cache

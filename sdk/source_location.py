@@ -9,6 +9,8 @@ from pathlib import Path
 from types import CodeType, FrameType, TracebackType
 from typing import Any, cast
 
+from perdure.sdk.installed_files import is_library_file
+
 _OURS = str(Path(sys._getframe().f_code.co_filename).parent.parent)  # matches paths in tracebacks
 _STANDARD = str(Path(asyncio.__file__).parent.parent)
 _TURNS = ("run_until_idle", "_run")  # the SDK functions that drive a handler
@@ -90,6 +92,16 @@ def describe_function(function: object) -> str:
 @lru_cache(maxsize=4096)
 def is_users(path: str) -> bool:
     """Returns whether a file is user code, rather than part of perdure, Python or a package."""
+    return is_in_user_folder(path) and not is_library_file(path)
+
+
+@lru_cache(maxsize=4096)
+def is_in_user_folder(path: str) -> bool:
+    """Returns whether a file is outside perdure, the standard library and ``site-packages``.
+
+    Use this instead of ``is_users`` to decide what a journal records. In-flight journals depend on
+    the result, so the rule must never change.
+    """
     if path.startswith((_OURS, _STANDARD, "<")):
         return False
     return not any(folder in path for folder in _INSTALLED)

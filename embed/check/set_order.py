@@ -14,6 +14,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from perdure.core.hash_seed import VARIABLE
+from perdure.core.import_path import python_path
 from perdure.embed.check.journals import Comparison, Difference
 from perdure.sdk.serving.program import load_for_command
 from perdure.sdk.serving.replay import Recording
@@ -80,7 +81,7 @@ class SetOrderProbe:
                 stdout=subprocess.PIPE,
                 stderr=subprocess.DEVNULL,
                 cwd=self._directory,
-                env={**self._environment, VARIABLE: seed},
+                env={**self._environment, **python_path(), VARIABLE: seed},
                 timeout=_TIMEOUT_S,
                 check=True,
             )

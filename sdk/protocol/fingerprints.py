@@ -21,7 +21,7 @@ from typing import Any
 
 from perdure.sdk.serialization.copies import Items, is_copied
 from perdure.sdk.serialization.round_trip import field_names
-from perdure.sdk.source_location import is_users
+from perdure.sdk.source_location import is_in_user_folder
 
 FINGERPRINT_BITS = 28  # the capacity of a four-byte varint
 
@@ -80,7 +80,7 @@ def find_bound_values(function: Any, scope: CodeType | None) -> tuple[Any, ...]:
         return () if is_opaque else (function.__self__,)
     if kind is not FunctionType or "<locals>" not in function.__code__.co_qualname:
         return ()
-    if not is_users(function.__code__.co_filename):
+    if not is_in_user_folder(function.__code__.co_filename):
         return ()
     values = [*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()]
     if scope is not None:

@@ -36,7 +36,7 @@ from perdure.sdk.source_location import (
     find_raising_line,
     find_user_code,
     find_waiting_line,
-    is_users,
+    is_in_user_folder,
 )
 
 if TYPE_CHECKING:
@@ -431,7 +431,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
         method, possibly to compute a deadline. From then on, every call reads the real clock and
         records the value in the journal.
         """
-        if self._epoch is not None or is_users(sys._getframe(1).f_code.co_filename):
+        if self._epoch is not None or is_in_user_folder(sys._getframe(1).f_code.co_filename):
             seconds = self.invocation.read_clock() if self.invocation is not None else None
             if seconds is not None:
                 if self._epoch is None:

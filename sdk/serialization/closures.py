@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from types import CellType, CodeType, FunctionType
 from typing import Any, NamedTuple
 
-from perdure.sdk.source_location import is_users
+from perdure.sdk.source_location import is_in_user_folder
 
 Copy = Callable[[Any], Any]
 
@@ -29,7 +29,9 @@ def find_scope(function: Any) -> CodeType | None:
     Returns None if ``function`` isn't a closure in user code, or if the enclosing function isn't on
     the current call stack.
     """
-    if not getattr(function, "__closure__", None) or not is_users(function.__code__.co_filename):
+    if not getattr(function, "__closure__", None) or not is_in_user_folder(
+        function.__code__.co_filename
+    ):
         return None
     frame = sys._getframe(1).f_back
     while frame is not None and function.__code__ not in frame.f_code.co_consts:

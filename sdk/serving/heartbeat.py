@@ -15,6 +15,7 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 
+from perdure.core.import_path import python_path
 from perdure.sdk.serving import heartbeat_child
 
 _START_TIMEOUT_S = 10.0
@@ -88,6 +89,6 @@ def _spawn(url: str, link: socket.socket) -> "subprocess.Popen[bytes]":
     return subprocess.Popen(
         [sys.executable, "-P", "-c", _MAIN, str(heartbeat_child.BLOCKED_S)],
         stdin=link.fileno(),
-        env={**os.environ, heartbeat_child.URL_VARIABLE: url},
+        env={**os.environ, **python_path(), heartbeat_child.URL_VARIABLE: url},
         start_new_session=True,
     )

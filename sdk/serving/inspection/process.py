@@ -9,11 +9,9 @@ import socket
 import sys
 from contextlib import suppress
 from functools import partial
-from pathlib import Path
 from subprocess import DEVNULL
 from typing import TYPE_CHECKING, Any
 
-import perdure
 from perdure.core import limits
 from perdure.core.child_process import describe_exit, start_child
 from perdure.core.executor import start_thread
@@ -28,10 +26,7 @@ from perdure.sdk.steps.process_errors import pack_error
 if TYPE_CHECKING:  # avoids an import cycle
     from perdure.sdk.serving.app import App
 
-_MAIN = (
-    f"import sys; sys.path.append({str(Path(perdure.__file__).parents[1])!r}); "
-    "from perdure.sdk.serving.inspection.child import main; main()"
-)
+_MAIN = "from perdure.sdk.serving.inspection.child import main; main()"
 # After the time limit, the process has this long to report where the replay is stuck.
 _LAST_WORDS_S = 1.0
 # How long a process with a slow import waits for the user to try again.

@@ -15,6 +15,7 @@ from urllib.parse import urlencode
 import msgspec
 
 from perdure.core.clock import sleep
+from perdure.core.import_path import python_path
 from perdure.sdk.client.sync_client import SyncClient
 from perdure.sdk.errors import TerminalError, Unreachable
 
@@ -50,7 +51,9 @@ def subscribe_beside(outboxes: Sequence[Outbox]) -> None:
     exec the server next, which keeps that PID.
     """
     wanted = msgspec.json.encode(_Wanted(os.getpid(), [*outboxes]))
-    subprocess.run([sys.executable, "-m", __name__], input=wanted, check=True)
+    subprocess.run(
+        [sys.executable, "-m", __name__], input=wanted, env=os.environ | python_path(), check=True
+    )
 
 
 def subscribe(outbox: Outbox, schema: str) -> bool:

@@ -15,6 +15,7 @@ from django.conf import settings
 from django.core.management.base import BaseCommand, CommandError, handle_default_options
 from django.db import connections
 
+from perdure.core.import_path import python_path
 from perdure.core.limits import DJANGO_CONCURRENCY_MAX
 from perdure.django.backend import Backend, find_outboxes
 from perdure.django.outbox import HANDLER, TABLE, properties_of
@@ -102,7 +103,9 @@ def _default_command(options: Sequence[str]) -> str:
 def _become(arguments: list[str]) -> None:
     """Replaces this process with a ``perdure`` command, so that signals reach the command."""
     connections.close_all()
-    os.execve(sys.executable, [sys.executable, "-m", "perdure", *arguments], os.environ)
+    os.execve(
+        sys.executable, [sys.executable, "-m", "perdure", *arguments], os.environ | python_path()
+    )
 
 
 def _use_project_server(arguments: list[str]) -> None:
