@@ -13,7 +13,6 @@ TRIES_OF_MISTAKES = 3
 
 It is more than one because a transient fault, such as a truncated response, can look like a bug.
 """
-_FIRST_S_DEFAULT = 0.5
 _LONGEST_S_DEFAULT = 60.0  # its identity distinguishes the default from an explicit 60
 _ALWAYS_RETRIED = (TimeoutError, RetryLater, PauseForPeople)
 
@@ -49,7 +48,7 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
 
     on: type[BaseException] | tuple[type[BaseException], ...] = ()
     tries: int | None = None
-    first: Duration = _FIRST_S_DEFAULT
+    first: Duration = 0.5
     factor: float = 2.0
     longest: Duration = _LONGEST_S_DEFAULT
     total: Duration | None = None
@@ -67,7 +66,7 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
         if to_seconds("longest", longest) < to_seconds("first", first):
             if longest == _LONGEST_S_DEFAULT:
                 msgspec.structs.force_setattr(self, "longest", first)
-            if first != _FIRST_S_DEFAULT and longest is not _LONGEST_S_DEFAULT:
+            if first != Retry().first and longest is not _LONGEST_S_DEFAULT:
                 warnings.warn(
                     f"Retry has first={first}, which exceeds longest={longest}, so retries wait "
                     f"{self.delay(1):g} seconds. Raise longest, or lower first",

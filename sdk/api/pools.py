@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from perdure.sdk.own_log import log
+from perdure.sdk.own_log import log as _log
 
 MEMBERSHIPS = "perdure.pool"
 LIMITS = "perdure.limits"
@@ -102,7 +102,7 @@ def warn_of_unused(options: Iterable[str | Pool | Sequence[str | Pool]]) -> None
     for pattern in sorted(_unused):
         if pattern.partition("/")[0] in roots:
             _unused.discard(pattern)
-            log.warning(
+            _log.warning(
                 "the limits of the Pool %s have no effect, because no handler has it in pools=. To "
                 "limit one value of a template, use `perdure limits set`",
                 pattern,

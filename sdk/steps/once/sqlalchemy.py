@@ -200,13 +200,11 @@ def _on_commit(connection: Any, *_: Any) -> None:
 
 def _on_checkout(_connection: Any, record: Any, _proxy: Any) -> None:
     """Watches another psycopg or psycopg2 connection for COPY, which bypasses SQLAlchemy."""
-    if current_guard() is not None and hasattr(
-        driver := record.driver_connection, "cursor_factory"
-    ):
-        factory = record.info[__name__] = driver.cursor_factory
-        driver.cursor_factory = checked_class(
-            factory or type(driver.cursor()), _on_driver_statement
-        )
+    driver = record.driver_connection
+    if current_guard() is not None and hasattr(driver, "cursor_factory"):
+        record.info[__name__] = driver.cursor_factory
+        base = driver.cursor_factory or driver.cursor().__class__  # psycopg2's default is None
+        driver.cursor_factory = checked_class(base, _on_driver_statement)
 
 
 def _on_checkin(connection: Any, record: Any) -> None:
