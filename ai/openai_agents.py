@@ -10,7 +10,7 @@ awakeables and call handlers.
 
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable
-from dataclasses import replace
+from dataclasses import asdict, replace
 from typing import Any
 
 try:
@@ -58,6 +58,9 @@ _response = TypeAdapter(ModelResponse)
 # Serialize items exactly as they were received, because the Agents SDK compares them with earlier
 # items and sends them back to the provider.
 _AS_RECEIVED: Any = {"mode": "json", "by_alias": True, "exclude_unset": True}
+# Newer Agents SDKs attach the model's decision to a stream's last event, outside its fields. The
+# decision can reject the response, request another turn, or stop at a checkpoint.
+_DECISION = "_agents_control"
 
 
 def durable_models(
@@ -167,14 +170,27 @@ class DurableModel(Model):
                 if self._on_event is not None:
                     await self._on_event(event)
                 if isinstance(event, ResponseCompletedEvent | ResponseIncompleteEvent):
-                    return event.model_dump(**_AS_RECEIVED)
+                    return _dump_last_event(event)
             raise ConnectionError("the stream ended before the response was complete")
 
-        recorded = await request_model(self._name, self._retry, ask, _is_final)
-        is_complete = recorded["type"] == "response.completed"
-        yield (ResponseCompletedEvent if is_complete else ResponseIncompleteEvent).model_validate(
-            recorded
-        )
+        yield _load_last_event(await request_model(self._name, self._retry, ask, _is_final))
+
+
+def _dump_last_event(event: ResponseCompletedEvent | ResponseIncompleteEvent) -> Any:
+    decision = vars(event).get(_DECISION)
+    return event.model_dump(**_AS_RECEIVED) | {_DECISION: decision and asdict(decision)}
+
+
+def _load_last_event(recorded: Any) -> TResponseStreamEvent:
+    decision = recorded.pop(_DECISION, None)
+    is_complete = recorded["type"] == "response.completed"
+    event_class = ResponseCompletedEvent if is_complete else ResponseIncompleteEvent
+    event = event_class.model_validate(recorded)
+    if decision is not None:
+        from agents.items import _StreamResponseControl  # not in 0.28
+
+        vars(event)[_DECISION] = _StreamResponseControl(**decision)
+    return event
 
 
 def _is_final(error: Exception) -> bool:

@@ -310,3 +310,23 @@ def test_agent_works_outside_of_handlers() -> None:
 @pytest.mark.parametrize(("limit", "items"), [(None, [1, 2]), (0, []), (1, [2]), (3, [1, 2])])
 def test_session_returns_the_latest_items(limit: int | None, items: list[int]) -> None:
     assert asyncio.run(StateSession([1, 2]).get_items(limit)) == items
+
+
+@pytest.mark.parametrize("is_streamed", [False, True])
+def test_model_may_ask_for_another_turn(durable: Durable, is_streamed: bool) -> None:
+    progress = ModelStep(output=[assistant_message("one moment")], end_turn=False)
+    model = DurableModel(ScriptedModel([progress, [assistant_message("done")]]))
+    agent, config = Agent(name="helper", model=model), RunConfig(tracing_disabled=True)
+    service = Service("Turns", elsewhere=True)
+
+    @service.handler
+    async def ask() -> str:
+        if is_streamed:
+            result = Runner.run_streamed(agent, "?", run_config=config)
+            async for _ in result.stream_events():
+                pass
+        else:
+            result = await Runner.run(agent, "?", run_config=config)
+        return str(result.final_output)
+
+    assert durable.run(ask).result == "done"
