@@ -242,6 +242,14 @@ def test_pools_apply_however_the_argument_is_passed(durable):
         durable.run_tasks()
 
 
+def test_only_the_pool_that_no_task_uses_is_reported(caplog):
+    task_options(pools=Pool("ledger/{input:/tenant}", concurrency=2))(sync_account)
+    Pool("ledger/acme", concurrency=9)
+    load_task_services()
+    [warning] = [message for message in caplog.messages if "@ledger" in message]
+    assert "@ledger/acme" in warning
+
+
 def test_tasks_share_a_pool_with_handlers(durable):
     task_options(pools="@crm/{input:/tenant}")(sync_account)
     durable.run(use_pool, "Müller & Söhne")

@@ -8,6 +8,8 @@ from msgspec.structs import replace
 from perdure.django.declarations import pooled_tasks
 from perdure.django.execution import DjangoTask, find_separate_queues, service_of
 from perdure.django.schedules import declare_schedules
+from perdure.sdk.api.handlers import declared
+from perdure.sdk.api.pools import warn_of_unused
 
 
 def load_task_services() -> list[Any]:
@@ -15,6 +17,11 @@ def load_task_services() -> list[Any]:
     autodiscover_modules("tasks")
     declare_schedules()
     services: list[Any] = [DjangoTask, *map(service_of, sorted(find_separate_queues()))]
+    _declare_pools(services)
+    return services
+
+
+def _declare_pools(services: list[Any]) -> None:
     pools = {
         f"{entry}:{key}": text
         for path, options in sorted(pooled_tasks.items())
@@ -24,4 +31,7 @@ def load_task_services() -> list[Any]:
     for service in services:
         handler = service.handlers["run"]
         handler.options = replace(handler.options, metadata=pools or None)
-    return services
+    if pooled_tasks:  # an ``App`` only sees the pools of handlers
+        handlers = (each for service in declared for each in service.handlers.values())
+        own = [options.pools.declared for options in pooled_tasks.values()]
+        warn_of_unused([*own, *(each.options.pools for each in handlers)])

@@ -27,6 +27,7 @@ class TaskPools(NamedTuple):
 
     metadata: tuple[tuple[str, str], ...] = ()
     pointers: tuple[str, ...] = ()
+    declared: tuple[str | Pool, ...] = ()
 
 
 NO_POOLS = TaskPools()
@@ -46,7 +47,8 @@ def declare_pools(path: str, pools: str | Pool | Sequence[str | Pool]) -> TaskPo
     if len(roots) >= SHARED_POOLS_PER_CALL_MAX:
         raise ValueError(f"{path} is limited to {SHARED_POOLS_PER_CALL_MAX - 1} pools")
     metadata[MEMBERSHIPS] = _POINTER.sub(lambda match: f"{{header:{_header(match[1])}}}", names)
-    return TaskPools(tuple(metadata.items()), tuple(_POINTER.findall(names)))
+    declared = (pools,) if isinstance(pools, str | Pool) else tuple(pools)
+    return TaskPools(tuple(metadata.items()), tuple(_POINTER.findall(names)), declared)
 
 
 def make_pool_headers(
