@@ -15,6 +15,7 @@ from perdure.core.errors import (
 )
 from perdure.node.access.authenticator import Authenticator, check_permission
 from perdure.node.access.caller import ANONYMOUS, Caller
+from perdure.node.access.evidence import CertificateEvidence
 from perdure.node.access.permissions import Permission
 from perdure.node.workers.connections import WorkerInfo
 from perdure.web.exchange import Exchange
@@ -27,6 +28,10 @@ class WorkerCredentials:
         self._gate = gate
         self._services = tuple(services)
         self._name, self._evidence = worker.caller, worker.evidence
+        # TLS ends at the relaying node, so the worker can't show its certificate to this one.
+        self._can_present = not (
+            worker.is_relayed and isinstance(worker.evidence, CertificateEvidence)
+        )
 
     def check(self, request: Exchange | None) -> None:
         """Checks the credentials in ``request``, or the previous ones if there is no request.
@@ -35,7 +40,7 @@ class WorkerCredentials:
             PerdureError: The worker may no longer stay connected.
         """
         caller = None
-        if request is not None:
+        if request is not None and self._can_present:
             # Credentials that can't be verified now are no better and no worse than silence.
             with suppress(IssuerUnavailable, TooManyRequests):
                 caller = self._gate.admit(request)

@@ -50,10 +50,10 @@ class Ingress:
         self.table = compile_access(access)
         self.gate.identities.replace(access)
 
-    def connect(self, request):
+    def connect(self, request, *, is_relayed=False):
         caller = self.gate.admit(request)
         relayed = msgspec.json.decode(msgspec.json.encode(caller.evidence), type=Evidence)
-        worker = replace(WORKER, caller=caller.name, evidence=relayed)
+        worker = replace(WORKER, caller=caller.name, evidence=relayed, is_relayed=is_relayed)
         credentials = WorkerCredentials(self.gate, worker, ["Shop"])
         credentials.check(None)
         return credentials
@@ -109,6 +109,16 @@ def test_certificate_needs_its_rule_and_expires():
     for request in (None, presenting(certificate=certificate)):
         with pytest.raises(CredentialsRefused, match="expired"):
             worker.check(request)
+
+
+def test_relayed_worker_keeps_its_certificate_until_it_expires():
+    certificate = {"subjectAltName": [("DNS", "shop")], "notAfter": "Jan  1 00:00:00 2100 GMT"}
+    ingress = Ingress(Access(certificates=(Rule({"dns": "shop"}, SERVICE),)))
+    worker = ingress.connect(presenting(certificate=certificate), is_relayed=True)
+    worker.check(presenting())
+    ingress.clock.added_ms = 100 * 365 * DAY_MS
+    with pytest.raises(CredentialsRefused, match="expired"):
+        worker.check(presenting())
 
 
 def test_token_needs_its_issuer_and_signing_key_and_expires():
