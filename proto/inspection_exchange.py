@@ -65,6 +65,12 @@ class NoReport(msgspec.Struct, frozen=True):
     next_step: str
 
 
+STILL_LOADING = NoReport(
+    "busy", "The program is still being imported for this inspection.", "Try again in a moment."
+)
+"""The server recognizes this refusal by its text, and sends the retry to the same worker."""
+
+
 class WorkerReply(msgspec.Struct, frozen=True, kw_only=True):
     """A worker's response to an ``InspectionRequest``: either a report or a refusal."""
 

@@ -39,6 +39,8 @@ class Context(NodeComponents, frozen=True, kw_only=True):
     resumable_calls: dict[tuple[InvocationId, int], InvocationId | None] = msgspec.field(
         default_factory=dict
     )
+    # By handler name, the ID of the worker that is still importing its program for an inspection.
+    importing_workers: dict[str, str] = msgspec.field(default_factory=dict)
 
     @property
     def gateway(self) -> Gateway:

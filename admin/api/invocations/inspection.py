@@ -43,6 +43,7 @@ from perdure.proto.inspection import InspectionReport
 from perdure.proto.inspection_exchange import (
     INSPECT_PATH,
     MEDIA_TYPE,
+    STILL_LOADING,
     InspectionRequest,
     NoReport,
     WorkerReply,
@@ -127,6 +128,11 @@ async def _inspect_on(
     if isinstance(body, NoReport):
         return Inspection(unavailable=body)
     reply = await _send(context, choice, format_invocation_id(id), body)
+    handler = row.spec.target.handler_name()
+    if reply == STILL_LOADING:
+        context.importing_workers[handler] = choice.id
+    else:
+        context.importing_workers.pop(handler, None)
     worker = _describe_worker(choice)
     if isinstance(reply, NoReport):
         if reply.code == _ISSUED_ANONYMOUSLY.code and request.caller.name != ANONYMOUS.name:

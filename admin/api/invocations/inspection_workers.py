@@ -100,8 +100,9 @@ def _choose_connected(
         )
         return NoReport("no-worker", message, next_step)
     frozen = {worker.id for worker in context.unresponsive_processes()}
+    importing = context.importing_workers.get(target.handler_name())
 
-    def rank(worker: WorkerInfo) -> tuple[bool, bool, bool, bool, int, int]:
+    def rank(worker: WorkerInfo) -> tuple[bool, bool, bool, bool, int, bool, int]:
         deployment = deployments[worker.deployment]
         return (
             worker.id in frozen,
@@ -109,6 +110,7 @@ def _choose_connected(
             _code_of(deployment) != _code_of(preferred),
             worker.is_draining,
             -deployment.created_at_ms,
+            worker.id != importing,  # any other worker would have to start the import over
             context.entropy.bits(_CHOICE_BITS),  # so that a retry can reach another worker
         )
 

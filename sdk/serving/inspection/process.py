@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from perdure.core import limits
 from perdure.core.child_process import describe_exit, start_child
 from perdure.core.executor import start_thread
-from perdure.proto.inspection_exchange import InspectionRequest, NoReport, WorkerReply
+from perdure.proto.inspection_exchange import STILL_LOADING, InspectionRequest, WorkerReply
 from perdure.sdk.api.handlers import Handler
 from perdure.sdk.serialization.aes_gcm import AesGcmCodec
 from perdure.sdk.serving.inspection.description import CannotLoad, describe_program
@@ -31,9 +31,6 @@ _MAIN = "from perdure.sdk.serving.inspection.child import main; main()"
 _LAST_WORDS_S = 1.0
 # How long a process with a slow import waits for the user to try again.
 _SPARE_S = 300
-_STILL_LOADING = NoReport(
-    "busy", "The program is still being imported for this inspection.", "Try again in a moment."
-)
 
 
 class ReplayProcesses:
@@ -63,7 +60,7 @@ class ReplayProcesses:
                 return await process.replay(request, deadline - loop.time())
             self.close()
             self._spare = process, loop.call_later(_SPARE_S, self.close)
-            return WorkerReply(refusal=_STILL_LOADING)
+            return WorkerReply(refusal=STILL_LOADING)
         finally:
             if self._spare is None or self._spare[0] is not process:
                 process.kill()

@@ -118,3 +118,26 @@ def test_endpoint_must_verify_requests(tmp_path: Path, capsys, monkeypatch, is_s
                 assert b"needs-identity" in request(url, "POST", "/inspect", b"", {}).body
         finally:
             endpoint.kill()
+
+
+def test_retry_returns_to_the_worker_that_is_importing(tmp_path: Path) -> None:
+    program = write_program(tmp_path)
+    endless_import = """
+import signal
+from perdure.core import limits
+from perdure.sdk.serving import loaded_code
+
+limits.INSPECTION_IMPORT_MS = 0
+if loaded_code.is_inspecting:
+    signal.pause()
+"""
+    program.write_text(program.read_text() + endless_import)
+    with (
+        server(tmp_path / "data") as node,
+        connected(program, node.ingress_url),
+        connected(program, node.ingress_url),
+    ):
+        key, id = make_key(tmp_path, "oncall", rights=["inspect"]), start_waiting(node, tmp_path)
+        results = [inspect(node, id, key).json() for _ in range(12)]
+    assert all("imported" in each["unavailable"]["message"] for each in results)
+    assert len({each["worker"]["pid"] for each in results}) == 1
