@@ -249,13 +249,23 @@ class SingleNode:
             self._draining.pop().cancel()
         for worker in self._workers:
             worker.exit()
-        running_steps.end_all()
+        _kill_steps()
         await self._crash_node()
 
     async def _crash_node(self) -> None:
         self._is_up = False
         self.sockets.reset(_NODE)
         await self._node.abandon()
+
+
+def _kill_steps() -> None:
+    """Cancels all steps and then their cleanup, which can't outlive a killed process either."""
+    loop = asyncio.get_running_loop()
+    for step in running_steps.unfinished:
+        if step._task is not None and step._task.get_loop() is loop:
+            interrupt = step._attempt and step._attempt._interrupt
+            loop.call_later(0.001, interrupt or step._task.cancel)
+    running_steps.end_all()
 
 
 async def _exchange(client: Client, method: str, path: str, body: bytes) -> WholeResponse:
