@@ -63,9 +63,13 @@ async def read_status(context: Context, *, is_local: bool = False) -> ErasureSta
 
     If ``is_local`` is true, only this node is included.
     """
+    # This comes first, because a node schedules its scrub just before it leaves this list.
+    unredacted = {} if is_local else await _find_unredacted(context)
     nodes = [_read_local(context)] if is_local else await _read_nodes(context)
-    if not is_local:
-        await _report_unredacted(context, nodes)
+    for node in nodes:
+        if node.node in unredacted:
+            node.pending["log"] = None
+            node.problems.append(unredacted[node.node])
     pending: dict[str, Time | None] = {}
     for scrub_target in SCRUB_TARGETS:
         if times := [node.pending[scrub_target] for node in nodes if scrub_target in node.pending]:
@@ -76,10 +80,10 @@ async def read_status(context: Context, *, is_local: bool = False) -> ErasureSta
     return ErasureStatus(pending=pending, nodes=nodes, pinned_sets=pinned)
 
 
-async def _report_unredacted(context: Context, nodes: list[NodeErasure]) -> None:
-    """Keeps the log pending on the nodes that have yet to redact their audit logs."""
+async def _find_unredacted(context: Context) -> dict[str, str]:
+    """Returns a problem for each node that has yet to redact its audit log, by node name."""
     if (plane := context.cluster.control_plane) is None:
-        return
+        return {}
     from perdure.admin.api.erasure.missed_erasures import read_waiting_nodes  # only for clusters
 
     try:
@@ -89,10 +93,7 @@ async def _report_unredacted(context: Context, nodes: list[NodeErasure]) -> None
     except PerdureError as error:
         names = {context.config.node_name}
         problem = f"it can't tell whether all audit logs have been redacted: {error.message}"
-    for node in nodes:
-        if node.node in names:
-            node.pending["log"] = None
-            node.problems.append(problem)
+    return dict.fromkeys(names, problem)
 
 
 async def _read_pinned(context: Context, nodes: list[NodeErasure]) -> list[str]:
