@@ -583,7 +583,7 @@ def _on_host(context: CliContext, host: str) -> Iterator[str]:
 @click.option(
     "--force",
     is_flag=True,
-    help="Rerun even if a compensation has failed, or one may yet undo work that the rerun reuses.",
+    help="Rerun even if a compensation has failed, or work that it reuses may be undone or killed.",
 )
 @click.option(
     "--from",

@@ -147,3 +147,11 @@ def test_resuming_a_saga_does_not_repeat_a_failed_step_after_it() -> None:
     saga = t.Saga(3, (t.Book(4, refund=t.Step(failure="declined")), t.Sleep(5, 6)))
     call = t.Call(1, (t.Try(2, (saga,)), BUG, t.Book(6)))
     assert play(call, s.Manage("cancel", 1, after=2)) == ["book"]
+
+
+@pytest.mark.parametrize(("seconds", "bookings"), [(0, 2), (3, 1)], ids=["finished", "killed"])
+def test_a_rerun_keeps_only_the_sends_that_a_kill_has_spared(seconds: int, bookings: int) -> None:
+    branches = t.Gather(3, (t.Book(4),)), t.Ask(5, seconds)
+    call = t.Call(1, (t.Gather(2, branches), t.Sleep(6, 3)))
+    actions = s.Manage("kill", 1, after=1), s.Rerun(1, from_step=0)
+    assert play(call, *actions) == ["book"] * bookings

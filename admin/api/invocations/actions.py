@@ -16,6 +16,7 @@ from perdure.admin.api.http.requests import (
     parse_invocation,
 )
 from perdure.admin.api.http.routes import Success
+from perdure.admin.api.invocations.killed_sends import check_killed_sends
 from perdure.admin.api.invocations.owed_compensations import check_compensations
 from perdure.admin.api.invocations.rerun_points import find_cut, find_step, keeps_cancellation
 from perdure.admin.api.invocations.stale_state import check_state
@@ -322,6 +323,7 @@ async def _check_cleanup(context: Context, command: Rerun | Restart, cut: int, f
     is_cautious = has_sagas and not force
     if is_cautious:
         await check_compensations(context, command.id, cut)
+        await check_killed_sends(context, command.id, cut)
     await check_undone_calls(context, command.id, cut, looks_ahead=is_cautious, force=force)
 
 

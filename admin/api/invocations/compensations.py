@@ -39,7 +39,7 @@ _BOOKKEEPING = (
     "keep state",
     "reload state",
 )
-_BUILTIN_PREFIX = "perdure."
+BUILTIN_PREFIX = "perdure."
 
 
 class Cleanup(msgspec.Struct, frozen=True):
@@ -85,7 +85,7 @@ def read_operations(journal: list[Entry]) -> Iterator[Operation]:
         if entry.type == T.RUN_COMMAND:
             if message.name not in _BOOKKEEPING:
                 yield Operation(index, number, has_failed)
-        elif not message.service_name.startswith(_BUILTIN_PREFIX):
+        elif not message.service_name.startswith(BUILTIN_PREFIX):
             call = entry.call
             callee = called.get(
                 message.invocation_id_notification_idx, call.child if call else None
