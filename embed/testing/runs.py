@@ -141,8 +141,8 @@ class Run(Generic[R]):
                 again.
             interrupt: If True, an unfinished invocation is stopped and rerun under its own ID, and
                 both runs get the new result. By default, the invocation must have completed.
-            force: If True, rerun even if a compensation has failed, or one may yet undo work that
-                the rerun reuses.
+            force: If True, rerun even if a compensation has failed, or work that it reuses may be
+                undone or killed.
         """
         self._check_thread("this reruns an invocation", "rerun(run)")
         return self._durable.rerun(self, from_step, interrupt, force)

@@ -195,8 +195,8 @@ class Handle(Generic[R]):
             interrupt: If True, an unfinished invocation is stopped without cleanup and rerun under
                 its own ID, so its callers receive the result of the new run. By default, the
                 invocation must have completed.
-            force: If True, rerun even if a compensation has failed, or one may yet undo work that
-                the rerun reuses.
+            force: If True, rerun even if a compensation has failed, or work that it reuses may be
+                undone or killed.
 
         Raises:
             TerminalError: The invocation is unfinished and ``interrupt`` is False (``code`` 409),

@@ -115,7 +115,7 @@ INTERRUPT = parameters.flag(
     "`from_step` or `from_entry`.",
 )
 FORCE = parameters.flag(
-    "force", "Rerun even if a compensation has failed, or one may yet undo work that is reused."
+    "force", "Rerun even if a compensation has failed, or reused work may be undone or killed."
 )
 MODE = parameters.choice("mode", "The action to perform.", ("cancel", "kill", "purge"), "cancel")
 HOST = parameters.text("host", "The new host. By default, the next attempt chooses one.")
