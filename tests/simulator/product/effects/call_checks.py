@@ -32,7 +32,17 @@ def calls_happen_once(history: History) -> Verdicts:
             "cancel all"
         )
         if is_certain and not (is_dropped or is_stopped or history.requests("cancel", at=[place])):
-            yield bool(records), (place, "never ran")
+            yield bool(records) or _was_cancelled_by_owner(history, place), (place, "never ran")
+
+
+def _was_cancelled_by_owner(history: History, place: str) -> bool:
+    """Returns whether a client's send reached a workflow that its owner has cancelled."""
+    return history.calls[place].target == "workflow" and any(
+        (record := history.records.get(send.invocation)) is not None
+        and record.cancel_reason == "parent"
+        and record.created + 0.001 < send.sent
+        for send in history.requests("send", at=[place])
+    )
 
 
 def callers_get_the_result(history: History) -> Verdicts:
