@@ -1,0 +1,97 @@
+"""What a compatibility check reads and reports.
+
+The server supplies the items, and the SDK's ``Checker`` tests a program against them. Both may be
+sent between processes of different releases, so new fields need defaults.
+"""
+
+from typing import Literal
+
+import msgspec
+
+Severity = Literal["error", "warning", "unchecked"]
+
+
+class StoredJournal(msgspec.Struct, frozen=True, tag="journal"):
+    """An unfinished invocation. If it hasn't begun, its journal contains only the input."""
+
+    invocation: str
+    service: str
+    handler: str
+    # The version of the service protocol.
+    version: int
+    frames: bytes
+    # The invocation's current error, which isn't blamed on the new code.
+    failure: str = ""
+    has_begun: bool = True
+
+
+class StoredState(msgspec.Struct, frozen=True, tag="state"):
+    """One value in the state of an object or workflow."""
+
+    service: str
+    key: str
+    name: str
+    value: bytes
+
+
+class StoredSchedule(msgspec.Struct, frozen=True, tag="schedule"):
+    """The call that a schedule will make."""
+
+    name: str
+    # The target, written as in an ingress URL.
+    call: str
+    input: bytes
+
+
+Item = StoredJournal | StoredState | StoredSchedule
+
+
+class Finding(msgspec.Struct, kw_only=True):
+    """A problem that a check has found, and the number of items that have it."""
+
+    # The cause, such as "mismatch" or "state". Later releases may add others.
+    kind: str
+    severity: Severity
+    # What `count` counts: "invocation", "stored value" or "schedule".
+    unit: str = "invocation"
+    # The handler, as in "Shop/buy", or the state field, as in "Cart.items".
+    target: str
+    # Indented lines that compare what is stored with what the code does now.
+    text: str
+    # Advice that ends with code.
+    remedy: str = ""
+    # The ID of an invocation, the name of a schedule or the key of an object. May be empty.
+    example: str = ""
+    count: int = 1
+    # The likely cause, if it is known.
+    hint: str = ""
+    # Findings with the same value describe the same problem, so their counts can be added.
+    group: str = ""
+
+
+def summarize(finding: Finding) -> str:
+    """Returns one line with a finding's target, its impact and an example."""
+    items = f"{finding.count:,} {finding.unit}{'' if finding.count == 1 else 's'}"
+    example = finding.example and f", for example {finding.example}"
+    return f"{finding.target}: {items} {_describe_impact(finding)}{example}"
+
+
+def describe(finding: Finding) -> str:
+    """Formats a finding for the user. The text ends with the remedy."""
+    advice = f"{finding.hint}\n{finding.remedy}".strip().splitlines()
+    return "\n".join([summarize(finding), finding.text, *(f"  {line}" for line in advice)])
+
+
+def _describe_impact(finding: Finding) -> str:
+    if finding.severity == "unchecked":
+        return "could not be checked"
+    match finding.kind:
+        case "arguments" | "values":
+            return "will keep recorded values that the new code computes differently"
+        case "signal":
+            return "may miss a signal"
+        case "state":
+            return "can't be read"
+        case "unused state":
+            return "will be ignored"
+    return "can't run" if finding.unit == "schedule" else "can't continue"
