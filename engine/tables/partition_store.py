@@ -232,6 +232,10 @@ class PartitionStore(Layers):
             lower = after_prefix(group)  # everything was deleted since the last flush
         return group
 
+    def next_state_group(self, lower: bytes, upper: bytes) -> bytes | None:
+        """Finds the first object in ``[lower, upper)`` that has state, or had it until recently."""
+        return self._next_group(TableId.STATE, lower, upper)
+
     def _next_of(self, tables: tuple[TableId, ...], lower: bytes, upper: bytes) -> bytes | None:
         """Finds the first object in ``[lower, upper)`` that appears in any of ``tables``.
 
