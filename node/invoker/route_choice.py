@@ -7,7 +7,7 @@ from perdure.engine.commands.apply_version import CONNECTED_HANDLERS
 from perdure.engine.tables.invocations import Invoked, Worker
 from perdure.node.registry.catalogue import Catalogue, Route
 from perdure.node.registry.manifest import PROTOCOL_VERSION_MAX
-from perdure.node.registry.versions import PROGRAM
+from perdure.node.registry.versions import PROGRAM, program_of
 
 
 def choose_route(
@@ -17,8 +17,8 @@ def choose_route(
 
     A new invocation goes to the latest revision of its service, and is then pinned to that
     deployment. If the deployment is served by workers and none is connected, the invocation moves
-    to another version of the program. ``incompatible`` lists the deployments to avoid because of a
-    journal mismatch.
+    to the program that now serves the service. ``incompatible`` lists the deployments to avoid
+    because of a journal mismatch.
 
     Raises:
         NoDeployment: No deployment serves the handler, or the pinned deployment is gone.
@@ -86,12 +86,14 @@ def routes_among(
 ) -> list[tuple[Route, int]]:
     """Returns the routes that a sticky invocation can use on its host.
 
-    ``deployments`` lists the deployments on that host. Only those with the same program as
-    ``preferred`` qualify. Each item is a (route, protocol version) pair. ``preferred`` comes first
-    if the host runs it, followed by the others from newest to oldest.
+    ``deployments`` lists the deployments on that host. They qualify if their program serves the
+    service now, or is the one that the invocation is pinned to. Each item is a (route, protocol
+    version) pair. ``preferred`` comes first if the host runs it, followed by the others from newest
+    to oldest.
     """
     target, pin, known = row.spec.target, row.progress.pin, catalogue.registry.deployments
-    program = known[preferred.deployment_id].metadata.get(PROGRAM)
+    own = known[preferred.deployment_id if pin is None else pin.deployment_id].metadata.get(PROGRAM)
+    programs = (own, program_of(catalogue.registry, target.service)) if own else ()
     versions = sorted(
         (known[id] for id in deployments if id in known),
         key=lambda each: (each.id != preferred.deployment_id, -each.created_at_ms, each.id),
@@ -99,7 +101,7 @@ def routes_among(
     return [
         _with_version(route) if pin is None else (route, pin.protocol_version)
         for version in versions
-        if version.metadata.get(PROGRAM) == program
+        if version.metadata.get(PROGRAM) in programs
         and (route := catalogue.pinned(version.id, target.service, target.handler)) is not None
     ]
 

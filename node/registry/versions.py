@@ -2,10 +2,11 @@
 
 A *program* is an application whose workers connect to the server, and each version of its code is a
 deployment. Routing depends on which versions currently have workers, so a rollout or rollback needs
-no action from an operator.
+no action from an operator. Invocations follow their service if another program takes it over.
 """
 
 from collections.abc import Container, Mapping
+from enum import Enum
 from urllib.parse import urlsplit
 
 from perdure.node.registry.model import Deployment, Registry
@@ -17,9 +18,35 @@ The latter isn't called ``perdure.version``, which could be mistaken for perdure
 """
 
 
+class Succession(Enum):
+    """Where an unfinished invocation continues after a deploy."""
+
+    FOLLOWS = "follows"  # on whichever program serves its service
+    STAYS = "stays"  # at the address where it started
+    REMOVED = "removed"  # nowhere, until an operator resumes it on another deployment
+
+
 def is_program(deployment: Deployment) -> bool:
     """Returns whether a deployment is a program version, served by connected workers."""
     return PROGRAM in deployment.metadata
+
+
+def program_of(registry: Registry, service: str) -> str | None:
+    """Returns the name of the program that serves a service, or None if no program does."""
+    latest = registry.latest.get(service)
+    return registry.deployments[latest].metadata.get(PROGRAM) if latest is not None else None
+
+
+def succession_of(
+    registry: Registry, deployment_id: str | None, service: str, handler: str
+) -> Succession:
+    """Predicts where an invocation will continue. ``deployment_id`` is None if it isn't pinned."""
+    if deployment_id is None:
+        return Succession.FOLLOWS
+    deployment = registry.deployments.get(deployment_id)
+    if deployment is None or not _serves(deployment, service, handler):
+        return Succession.REMOVED
+    return Succession.FOLLOWS if is_program(deployment) else Succession.STAYS
 
 
 def host_of(deployment: Deployment) -> str:
@@ -118,6 +145,8 @@ def find_successor(
 ) -> str | None:
     """Returns the ID of the deployment that should take over a version's in-flight invocations.
 
+    The program that now serves the service is preferred over the version's own program.
+
     Returns None if there is no suitable successor, or while a worker of the original version is
     connected or may reconnect. Deployments in ``incompatible`` are skipped, because their code
     doesn't match the journal.
@@ -128,9 +157,13 @@ def find_successor(
     host = host_of(deployment)
     if any(host in each for each in (presence.connected, presence.reserve, presence.returning)):
         return None
-    versions = _versions(registry, service, deployment)
-    fitting = [e for e in versions if e.id not in incompatible and _serves(e, service, handler)]
-    return _newest(fitting, deployment, presence)
+    latest = registry.deployments[registry.latest.get(service, deployment_id)]
+    for program in filter(is_program, (latest, deployment)):
+        versions = _versions(registry, service, program)
+        fitting = [e for e in versions if e.id not in incompatible and _serves(e, service, handler)]
+        if (successor := _newest(fitting, deployment, presence)) is not None:
+            return successor
+    return None
 
 
 def is_handler_missing(registry: Registry, service: str, handler: str, presence: Presence) -> bool:

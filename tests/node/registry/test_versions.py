@@ -1,6 +1,7 @@
 """Which version of a program gets new calls, and which one continues what another has begun."""
 
 import pytest
+from msgspec.structs import replace
 from tests.node.registry.builders import make_service
 
 from perdure.node.registry.model import Deployment, Options, Registry
@@ -8,8 +9,10 @@ from perdure.node.registry.versions import (
     PROGRAM,
     VERSION,
     Presence,
+    Succession,
     find_successor,
     find_version,
+    succession_of,
 )
 
 
@@ -77,3 +80,33 @@ def test_what_a_version_has_begun_stays_with_it_while_any_node_has_it(
     presence = _presence(connected, reserve, returning)
     (handler,) = REGISTRY.deployments["v1"].services["A"].handlers
     assert find_successor(REGISTRY, "v1", "A", handler, presence, ()) == successor
+
+
+def _with_latest(metadata: dict[str, str]) -> Registry:
+    latest = replace(_version(3), metadata=metadata)
+    return replace(REGISTRY, deployments={**REGISTRY.deployments, "v3": latest})
+
+
+@pytest.mark.parametrize(
+    ("connected", "incompatible", "successor"),
+    [("v3", "", "v3"), ("v2 v3", "", "v3"), ("v2 v3", "v3", "v2"), ("v1 v3", "", None)],
+)
+def test_invocations_follow_their_service_to_another_program(
+    connected: str, incompatible: str, successor: str | None
+) -> None:
+    registry, presence = _with_latest({PROGRAM: "store"}), _presence(connected, "")
+    (handler,) = registry.service("A").handlers
+    assert find_successor(registry, "v1", "A", handler, presence, [incompatible]) == successor
+
+
+def test_invocations_never_move_to_or_from_an_address() -> None:
+    registry = _with_latest({})
+    (handler,) = registry.service("A").handlers
+    assert find_successor(registry, "v1", "A", handler, _presence("v3", ""), ()) is None
+    assert find_successor(registry, "v3", "A", handler, _presence("v1", ""), ()) is None
+    assert [succession_of(registry, id, "A", handler) for id in (None, "v1", "v3", "v4")] == [
+        Succession.FOLLOWS,
+        Succession.FOLLOWS,
+        Succession.STAYS,
+        Succession.REMOVED,
+    ]
