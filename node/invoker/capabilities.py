@@ -26,6 +26,8 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     runs: bool = False
     # The Start message carries the invocation's labels and deadline.
     labels: bool = False
+    # The Start message describes the last suspension.
+    suspensions: bool = False
     # Calls may name a host.
     hosts: bool = False
     # The attempt may put its shared pools on hold.
@@ -50,6 +52,7 @@ def capabilities_of(
         publications=can_publish and version >= versions.STREAM_WRITERS,
         runs=version >= versions.RUNS,
         labels=is_perdure_sdk,
+        suspensions=is_perdure_sdk,
         hosts=version >= versions.HOST_QUEUES,
         pool_holds=apply_version >= versions.POOL_HOLDS,
         retry_permits=version >= versions.RATE_LIMITED_RETRIES,

@@ -22,6 +22,7 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.objects import StateEntry
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.capabilities import Capabilities
+from perdure.node.invoker.last_suspension import add_last_suspension
 from perdure.node.invoker.rerun_state import add_changed_state
 from perdure.node.invoker.wakeups import wake_index_of
 from perdure.node.registry.catalogue import Effective, Route
@@ -121,6 +122,8 @@ def _add_extensions(
         start.supports_hosts = capabilities.hosts
         if row.spec.deadline_ms and _will_expire(store, id, row):
             start.deadline_ms = row.spec.deadline_ms
+    if row.progress.event_count and capabilities.suspensions:
+        add_last_suspension(start, store, id, row.progress.event_count)
     if row.spec.unique:
         start.is_unique = True
     if row.spec.flow is not None and row.spec.flow.pools and capabilities.pool_holds:

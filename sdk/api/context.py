@@ -1,6 +1,7 @@
 """Functions for use in handlers: awakeables, signals, time, randomness and versioning."""
 
 import asyncio
+import sys
 import uuid
 from base64 import urlsafe_b64encode
 from datetime import UTC, datetime
@@ -288,7 +289,7 @@ def get_rng(invocation: HandlerAttempt, purpose: str) -> Random:
     return found
 
 
-def changed(name: str) -> bool:
+def changed(name: str, *, retired: bool = False) -> bool:
     """Returns whether this invocation should take the new path of a code change.
 
     Use it to change a handler without breaking in-flight invocations:
@@ -300,7 +301,18 @@ def changed(name: str) -> bool:
     change, and True for all others. To apply a change only to new invocations, call ``changed`` on
     the first line of the handler and use the result later.
 
+    Calls with the same name agree, so one name can guard several parts of a change. In a loop, the
+    result can switch to True at the first of those calls in a later iteration.
+
     Args:
         name: A name that identifies the change. It is recorded in the journal, so don't rename it.
+        retired: Set this when you delete the old branch. The call then returns True and records
+            nothing, but still accepts journals that contain the name. ``perdure check`` reports
+            when you can retire the call, and later when you can delete it.
     """
-    return current().record_if_new(f"changed {name}", lambda: b"true") is not None
+    invocation = current()
+    if invocation.guards is None:
+        from perdure.sdk.runtime.change_guards import ChangeGuards  # few programs need it
+
+        invocation.guards = ChangeGuards()
+    return invocation.guards.evaluate(invocation, name, sys._getframe(1), is_retired=retired)

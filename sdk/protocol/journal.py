@@ -44,8 +44,8 @@ _NOTIFICATION_FIRST = 0x8000
 _PROPOSED_VALUE, _PROPOSED_FAILURE = 14, 15  # field numbers
 # The fields of the Start message that protobuf omits if they are empty or zero.
 _START_DEFAULTS: dict[int, Any] = {
-    **dict.fromkeys((1, 2, 6, 10, 1030), b""),
-    **dict.fromkeys((3, 5, 7, 9, 1021), 0),
+    **dict.fromkeys((1, 2, 6, 10, 1030, 1071), b""),
+    **dict.fromkeys((3, 5, 7, 9, 1021, 1070), 0),
 }
 _FIRST_SIGNAL = 17  # lower ones are reserved
 # The name of a step that no code calls, so that every replay stops at it, even in older releases.
@@ -81,6 +81,8 @@ class Start(msgspec.Struct, frozen=True, gc=False):
     is_unique: bool = False
     attempts_report: bytes | None = None  # None if the server doesn't store step attempts
     changed_keys: tuple[str, ...] = ()  # state that a rerun replays, and others have changed since
+    entries_at_suspension: int = 0  # the journal's length at the last suspension, if known
+    awaited_at_suspension: bytes = b""  # an encoded ``Awaited``, if known
 
 
 class Notification(msgspec.Struct, frozen=True, gc=False):
@@ -111,6 +113,11 @@ class Journal:
 
     is_pooled = False  # each retry of a step needs a permit
     is_rate_limited = False  # one of the invocation's pools has a rate limit
+    # True until the handler receives anything that arrived after its last suspension. Until then,
+    # it only repeats what it has done before, even beyond the last recorded command.
+    is_before_wake_up = False
+    notifications_before_suspension = 0  # these are at the front of the queue
+    entries_at_last_command = 0
     on_permit: Callable[[], None] | None = None
     _awaited_command = 0  # see ``call_after``
     _on_command: Callable[[], None] | None = None
@@ -158,6 +165,8 @@ class Journal:
                 self._entries += 1
                 if self.start is not None and self._entries <= self.start.known_entries:
                     self._known_notifications += 1
+                    if self._entries <= self.start.entries_at_suspension:
+                        self.notifications_before_suspension += 1
                 self.received_notifications += 1
                 self.notifications.append(_read_notification(payload))
             elif kind == _PROPOSAL_ACK:
@@ -166,11 +175,13 @@ class Journal:
                 self.notifications.append(Notification(completion, None, None, b""))
             elif kind == _START:
                 self.start = _read_start(payload)
+                self.is_before_wake_up = self.start.entries_at_suspension > 0
             elif kind == _INPUT:
                 self._entries += 1
                 self._read_input(payload)
             elif is_command(kind):
                 self._entries += 1
+                self.entries_at_last_command = self._entries
                 self._recorded.append(Command(kind, payload))
             elif kind == MessageType.STORED:
                 self.on_stored(payload)
@@ -323,8 +334,7 @@ class Journal:
                 self.send(*commands.run(self.next_completion(), _MIX_UP_MARKER))
                 advice = _RERUN_ADVICE
             self.mismatch = JournalMismatch(
-                f"{self._headline()}\n{mix_up.describe()}\n"
-                f"{advice} Iterate over sets with sorted()."
+                f"{self.headline()}\n{mix_up.describe()}\n{advice} Iterate over sets with sorted()."
             )
         if self.mismatch is not None:
             raise self.mismatch
@@ -346,6 +356,10 @@ class Journal:
         """Removes and returns the next notification. The queue must not be empty."""
         if self._known_notifications:
             self._known_notifications -= 1
+        if self.notifications_before_suspension:
+            self.notifications_before_suspension -= 1
+        else:
+            self.is_before_wake_up = False
         return self.notifications.popleft()
 
     def has_completion(self, completion: int) -> bool:
@@ -357,9 +371,10 @@ class Journal:
 
         Returns None if the result isn't in the notification queue.
         """
-        for notification in self.notifications:
+        for index, notification in enumerate(self.notifications):
             if notification.completion == completion:
-                return self._take_early(notification)
+                self._take_early(index)
+                return notification
         return None
 
     def has_cancel(self) -> bool:
@@ -368,9 +383,10 @@ class Journal:
 
     def take_cancel(self) -> bool:
         """Removes the first queued cancellation, and returns whether there was one."""
-        for notification in self.notifications:
+        for index, notification in enumerate(self.notifications):
             if notification.signal == CANCEL_SIGNAL:
-                self._take_early(notification)
+                self.is_before_wake_up &= index < self.notifications_before_suspension
+                self._take_early(index)
                 return True
         return False
 
@@ -379,11 +395,14 @@ class Journal:
         self.notifications.appendleft(Notification(None, CANCEL_SIGNAL, VOID, b""))
         if self._known_notifications:
             self._known_notifications += 1
+        if self.is_before_wake_up:
+            self.notifications_before_suspension += 1
 
-    def _take_early(self, notification: Notification) -> Notification:
-        self.notifications.remove(notification)
+    def _take_early(self, index: int) -> None:
+        del self.notifications[index]
         self._known_notifications = max(self._known_notifications - 1, 0)
-        return notification
+        if index < self.notifications_before_suspension:
+            self.notifications_before_suspension -= 1
 
     def propose(self, completion: int, result: bytes | Failure, *, is_awaited: bool = True) -> None:
         """Queues a message that asks the server to record a step's result.
@@ -418,13 +437,14 @@ class Journal:
         output.clear()
         return data
 
-    def _headline(self) -> str:
+    def headline(self) -> str:
+        """Returns the first line of a journal mismatch message."""
         name = self.start.name if self.start is not None else "this invocation"
         return f"This code doesn't match the journal of {name}."
 
     def _mismatch(self, recorded: str, now: str) -> JournalMismatch:
         lines = [
-            self._headline(),
+            self.headline(),
             f"  recorded #{self._commands}  {recorded}",
             f"  now          {now}",
         ]
@@ -492,6 +512,8 @@ def _read_start(payload: bytes) -> Start:
         is_unique=1031 in found,
         attempts_report=found.get(1032),
         changed_keys=tuple(changed_keys),
+        entries_at_suspension=found[1070],
+        awaited_at_suspension=found[1071],
     )
 
 

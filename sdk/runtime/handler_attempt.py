@@ -65,6 +65,7 @@ from perdure.sdk.runtime.waiting import (
 )
 
 if TYPE_CHECKING:
+    from perdure.sdk.runtime.change_guards import ChangeGuards
     from perdure.sdk.runtime.log_tail import LogTail
     from perdure.sdk.runtime.observer import Observer
 
@@ -105,6 +106,7 @@ class HandlerAttempt:
     observer: "Observer | None" = None  # set in a replay that is being inspected
     labels: LabelState | None = None
     logs: "LogTail | None" = None  # created by the first log record, if log capture is enabled
+    guards: "ChangeGuards | None" = None  # created by the first call of ``changed``
     holds_lock = False  # the handler is an exclusive handler of an object
     is_draining = False  # the process is shutting down, so failed steps aren't retried here
     _reporter: StepReporter | None = None
@@ -363,7 +365,7 @@ class HandlerAttempt:
             self._reporter.update()
         if not self._has_reported_wait and self.journal.version >= 7:
             self._has_reported_wait = True
-            awaited = wire.data(1, self._find_condition().encode())
+            awaited = wire.data(1, self.find_condition().encode())
             has_steps = wire.number(2, 1) if self.steps.are_running else b""
             self.journal.send(MessageType.AWAITING_ON, awaited + has_steps)
         if self.threads and waited_ms >= THREAD_WAIT_MS and not self.steps.are_running:
@@ -736,13 +738,14 @@ class HandlerAttempt:
             self._suspend(condition)
 
     def _suspend(self, condition: Condition | None = None) -> None:
-        condition = condition or self._find_condition()
+        condition = condition or self.find_condition()
         payload = encode_suspension(condition, self.journal.version)
         queue_attempt_history(self)
         self.journal.end(MessageType.SUSPENSION, payload)
         self._unwind()
 
-    def _find_condition(self) -> Condition:
+    def find_condition(self) -> Condition:
+        """Returns what the handler is waiting for. All of its tasks must be waiting."""
         assert self._task is not None
         appends = self.run.find_blocking_appends(self.journal)
         if appends and self.runs_steps and not (self.unsent_cancels or self._awaits_sagas):

@@ -15,6 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextvars import Context, copy_context
 from functools import cache
 from queue import Empty, SimpleQueue
+from types import FrameType
 from typing import Any, NamedTuple, TypeVar
 
 from perdure.core.limits import HANDLER_THREADS_MAX
@@ -37,6 +38,8 @@ class _Outcome(NamedTuple):
 
 class HandlerThread:
     """Runs a synchronous handler in a thread, taking turns with the invocation's event loop."""
+
+    waiting_frame: FrameType | None = None  # the caller of ``wait``, while the thread is blocked
 
     def __init__(self, invocation: HandlerAttempt, function: Callable[[], Any]) -> None:
         outer = invocation.loop.outer
@@ -112,6 +115,7 @@ class HandlerThread:
         if isinstance(awaitable, asyncio.Future) and awaitable.done():
             found: T = awaitable.result()
             return found
+        self.waiting_frame = sys._getframe(1)
         try:
             self._hand_back(awaitable)
             outcome = self._take_outcome()
@@ -119,6 +123,8 @@ class HandlerThread:
             if isinstance(awaitable, Coroutine):
                 awaitable.close()  # avoids the "never awaited" warning
             raise
+        finally:
+            self.waiting_frame = None
         if outcome.error is not None:
             raise outcome.error
         value: T = outcome.value

@@ -18,8 +18,10 @@ from perdure.sdk.protocol import wire
 from perdure.sdk.protocol.arguments import ArgumentDifference
 from perdure.sdk.protocol.commands import describe, read_output_failure
 from perdure.sdk.runtime.causes import name_error
+from perdure.sdk.runtime.change_guards import GuardUse
 from perdure.sdk.runtime.failures import MISMATCH
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
+from perdure.sdk.runtime.wait_comparison import WaitComparison, WaitWatcher
 from perdure.sdk.serialization.payloads import decode_text
 from perdure.sdk.serving.manifest import PROTOCOL_MAX, PROTOCOL_MIN
 
@@ -76,6 +78,10 @@ class ReplayResult(msgspec.Struct, frozen=True):
     problem: ReplayProblem | None = None
     # The steps and calls whose arguments differ from the recorded ones, up to any problem.
     differences: tuple[ArgumentDifference, ...] = ()
+    # The ``changed()`` guards that the replay reached.
+    guards: tuple[GuardUse, ...] = ()
+    # Whether the code still awaits the same signals, or None if the invocation's wait is unknown.
+    wait: WaitComparison | None = None
 
 
 async def check_replay(app: "App", recording: Recording) -> ReplayProblem | None:
@@ -103,15 +109,15 @@ async def replay(app: "App", recording: Recording) -> ReplayResult:
         return ReplayResult(ReplayProblem(unreadable) if unreadable else None)
     # Try a strict replay first, which also compares values and usually succeeds. Skip it if there
     # is a codec, because encryption produces different bytes each time.
-    strict = ""
+    strict = None
     if not app.encodes_payloads:
-        strict, differences = await _replay(app, handler, recording, is_strict=True)
-        if not strict:
-            return ReplayResult(None, differences)
-    text, differences = await _replay(app, handler, recording, is_strict=False)
-    if text:
-        return ReplayResult(ReplayProblem(text), differences)
-    return ReplayResult(ReplayProblem(strict, is_harmless=True) if strict else None, differences)
+        result = await _replay(app, handler, recording, is_strict=True)
+        if (strict := result.problem) is None:
+            return result
+    result = await _replay(app, handler, recording, is_strict=False)
+    if result.problem is not None or strict is None:
+        return result
+    return msgspec.structs.replace(result, problem=ReplayProblem(strict.text, is_harmless=True))
 
 
 class _Output:
@@ -130,30 +136,31 @@ class _Output:
 
 async def _replay(
     app: "App", handler: Handler[..., object], recording: Recording, *, is_strict: bool
-) -> tuple[str, tuple[ArgumentDifference, ...]]:
-    """Replays a journal once, and returns ``(problem, differences)``.
-
-    The problem is a description of the incompatibility, or "" if there is none. The differences
-    identify the steps and calls whose arguments have changed. With ``is_strict``, recorded values
-    must match too.
-    """
+) -> ReplayResult:
+    """Replays a journal once. With ``is_strict``, recorded values must match too."""
     output = _Output()
     invocation = app.invoke(handler, recording.version, output, SystemClock())
     invocation.runs_steps = False
     invocation.journal.is_strict = is_strict
+    watcher = WaitWatcher(invocation)
     loop = asyncio.get_running_loop()
     loop.call_soon(invocation.feed, recording.frames)
     loop.call_soon(invocation.end_input)
     await asyncio.sleep(0)
     if not invocation.journal.is_complete:
-        return "  recorded     an incomplete journal: fetch it again", ()
+        return ReplayResult(ReplayProblem("  recorded     an incomplete journal: fetch it again"))
     await output.closed
     problem = _find_problem(invocation, bytes(output.sent), recording.failure)
     if not recording.has_failed:  # otherwise, its input may have been invalid
         unreadable = _find_input_problem(invocation, handler, TerminalError, UnreadableInput)
         problem = unreadable or problem
     arguments = invocation.journal.arguments
-    return problem, tuple(arguments.differences) if arguments is not None else ()
+    return ReplayResult(
+        problem=ReplayProblem(problem) if problem else None,
+        differences=tuple(arguments.differences) if arguments is not None else (),
+        guards=invocation.guards.uses() if invocation.guards is not None else (),
+        wait=watcher.compare(),
+    )
 
 
 def _find_input_problem(

@@ -155,7 +155,7 @@ def test_running_step_is_needed_like_a_call() -> None:
 
     async def report() -> object:
         invocation, _ = begin(main)
-        condition = pb.Future.FromString(invocation._find_condition().encode())
+        condition = pb.Future.FromString(invocation.find_condition().encode())
         invocation.on_connection_lost()
         return show(condition)
 

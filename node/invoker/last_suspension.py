@@ -1,0 +1,41 @@
+"""Describes an invocation's last suspension in the Start message (see ``proto/suspensions.py``).
+
+The invocation's row forgets the wait when it resumes, which is just when the SDK needs it. The
+``SUSPENDED`` event outlasts retries, pauses and failovers, and earlier releases stored it too.
+"""
+
+import msgspec
+
+from perdure.core.ids import InvocationId
+from perdure.engine.tables.futures import Future
+from perdure.engine.tables.journal import EventKind
+from perdure.engine.tables.keys import index_suffix
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.proto import service_pb2 as pb
+from perdure.proto.suspensions import Awaited
+
+
+def add_last_suspension(
+    start: pb.StartMessage, store: PartitionStore, id: InvocationId, event_count: int
+) -> None:
+    """Adds the current run's last suspension to ``start``, if its event is still retained."""
+    for index in reversed(range(event_count)):
+        event = store.events.get(id, index_suffix(index))
+        if event is None:
+            return
+        if event.kind == EventKind.SUSPENDED:
+            start.entries_at_suspension = event.after_index + 1
+            if event.awaiting is not None:
+                start.awaited_at_suspension = _encode_leaves(event.awaiting)
+            return
+
+
+def _encode_leaves(tree: Future) -> bytes:
+    completions: list[int] = []
+    signals: list[int | str] = []
+    nodes = [tree]
+    for node in nodes:
+        completions += node.completions
+        signals += node.signals + node.names
+        nodes += node.nested
+    return msgspec.msgpack.encode(Awaited(completions, signals))
