@@ -63,9 +63,11 @@ class InspectionReport(msgspec.Struct, frozen=True, kw_only=True):
 
     `commands` is paginated, and `next_from` is the journal index at which the next page starts.
     `warnings` explains why the report may differ from what happened in production.
+    `definition` is the previous definition of the handler that was replayed, if any.
     """
 
     commands: tuple[InspectedCommand, ...]
     stacks: tuple[InspectedStack, ...]
     warnings: tuple[str, ...] = ()
     next_from: int | None = None
+    definition: str = ""

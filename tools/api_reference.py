@@ -132,7 +132,8 @@ _INTERNAL = {
     "instance_for",
     "Object": "service_name service_kind handlers service_options documentation state_fields "
     "instance_for",
-    "Handler": "run run_plainly target service kind final options signature is_async",
+    "Handler": "run run_plainly target service kind final options signature is_async "
+    "definition_name previous_definitions",
     "BoundHandler": "target",
     "Step": "options is_once scope process_function",
     "Retry": "delay is_mistake",

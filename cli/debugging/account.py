@@ -36,6 +36,8 @@ class Account(msgspec.Struct, kw_only=True):
     warnings: list[str]
     # The ID of the invocation that is blocking this one, if any.
     debug_next: str | None
+    # The previous definition that was replayed, if any.
+    definition: str | None
 
 
 def make_account(subject: Subject, replay: Replay, stacks: list[Stack], note: str) -> Account:
@@ -62,12 +64,15 @@ def make_account(subject: Subject, replay: Replay, stacks: list[Stack], note: st
         failing_step=None if step is None else step.name,
         warnings=warnings,
         debug_next=description.why.find_next(),
+        definition=replay.halted.definition or None,
     )
 
 
 def show_account(account: Account, program: str) -> None:
     """Prints the report in human-readable form."""
     print_message(style(plain(f"{account.target}  {account.id}"), bold=True))
+    if account.definition:
+        _show_lines("Previous definition: ", account.definition)
     if account.status:
         _show_lines("Status: ", account.status)
     if account.failure and account.failure not in account.status:

@@ -19,6 +19,7 @@ import click
 
 from perdure.cli.debugging.stacks import Stack
 from perdure.cli.output import plain
+from perdure.sdk.runtime.trials import is_in_trial
 
 _HIDDEN = sys.stdlib_module_names | {"perdure", "__main__"}
 _STEPPING = ("s", "step", "n", "next", "unt", "until", "r", "return", "run", "restart")
@@ -59,7 +60,7 @@ class ReplayDebugger(pdb.Pdb):
         """
         hook, trace, thread_trace = sys.breakpointhook, sys.gettrace(), threading.gettrace()
         if not os.environ.get("PYTHONBREAKPOINT"):
-            sys.breakpointhook = lambda *_, **__: self.set_trace(sys._getframe(1))
+            sys.breakpointhook = self._on_breakpoint
         self._resume()
         try:
             yield
@@ -87,6 +88,10 @@ class ReplayDebugger(pdb.Pdb):
         sys.breakpointhook = lambda *_, **__: None
         self.quitting = True  # for other threads
 
+    def _on_breakpoint(self, *_: object, **__: object) -> None:
+        if not is_in_trial():
+            self.set_trace(sys._getframe(1))
+
     def _resume(self) -> None:
         self.reset()
         self.botframe = sys._getframe()
@@ -105,6 +110,8 @@ class ReplayDebugger(pdb.Pdb):
     def trace_dispatch(self, frame: FrameType, event: str, arg: Any) -> Any:
         is_hidden = self.is_skipped_module(frame.f_globals.get("__name__"))
         if is_hidden and not self.get_file_breaks(frame.f_code.co_filename):
+            return None
+        if is_in_trial():  # stop only once a definition of the handler has been chosen
             return None
         return super().trace_dispatch(frame, event, arg)
 

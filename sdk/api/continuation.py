@@ -2,6 +2,7 @@
 
 from typing import Any, NoReturn
 
+from perdure.sdk.api.inputs import declared_by
 from perdure.sdk.runtime.handler_attempt import current
 from perdure.sdk.runtime.runs import ContinueAsNew
 from perdure.sdk.source_location import find_user_code
@@ -29,13 +30,16 @@ def continue_as_new(*args: Any, **kwargs: Any) -> NoReturn:
         RuntimeError: A node is older than perdure 0.6.0. The attempt is retried.
     """
     invocation = current()
-    content = invocation.handler.signature.encode(args, kwargs)
+    handler = invocation.handler
+    if invocation.definition is not None:
+        handler = handler._definitions.choose_for_arguments(invocation.definition, args, kwargs)
+    content = handler.signature.encode(args, kwargs)
     if not invocation.start.capabilities.knows_runs and invocation.runs_steps:
         raise RuntimeError(
             f"{find_user_code()} calls continue_as_new, which needs perdure 0.6.0 or later on "
             "every node of the server: upgrade the nodes"
         )
-    raise ContinueAsNew(invocation.payloads.encode(content) if content else content)
+    raise ContinueAsNew(content and invocation.payloads.encode(content), declared_by(handler))
 
 
 def check_is_running(handler: object, key: str | None) -> None:

@@ -24,7 +24,7 @@ from typing import (
 from perdure.sdk.api.calls import Call, CallOptions, Sent
 from perdure.sdk.api.continuation import check_is_running, continue_as_new
 from perdure.sdk.api.handler_options import HandlerOptions, ServiceOptions
-from perdure.sdk.api.inputs import declared_by, read_input
+from perdure.sdk.api.inputs import read_input
 from perdure.sdk.api.labels import LabelValues
 from perdure.sdk.api.members import check_members, check_settable
 from perdure.sdk.api.middleware import around_handlers, enter_handler
@@ -50,6 +50,10 @@ from perdure.sdk.serialization.signature import Signature, encode_result, read_s
 from perdure.sdk.serialization.wrappers import as_function
 from perdure.sdk.source_location import describe_function, find_user_code
 
+if TYPE_CHECKING:
+    from perdure.sdk.api.definitions import Definitions
+
+F = TypeVar("F", bound=Callable[..., Any])
 P = ParamSpec("P")
 R = TypeVar("R")
 S = TypeVar("S", bound="Object")
@@ -74,6 +78,9 @@ class Handler(Generic[P, R]):
         name: The name under which the handler is registered.
     """
 
+    definition_name = ""  # set only in a previous definition
+    previous_definitions: "tuple[Handler[..., Any], ...]" = ()  # newest first
+    _definitions: "Definitions | None" = None
     has_middleware = True  # False for the test fixture's own handlers
     _has_checked_options = False  # true once options have been checked against an older server
 
@@ -186,6 +193,26 @@ class Handler(Generic[P, R]):
         check_is_running(*self.target)
         continue_as_new(*args, **kwargs)
 
+    def previous(self, function: F, /) -> F:
+        """Decorator that keeps an earlier body of this handler for in-flight invocations.
+
+            @buy.previous
+            async def buy_before_audit(item: str) -> None: ...
+
+        Each invocation runs on the newest definition that is compatible with its journal. Declare
+        previous definitions from newest to oldest.
+
+        Args:
+            function: The old function, under a new name. It is returned unchanged.
+        """
+        from perdure.sdk.api.definitions import Definitions  # rarely needed
+
+        self._definitions = Definitions(self, function)
+        self.previous_definitions = self._definitions.all[1:]
+        return function
+
+    _read_input = read_input
+
     def run(self, invocation: HandlerAttempt) -> Coroutine[Any, Any, bytes]:
         """Returns a coroutine that runs one attempt of the invocation.
 
@@ -212,19 +239,23 @@ class Handler(Generic[P, R]):
                 warn_of_declared_options(self, has_codec=invocation.payloads.codec is not None)
         elif self.options.unique is not None and not start.is_unique and invocation.runs_steps:
             warn_unsupported(repr(self), "unique")  # an older node has accepted this call
-        if around_handlers and self.has_middleware and invocation.observer is None:
-            enter_handler(invocation)
-        arguments = read_input(self, invocation)
+        if invocation.definition is None:  # otherwise, this is a trial within another attempt
+            if around_handlers and self.has_middleware and invocation.observer is None:
+                enter_handler(invocation)
+            if self._definitions is not None:
+                invocation.definition = await self._definitions.choose(invocation)
+        definition: Handler[..., Any] = invocation.definition or self
+        arguments = definition._read_input(invocation)
         target = await self.service.instance_for(invocation, self)
         try:
-            result = await self.run_plainly(invocation, *target, **arguments)
+            result = await definition.run_plainly(invocation, *target, **arguments)
             if invocation.loop.unawaited:
                 await check_unawaited(invocation)
             await check_completed(invocation.completed_promises)
         except BaseException as error:  # bulkhead: it may be a terminal error
             if (continuation := find_continuation(error)) is not None:
                 await check_completed(invocation.completed_promises)
-                invocation.run.next_declaration = declared_by(self)
+                invocation.run.next_declaration = continuation.declaration
                 return continuation.content
             failure = find_result(error, self.final, is_replayed=True)
             if failure is None and isinstance(error, SystemExit):
@@ -235,7 +266,7 @@ class Handler(Generic[P, R]):
             if found.__cause__ is not error:  # ``drop_tracebacks`` can't reach the original error
                 BaseException.with_traceback(error, None)
         else:
-            content = encode_result(self.signature.result, self.function, result)
+            content = encode_result(definition.signature.result, definition.function, result)
             return invocation.payloads.encode(content)
         # Raising outside the ``except`` block keeps the original error out of ``__context__``.
         raise found
@@ -461,7 +492,19 @@ class Method(Generic[S, P, R]):
         self.declared: Handler[..., Any] | None = None  # the handler, not bound to a key
         self.is_shared = is_shared
         self.options = options
+        self.previous_functions: list[Callable[..., Any]] = []
         self.__doc__ = function.__doc__
+
+    def previous(self, function: F, /) -> F:
+        """Decorator that keeps an earlier body of this method. See ``Handler.previous``."""
+        from perdure.sdk.api.definitions import check_previous  # rarely needed
+
+        if self.owner is not None:
+            raise TypeError(f"use @{self.name}.previous inside the class {self.owner}")
+        # Check now, because a function with the handler's name would replace it in the class.
+        check_previous(function, [self.function, *self.previous_functions])
+        self.previous_functions.append(function)
+        return function
 
     def __set_name__(self, owner: type[Any], name: str) -> None:
         self.name = name
@@ -601,6 +644,8 @@ class Object:
         for key, member in members.items():
             if isinstance(member, Method):
                 cls.handlers[key] = member.declared = cls._make_handler(key, member)
+                for function in member.previous_functions:
+                    member.declared.previous(function)
         check_members(cls, members, [each.name for each in cls.handlers.values()])
         if cls.handlers and not elsewhere:
             declared.append(cls)

@@ -47,6 +47,8 @@ class Inspection(msgspec.Struct, frozen=True, kw_only=True):
         warnings: The reasons why the replay may differ from what happened.
         next_from: The ``first`` argument that fetches the next page, or None on the last page.
         worker: A description of the worker that replayed the journal.
+        definition: The previous definition that was replayed, or an empty string for the current
+            one.
     """
 
     commands: tuple[InspectedCommand, ...]
@@ -54,6 +56,7 @@ class Inspection(msgspec.Struct, frozen=True, kw_only=True):
     warnings: tuple[str, ...]
     next_from: int | None
     worker: str
+    definition: str = ""
 
     def __str__(self) -> str:
         return "\n".join(map(escape, _format(self)))
@@ -103,6 +106,7 @@ class InspectionResponse(msgspec.Struct):
             warnings=self.warnings + report.warnings,
             next_from=report.next_from,
             worker=str(self.worker),
+            definition=report.definition,
         )
 
 
@@ -139,6 +143,8 @@ async def fetch_inspection(client: "Client", invocation: str, first: int, limit:
 
 def _format(inspection: Inspection) -> Iterator[str]:
     yield f"Replayed by {inspection.worker}."
+    if inspection.definition:
+        yield f"Previous definition: {inspection.definition}"
     for warning in inspection.warnings:
         yield from f"Warning: {warning}".split("\n")
     yield ""

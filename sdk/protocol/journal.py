@@ -119,6 +119,7 @@ class Journal:
     notifications_before_suspension = 0  # these are at the front of the queue
     entries_at_last_command = 0
     on_permit: Callable[[], None] | None = None
+    stamp = b""  # appended to each command, if the handler has previous definitions
     _awaited_command = 0  # see ``call_after``
     _on_command: Callable[[], None] | None = None
     before_new_command: "Callable[[Journal], None] | None" = None
@@ -229,6 +230,11 @@ class Journal:
         """The number of recorded commands that the code hasn't reached yet."""
         return len(self._recorded)
 
+    @property
+    def last_recorded(self) -> Command | None:
+        """The last recorded command, unless the code has already reached it."""
+        return self._recorded[-1] if self._recorded else None
+
     def next_signal(self) -> int:
         """Allocates a signal number for a new awakeable."""
         self.last_signal += 1
@@ -262,7 +268,7 @@ class Journal:
             raise AttemptOver
         self._commands += 1
         location = location or find_user_code()
-        payload = command.payload
+        payload = command.payload + self.stamp
         if fingerprint and self._codec is None:
             payload += FINGERPRINT_KEY + fingerprint
         if not self._recorded:

@@ -48,6 +48,7 @@ class GroupFaults:
         if isinstance(error, Exception) and not isinstance(error, TerminalError):
             attempt.fault = error
         else:
-            journal.send(*commands.run(self._completion, SAGA_ERROR_HANDLED))
+            kind, payload = commands.run(self._completion, SAGA_ERROR_HANDLED)
+            journal.send(kind, payload + journal.stamp)
             journal.propose(self._completion, b"true")
             attempt.replay_after(self._completion)

@@ -101,6 +101,7 @@ class HandlerAttempt:
     """
 
     # These are class-level defaults, because most attempts never change them.
+    definition: Any = None  # the chosen one, if the handler has previous definitions
     slots: HandlerSlots | None = None  # limits the concurrency of its steps
     on_end: Callable[[Any], None] | None = None  # called with the handler's task once all tasks end
     observer: "Observer | None" = None  # set in a replay that is being inspected

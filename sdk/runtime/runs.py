@@ -77,8 +77,9 @@ class RunState(msgspec.Struct):
 class ContinueAsNew(BaseException):
     """Raised by ``continue_as_new`` to unwind the handler. ``content`` is the next run's input."""
 
-    def __init__(self, content: bytes) -> None:
+    def __init__(self, content: bytes, declaration: str) -> None:
         self.content = content
+        self.declaration = declaration  # of the signature that has encoded the input
 
 
 def find_continuation(error: BaseException | None) -> ContinueAsNew | None:

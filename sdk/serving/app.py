@@ -172,9 +172,8 @@ class App:
         return invocation
 
     def _remember_sources(self) -> None:
-        """Retains the code for inspections. Call this again once the program's import has ended."""
-        if self.inspection != "off":
-            remember_sources(self.services.values())
+        """Retains the program's code. Call this again once its import has ended."""
+        remember_sources(self.services.values(), is_inspectable=self.inspection != "off")
 
 
 def find_app(module: Any) -> App:

@@ -36,13 +36,22 @@ _seen = dict[str, object]()  # each module's spec, which a reload replaces
 _scanned: object = None  # the input of the last scan, because tests create thousands of apps
 
 
-def remember_sources(services: Iterable[ServiceLike]) -> None:
+def remember_sources(services: Iterable[ServiceLike], *, is_inspectable: bool) -> None:
+    """Retains the sources for inspections, and for previous definitions, which hash them."""
+    handlers = [each for service in services for each in service.handlers.values()]
+    versioned = [each._definitions for each in handlers if each._definitions is not None]
+    if is_inspectable or versioned:
+        _read_sources(each.function for each in handlers)
+    for definitions in versioned:
+        definitions.sources = [each.content for each in sources.values()]
+
+
+def _read_sources(functions: Iterable[object]) -> None:
     """Reads the program's newly imported modules into ``sources``.
 
     Installed packages are left out unless they declare handlers.
     """
     global _scanned
-    functions = (each.function for service in services for each in service.handlers.values())
     packages = {str(getattr(each, "__module__", "")).partition(".")[0] for each in functions}
     modules = sys.modules.copy()
     if _scanned == (state := (packages - {"perdure"}, [*modules.values()])):

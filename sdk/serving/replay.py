@@ -12,7 +12,7 @@ from perdure.core.clock import SystemClock
 from perdure.core.limits import FRAME_BYTES_MAX
 from perdure.proto.frames import FrameReader, MessageType
 from perdure.sdk.api.handlers import Handler
-from perdure.sdk.api.inputs import UnreadableInput, read_input
+from perdure.sdk.api.inputs import UnreadableInput
 from perdure.sdk.errors import TerminalError, UndecodablePayload
 from perdure.sdk.protocol import wire
 from perdure.sdk.protocol.arguments import ArgumentDifference
@@ -82,6 +82,8 @@ class ReplayResult(msgspec.Struct, frozen=True):
     guards: tuple[GuardUse, ...] = ()
     # Whether the code still awaits the same signals, or None if the invocation's wait is unknown.
     wait: WaitComparison | None = None
+    # The name of the previous definition that the invocation runs on, or "" for the current one.
+    definition: str = ""
 
 
 async def check_replay(app: "App", recording: Recording) -> ReplayProblem | None:
@@ -106,7 +108,8 @@ async def replay(app: "App", recording: Recording) -> ReplayResult:
         invocation = app.invoke(handler, recording.version, _Output(), SystemClock())
         invocation.journal.feed(recording.frames)
         unreadable = _find_input_problem(invocation, handler, UnreadableInput)
-        return ReplayResult(ReplayProblem(unreadable) if unreadable else None)
+        problem = ReplayProblem(unreadable) if unreadable else None
+        return ReplayResult(problem, definition=name_definition(invocation))
     # Try a strict replay first, which also compares values and usually succeeds. Skip it if there
     # is a codec, because encryption produces different bytes each time.
     strict = None
@@ -118,6 +121,11 @@ async def replay(app: "App", recording: Recording) -> ReplayResult:
     if result.problem is not None or strict is None:
         return result
     return msgspec.structs.replace(result, problem=ReplayProblem(strict.text, is_harmless=True))
+
+
+def name_definition(attempt: HandlerAttempt) -> str:
+    """Returns the name of the previous definition that an attempt has chosen, or ""."""
+    return "" if attempt.definition is None else str(attempt.definition.definition_name)
 
 
 class _Output:
@@ -160,6 +168,7 @@ async def _replay(
         differences=tuple(arguments.differences) if arguments is not None else (),
         guards=invocation.guards.uses() if invocation.guards is not None else (),
         wait=watcher.compare(),
+        definition=name_definition(invocation),
     )
 
 
@@ -167,7 +176,9 @@ def _find_input_problem(
     invocation: HandlerAttempt, handler: Handler[..., object], *kinds: type[Exception]
 ) -> str:
     try:
-        read_input(handler, invocation)
+        if invocation.definition is None and handler._definitions is not None:
+            invocation.definition = handler._definitions.choose_for_input(invocation)
+        (invocation.definition or handler)._read_input(invocation)
     except kinds as error:
         reason = error.__cause__ if isinstance(error, UnreadableInput) else error
         return f"  recorded #0  the input\n  now          {handler.name} rejects it: {reason}"

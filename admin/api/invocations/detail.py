@@ -11,6 +11,7 @@ from perdure.admin.api.http.permissions import limited_viewer
 from perdure.admin.api.http.requests import Request, Response, json_response, parse_invocation
 from perdure.admin.api.invocations import invocation_json
 from perdure.admin.api.invocations.attempt_reading import count_attempts, renumber_steps
+from perdure.admin.api.invocations.definitions import find_definition
 from perdure.admin.api.invocations.entry_json import EntryDetail, entry_detail, payload_of
 from perdure.admin.api.invocations.invocation_json import (
     InvocationDetail,
@@ -94,6 +95,8 @@ async def get_invocation(context: Context, request: Request) -> InvocationDetail
         if not events.is_full:
             events.add(invocation_json.event_json(event))
     length, last = _journal_length(row), request.get(LAST)
+    if definition := find_definition(store, target, length):
+        invocation.previous_definition = definition
     journal = EncodedRows(request.get(LIMIT) if last is None else last)
     index = request.get(FROM) if last is None else max(length - last, 0)
     read_bytes = 0

@@ -204,6 +204,8 @@ class InvocationDetail(Invocation, kw_only=True):
     - `step_attempts` counts the failed attempts of each unfinished step.
     - `run_number` is 2 or more if the invocation has continued as new or is a rerun. The journal
       then belongs to the latest run.
+    - `previous_definition` is set if one of a Python handler's previous definitions issued the
+      last command.
     """
 
     completion_retention_ms: Count
@@ -221,6 +223,7 @@ class InvocationDetail(Invocation, kw_only=True):
     step_progress: Given[list[ReportedProgress]] = UNSET
     step_attempts: Given[list[StepAttempts]] = UNSET
     run_number: Given[Count] = UNSET
+    previous_definition: Given[str] = UNSET
 
 
 def summary(

@@ -19,7 +19,7 @@ from perdure.sdk.serving.inspection.frames import ProgramFrames
 from perdure.sdk.serving.inspection.recorder import Recorder, ReplayedCommand
 from perdure.sdk.serving.inspection.stacks import HaltedStack, find_stacks, find_task_error
 from perdure.sdk.serving.manifest import PROTOCOL_MAX, PROTOCOL_MIN
-from perdure.sdk.serving.replay import Recording
+from perdure.sdk.serving.replay import Recording, name_definition
 
 if TYPE_CHECKING:  # avoids an import cycle
     from perdure.sdk.serving.app import App
@@ -50,6 +50,11 @@ class Halted(msgspec.Struct, frozen=True, kw_only=True):
     error: BaseException | None
     invocation: HandlerAttempt
     recorded_failure: Failure | None
+
+    @property
+    def definition(self) -> str:
+        """The name of the previous definition that was replayed, or "" for the current one."""
+        return name_definition(self.invocation)
 
 
 async def replay_and_halt(

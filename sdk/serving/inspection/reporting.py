@@ -129,7 +129,11 @@ class _Reporter:
         stacks = tuple(map(self._convert_stack, halted.stacks[:STACKS_MAX]))
         warnings = tuple(shorten(each, _TEXT_CHARACTERS_MAX) for each in self._warn(halted))
         return InspectionReport(
-            commands=commands, stacks=stacks, warnings=warnings, next_from=self._next_from
+            commands=commands,
+            stacks=stacks,
+            warnings=warnings,
+            next_from=self._next_from,
+            definition=halted.definition,
         )
 
     def _on_nondeterminism(self, description: str) -> None:

@@ -55,6 +55,26 @@ def test_new_step_under_a_replayed_span_is_traced(durable, monkeypatch) -> None:
     assert (charging.name, charging.parent) == ("step charge", attempt.context)
 
 
+def test_rejected_definition_has_no_spans(durable, monkeypatch) -> None:
+    exporter, provider = InMemorySpanExporter(), TracerProvider()
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
+    monkeypatch.setattr(trace, "get_tracer", provider.get_tracer)
+
+    @make
+    async def buy() -> None:
+        await asyncio.sleep(3600)
+
+    async def edited() -> None:
+        trace.get_tracer("user").start_span("rejected").end()
+
+    run = durable.start(buy)
+    buy.function, old = edited, buy.function
+    buy.previous(old)
+    durable.advance(hours=2)
+    assert run.result is None
+    assert [span.name for span in exporter.get_finished_spans()] == ["buy/buy"] * 2
+
+
 def test_replays_have_no_spans(monkeypatch) -> None:
     exporter, provider = InMemorySpanExporter(), TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(exporter))

@@ -4,11 +4,11 @@
  * @typedef {{ index: number | null, kind: string, name: string, arguments: { name: string, value: string }[],
  *   location?: CodeLocation | null, has_changed?: boolean }} Command  `index` is null if the call isn't in the journal.
  * @typedef {{ kind: string, title: string, frames: CodeLocation[], task_count?: number }} Stack
- * @typedef {{ commands: Command[], stacks: Stack[], warnings?: string[], next_from?: number | null }} Report
+ * @typedef {{ commands: Command[], stacks: Stack[], warnings?: string[], next_from?: number | null, definition?: string }} Report
  * @typedef {{ from: number, to: number, progress: string, report: Report }} Page
  *   The journal entries that were requested, the invocation's progress at that time, and the report.
  * @typedef {{ commands: Map<number, Command>, unrecorded: Command[], stacks: Stack[], warnings: string[],
- *   covers: (index: number) => boolean }} Findings */
+ *   definition?: string, covers: (index: number) => boolean }} Findings */
 
 /**
  * Merges reports, given oldest first. Every replay runs to the end of the journal, so the stacks
@@ -26,6 +26,7 @@ export function combine(pages) {
     commands,
     unrecorded,
     stacks: newest.report.stacks,
+    definition: newest.report.definition,
     warnings: [...new Set(reports.flatMap(({ warnings }) => warnings ?? []))],
     covers: (index) => commands.has(index) || pages.some(({ from, to, report }) => from <= index && index < (report.next_from ?? to)),
   };

@@ -153,6 +153,7 @@ function Facts({ of, times }) {
     ["Next attempt", of.next_retry_at && html`<${Ago} at=${of.next_retry_at} />`],
     ["Deployment", of.deployment && html`<${Deployment} id=${of.deployment} />`],
     ["Moved to new code", of.moved && html`<${Move} of=${of.moved} />`],
+    ["Previous definition", of.previous_definition && html`<code>${of.previous_definition}</code>`],
     ["Idempotency key", of.idempotency_key && html`<code>${of.idempotency_key}</code>`],
     ["SDK", of.last_attempt_server],
     ["Retained until", of.expires_at && html`<${At} at=${of.expires_at} />`],

@@ -34,6 +34,7 @@ export function Report({ inspector }) {
     ${findings && html`<p class="muted" role="status">
       ${findings.commands.size > 0 && "The steps below show the arguments that the replay has recomputed."}
       ${worker && ` Replayed on ${worker.machine ?? `deployment ${worker.deployment}`}${worker.version ? `, version ${worker.version}` : ""}.`}
+      ${findings.definition && html` It ran the previous definition <code>${visible(findings.definition)}</code>.`}
       ${encoded && html` <button type="button" class="link" onClick=${() => (isDecoding.value = false)}>Hide decoded values</button>`}
     </p>`}`;
 }

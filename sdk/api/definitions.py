@@ -1,0 +1,201 @@
+"""Chooses between a handler's current and previous definitions at the start of an attempt.
+
+This module is loaded only by programs that use ``@handler.previous``.
+"""
+
+import inspect
+import json
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from functools import cached_property, partial
+from hashlib import blake2b
+from types import CodeType
+from typing import Any
+
+from perdure.proto.definition_stamps import (
+    STAMP_FIELD,
+    VERSION_BYTES,
+    Stamp,
+    decode_stamp,
+    encode_stamp,
+)
+from perdure.sdk.api.encoded_inputs import decode_input
+from perdure.sdk.api.handler_options import HandlerOptions
+from perdure.sdk.api.handlers import Handler, Method
+from perdure.sdk.api.inputs import UnreadableInput, declared_by, read_input
+from perdure.sdk.errors import TerminalError
+from perdure.sdk.protocol import wire
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
+from perdure.sdk.runtime.trials import Misfit, run_trial
+from perdure.sdk.serialization.wrappers import as_function
+
+Definition = Handler[..., Any]
+
+
+class PreviousDefinition(Handler[..., Any]):
+    """An earlier function of a handler. Only its body and its signature are its own."""
+
+    def __init__(self, current: Definition, function: Callable[..., Any]) -> None:
+        super().__init__(
+            function,
+            service=current.service,
+            name=current.name,
+            kind=current.kind,
+            final=current.final,
+            options=HandlerOptions(),  # a schedule's input needn't match this signature
+            has_self=current.kind is not None,
+        )
+        self.options = current.options
+        self.definition_name = function.__name__
+
+    def _read_input(self, invocation: HandlerAttempt) -> dict[str, Any]:
+        try:
+            return read_input(self, invocation)
+        except UnreadableInput:
+            # The server assumes that every caller uses the latest signature, but some lag behind.
+            with suppress(TerminalError):
+                return self.signature.complete(self.signature.decode(_read_payload(invocation)))
+            raise
+
+
+class Definitions:
+    """All definitions of one handler, newest first."""
+
+    sources: Sequence[bytes] = ()  # the program's source files, which the ``App`` supplies
+
+    def __init__(self, current: Definition, function: Callable[..., Any]) -> None:
+        """Collects the definitions that ``current`` already has, and ``function`` as the oldest."""
+        function = as_function(function)
+        known = (current, *current.previous_definitions)
+        check_previous(function, [each.function for each in known])
+        self._current = current
+        self.all = (*known, PreviousDefinition(current, function))
+
+    async def choose(self, attempt: HandlerAttempt) -> Definition:
+        """Returns the definition that an attempt must run, and stamps its commands accordingly."""
+        if not (attempt.journal.commands_to_replay or attempt.start.entries_at_suspension):
+            chosen = self.choose_for_input(attempt)
+        else:
+            chosen = self._find_stamped(attempt) or await self._find_best(attempt)
+        stamp = Stamp(self._version, chosen.definition_name)
+        attempt.journal.stamp = wire.data(STAMP_FIELD, encode_stamp(stamp))
+        return chosen
+
+    def choose_for_input(self, attempt: HandlerAttempt) -> Definition:
+        """Returns the newest definition that can read the input, or else the current one."""
+        for definition in self.all:
+            with suppress(TerminalError, UnreadableInput):
+                arguments = definition._read_input(attempt)
+                if definition is self._current or _reads_everything(definition, attempt, arguments):
+                    return definition
+        return self._current
+
+    def choose_for_arguments(
+        self, running: Definition, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> Definition:
+        """Returns the definition whose signature a call of ``continue_as_new`` was written for.
+
+        An unchanged body passes its own arguments, but it may have been edited to pass new ones.
+        """
+        for definition in (running, self._current):
+            with suppress(TypeError, TerminalError):
+                definition.signature.decode(definition.signature.encode(args, kwargs))
+                return definition
+        return running
+
+    def _find_stamped(self, attempt: HandlerAttempt) -> Definition | None:
+        """Returns the definition that issued the last command, if this version of the code did."""
+        last = attempt.journal.last_recorded
+        fields = dict(wire.fields(last.payload)) if last is not None else {}
+        stamp = decode_stamp(fields.get(STAMP_FIELD, b""))
+        found = (each for each in self.all if stamp == (self._version, each.definition_name))
+        return next(found, None)
+
+    async def _find_best(self, attempt: HandlerAttempt) -> Definition:
+        """Returns the newest of the definitions that match the journal best.
+
+        Even that one may be incompatible. The attempt then fails with that definition's error.
+        """
+        misfits = dict[Definition, Misfit]()
+        for definition in self.all:
+            try:
+                definition._read_input(attempt)
+            except (TerminalError, UnreadableInput):
+                continue
+            misfit = await run_trial(attempt, partial(self._replay, definition))
+            if not any(misfit):
+                return definition
+            misfits[definition] = misfit
+        return min(misfits, key=misfits.__getitem__, default=self._current)
+
+    async def _replay(self, definition: Definition, trial: HandlerAttempt) -> bytes:
+        trial.definition = definition
+        return await self._current._run(trial)
+
+    @cached_property
+    def _version(self) -> bytes:
+        """Identifies the code without a server's help, so that checks and workers agree."""
+        digest = blake2b(digest_size=VERSION_BYTES)
+        for source in sorted(self.sources):
+            digest.update(source)
+        for definition in self.all:  # not every function has a source file
+            code = getattr(inspect.unwrap(definition.function), "__code__", None)
+            digest.update(b"%a" % [definition.definition_name, *_outline(code)])
+        return digest.digest()
+
+
+def check_previous(function: Any, known: Sequence[Callable[..., Any]]) -> None:
+    """Raises ``TypeError`` unless ``function`` can join a handler's ``known`` functions."""
+    handler = known[0].__name__
+    if isinstance(function, Handler | Method) or not callable(function):
+        raise TypeError(
+            f"@{handler}.previous takes a plain function, without the handler decorator. A "
+            "previous definition uses the handler's current options"
+        )
+    if any(function.__name__ == each.__name__ for each in known):
+        raise TypeError(
+            f"{handler} already has a definition named {function.__name__}. Give each previous "
+            f"definition its own name, such as {handler}_before_audit"
+        )
+
+
+def _read_payload(attempt: HandlerAttempt) -> bytes:
+    return attempt.journal.input if attempt.payloads.codec is None else decode_input(attempt)
+
+
+def _reads_everything(
+    definition: Definition, attempt: HandlerAttempt, arguments: dict[str, Any]
+) -> bool:
+    """Returns whether a definition has read the whole input, or was the one that accepted it.
+
+    Otherwise, a request with an invalid value in a new field would run old code that ignores it.
+    """
+    if attempt.start.declared_input == declared_by(definition):
+        return True
+    given = _read_payload(attempt)
+    try:
+        read = definition.signature.encode((), arguments)
+        return given in (read, b"") or _has_fields(json.loads(read), json.loads(given))
+    except (TypeError, ValueError):
+        return False
+
+
+def _has_fields(read: object, given: object) -> bool:
+    """Returns whether every field of the JSON value ``given`` also occurs in ``read``."""
+    if isinstance(given, dict):
+        return isinstance(read, dict) and all(
+            name in read and _has_fields(read[name], value) for name, value in given.items()
+        )
+    if isinstance(given, list) and isinstance(read, list):
+        return all(map(_has_fields, read, given))
+    return True
+
+
+def _outline(value: object) -> Iterator[object]:
+    """Yields the parts of a code object that are the same in every process."""
+    if isinstance(value, CodeType):
+        yield from (value.co_code, value.co_names)
+        for constant in value.co_consts:
+            yield from _outline(constant)
+    elif not isinstance(value, frozenset):  # its order depends on the hash seed
+        yield value
