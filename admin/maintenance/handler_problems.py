@@ -9,9 +9,9 @@ from collections.abc import Iterable, Iterator
 
 import msgspec
 
+from perdure.admin.error_patterns import pattern_of
 from perdure.admin.maintenance.problem_types import Problem, Severity, list_names
 from perdure.core.ids import format_invocation_id
-from perdure.node.invoker.cancellation import mask_numbers
 from perdure.node.invoker.invocation_session import InvocationSession
 from perdure.node.invoker.missing_hosts import HostWait
 from perdure.node.invoker.session_statistics import (
@@ -73,7 +73,7 @@ def find_incompatibilities(sessions: Iterable[InvocationSession]) -> tuple[Incom
             groups[session.handler, _NO_HANDLER].append(session)
         elif is_incompatible(session) and session.last_failure is not None:
             message = session.last_failure.failure.message
-            groups[session.handler, mask_numbers(message)].append(session)
+            groups[session.handler, pattern_of(message)].append(session)
     return tuple(
         Incompatibility(
             handler,

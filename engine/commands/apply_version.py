@@ -151,6 +151,8 @@ RETRY_FACTS = 8
 This includes the latest invocation of a debounced group, the purpose of each call to a shared
 invocation, and whether any at-most-once step has started.
 """
+FAILURE_DEPLOYMENTS = 8
+"""A failed attempt records the deployment that it ran on."""
 HOST_WAITS = 8
 """An invocation can release its slots in pools and scopes while its host is missing."""
 

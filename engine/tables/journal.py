@@ -90,6 +90,8 @@ class AttemptFailure(msgspec.Struct, frozen=True, array_like=True, gc=False):
     command_index: int | None = None
     command_name: str | None = None
     command_type: int | None = None
+    # Where the attempt ran, if that isn't the deployment that the invocation was pinned to.
+    deployment_id: str = ""
 
 
 class Event(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -7,7 +7,11 @@ from msgspec.structs import replace
 from perdure.core.errors import HandlerFailed
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.structured_logging import logger
-from perdure.engine.commands.apply_version import ATTEMPT_HISTORIES, RATE_LIMITED_RETRIES
+from perdure.engine.commands.apply_version import (
+    ATTEMPT_HISTORIES,
+    FAILURE_DEPLOYMENTS,
+    RATE_LIMITED_RETRIES,
+)
 from perdure.engine.commands.effects import Effect
 from perdure.engine.pools.rules import is_rate_limited
 from perdure.engine.tables.invocations import Invoked
@@ -115,11 +119,19 @@ def _add_row(facts: FailureFacts, session: "InvocationSession", row: Invoked) ->
     event = store.events.get(session.id, index_suffix(max(progress.event_count - 1, 0)))
     is_recording = attempt is not None and attempt.is_recording
     is_repeated = fails_as_before_cancel(store, session.id, progress, failure)
+    is_moved = pin is not None and pin.deployment_id != session.last_deployment_id
+    if store.apply_version >= FAILURE_DEPLOYMENTS and attempt is not None:
+        # The pin moves only when an attempt records an entry, which a failing one may never do.
+        deployment_id = attempt.route.deployment_id if is_moved or pin is None else ""
+        if facts.failed.is_pending:  # The step failed in an earlier attempt.
+            deployment_id = event.failure.deployment_id if event and event.failure else ""
+        failure = replace(failure, deployment_id=deployment_id)
     return replace(
         facts,
+        failed=replace(facts.failed, failure=failure),
         stalled_ms=0 if is_recording else facts.now_ms - progress.modified_at_ms,
         recorded_message=event.failure.message if event and event.failure else None,
-        is_moved=pin is not None and pin.deployment_id != session.last_deployment_id,
+        is_moved=is_moved,
         is_pausing=row.session == session.session and row.is_pausing,
         cancellation=end_cancelled(store, session.id, failure) if is_repeated else (),
         pool=pool,

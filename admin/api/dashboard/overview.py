@@ -139,8 +139,11 @@ async def list_deployment_uses(context: Context, request: Request) -> Deployment
     latest: dict[str, list[str]] = {
         id: []
         for id in (*registry.deployments, *totals)
-        if id not in registry.deployments
-        or may_see_deployment(request.caller, registry.deployments[id])
+        if (
+            may_see_deployment(request.caller, registry.deployments[id])
+            if id in registry.deployments
+            else totals[id].unfinished
+        )
     }
     for service, id in sorted(registry.latest.items()):
         if id in latest:

@@ -11,19 +11,18 @@ from msgspec import UNSET
 from perdure.admin.api.deployments.deployment_json import DeploymentTotal
 from perdure.admin.api.deployments.worker_json import ConnectedWorker, merge_workers
 from perdure.admin.api.http.json_types import Count, Given, Time, format_time
+from perdure.admin.error_patterns import beginning_of, pattern_of
 from perdure.admin.invocation_status import STATUSES, PublicStatus
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.engine.tables.invocations import Invocation, Target
 from perdure.engine.tables.journal import AttemptFailure
 from perdure.engine.tables.objects import Lock
-from perdure.node.invoker.cancellation import mask_numbers
 
 GROUPS_MAX = 50
 """The maximum number of failure groups in a response. The largest groups are kept."""
 
 QUEUES_MAX = 10
 _DEPLOYMENTS_MAX = 8
-_MESSAGE_CHARACTERS = 300
 
 
 class StatusTotal(msgspec.Struct, kw_only=True):
@@ -44,12 +43,13 @@ class ServiceTotal(msgspec.Struct, kw_only=True):
 
 
 class FailureGroup(msgspec.Struct, kw_only=True):
-    """Invocations that fail at the same step with the same message, ignoring numbers and IDs.
+    """Invocations that fail at the same step with the same error class, file and line.
 
-    - `message` has `#` in place of numbers and IDs, and can be passed to the `error` filter.
+    - `message` identifies the error, as in `KeyError at shop.py:41`, and can be passed to the
+      `error` filter. Without a location, it is the message with `#` in place of numbers and IDs.
     - `example` is the ID of one of the invocations, and `text` is that invocation's message.
     - `paused` is the number of invocations in the group that are paused.
-    - `by_deployment` is the number of invocations on each deployment.
+    - `by_deployment` is the number of invocations that failed on each deployment.
     """
 
     service: str
@@ -218,15 +218,13 @@ class TotalsAccumulator:
         if total is None:
             total = self._deployments[id] = DeploymentTotal(id=id)
         total.unfinished += 1
-        total.failing += seen.failure is not None
         created_at = format_time(seen.row.spec.created_at_ms)
         if total.oldest_at is UNSET or created_at < total.oldest_at:
             total.oldest_at, total.oldest = created_at, format_invocation_id(seen.id)
 
     def _add_failure(self, seen: CountedInvocation, failure: AttemptFailure) -> None:
         target = seen.row.spec.target
-        text = _beginning(failure.message)
-        message = mask_numbers(text)
+        text, message = beginning_of(failure.message), pattern_of(failure.message)
         step = failure.command_name or ""
         group_key = (target.service, target.handler, step, failure.error_code, message)
         first_at, last_at = format_time(seen.failing_since_ms), format_time(seen.failed_at_ms)
@@ -247,15 +245,9 @@ class TotalsAccumulator:
         group.count += 1
         group.paused += seen.status == "paused"
         group.first_at, group.last_at = min(group.first_at, first_at), max(group.last_at, last_at)
-        if seen.deployment is not None:
-            _add_deployments(group, {seen.deployment: 1})
-
-
-def _beginning(message: str) -> str:
-    """Truncates a message at a word boundary, and collapses it to one line."""
-    if len(message) > _MESSAGE_CHARACTERS:
-        message = message[:_MESSAGE_CHARACTERS].rpartition(" ")[0] or message[:_MESSAGE_CHARACTERS]
-    return " ".join(message.split())
+        if id := failure.deployment_id or seen.deployment:
+            _add_deployments(group, {id: 1})
+            self._deployments.setdefault(id, DeploymentTotal(id=id)).failing += 1
 
 
 def merge(parts: Iterable[Totals]) -> Totals:

@@ -9,7 +9,8 @@ from msgspec import UNSET
 
 from perdure.admin.api.http.json_types import Count, Given, Time
 from perdure.admin.api.invocations.child_reading import Child
-from perdure.admin.api.invocations.wait_graph import urgency_of, without_ciphertext
+from perdure.admin.api.invocations.wait_graph import urgency_of
+from perdure.admin.error_patterns import find_origin, find_step_origin, without_ciphertext
 
 ChildStatus = Literal[
     "failed",
@@ -57,9 +58,9 @@ class ChildExample(msgspec.Struct, kw_only=True):
 class ChildProblem(msgspec.Struct, kw_only=True):
     """A group of child invocations that have the same status and a similar error.
 
-    Errors are similar if they differ only in numbers and IDs. `examples` lists the first 50
-    children. If there are too many distinct errors, the rest share one group whose `is_mixed` is
-    true.
+    Errors are similar if they have the same class, file and line, or else differ only in numbers
+    and IDs. `examples` lists the first 50 children. If there are too many distinct errors, the rest
+    share one group whose `is_mixed` is true.
     """
 
     status: ChildStatus
@@ -98,7 +99,8 @@ class ChildTally:
             return
         error = (reason.error or reason.short)[:_ERROR_CHARACTERS]
         groups = self._problems.setdefault(status, {})
-        key: str | None = _NUMBERS.sub("#", without_ciphertext(error))
+        origin = find_origin(reason.error or "") or find_step_origin(error)
+        key: str | None = origin or _NUMBERS.sub("#", without_ciphertext(error))
         if key not in groups and len(groups) >= _GROUPS_MAX:
             key = None
         if key not in groups:

@@ -5,6 +5,7 @@ summary that the list returns. The second check is also applied to rows from oth
 older release ignores filters that it doesn't support.
 """
 
+import re
 from collections.abc import Mapping
 
 import msgspec
@@ -15,6 +16,7 @@ from perdure.admin.api.http.permissions import limited_viewer
 from perdure.admin.api.http.requests import Request
 from perdure.admin.api.invocations.invocation_json import FailedAttempt, Invocation, Outcome
 from perdure.admin.api.invocations.status_reason import OUTCOMES
+from perdure.admin.error_patterns import find_origin, mask
 from perdure.admin.invocation_status import ALIASES, STATUSES
 from perdure.core.ids import InvocationId, format_invocation_id, parse_invocation_id
 from perdure.core.labels import parse_labels
@@ -33,12 +35,12 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.streams import STREAMS_SERVICE as STREAMS
 from perdure.node.access.caller import Caller
 from perdure.node.access.permissions import Permission
-from perdure.node.invoker.cancellation import mask_numbers
 from perdure.node.streams.subscription_names import SERVICE as SUBSCRIPTIONS
 
 _ATTENTION_STATUSES = frozenset({"paused", "backing-off", "ready", "pending"})
 _FAILURES_MIN = 3
 _WAIT_MS = 600_000
+_ORIGIN = re.compile(r"\S+ at \S+\.py:\d+")
 _STATUS_CHOICES = ", ".join((*STATUSES, *SYNONYMS, *ALIASES))
 
 
@@ -132,7 +134,7 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
         return (
             (self.statuses is None or invocation.status in self.statuses)
             and (self.outcomes is None or outcome_shown(invocation) in self.outcomes)
-            and (self.deployment is None or self.deployment == _deployment_of(invocation))
+            and (self.deployment is None or self.deployment in _deployments_of(invocation))
             and (self.error is None or _contains(_error_text(invocation), self.error))
             and (
                 self.caller is None or invocation.invoked_by_id == format_invocation_id(self.caller)
@@ -210,19 +212,26 @@ def _may_have_failed(row: invocations.Invocation) -> bool:
 def _contains(message: str, needle: str) -> bool:
     """Returns whether a message contains ``needle``, ignoring the message's case.
 
-    ``needle`` must be lowercase. A ``#`` in it matches any number or ID.
+    ``needle`` must be lowercase. A ``#`` in it matches any number or ID. The pattern of a failure
+    group matches all of the group's messages.
     """
+    if _ORIGIN.fullmatch(needle) and (origin := find_origin(message)):
+        return needle == origin.lower()
     if needle in message.lower():
         return True
-    return "#" in needle and needle in mask_numbers(" ".join(message.split())).lower()
+    return ("#" in needle or "[encoded " in needle) and needle in mask(message).lower()
 
 
-def _deployment_of(invocation: Invocation) -> str | None:
+def _deployments_of(invocation: Invocation) -> tuple[object, ...]:
     """Returns the deployment that an invocation is pinned to, or else the one it last ran on.
 
-    The overview's totals assign invocations to deployments in the same way.
+    A failing or paused invocation also belongs to the deployment on which it failed. The overview's
+    totals assign invocations to deployments in the same way.
     """
-    return invocation.deployment or invocation.last_attempt_deployment or None
+    own = invocation.deployment or invocation.last_attempt_deployment
+    if invocation.last_failure and invocation.status in _ATTENTION_STATUSES:
+        return own, invocation.last_failure.deployment
+    return (own,)
 
 
 def _completed_at_ms(invocation: Invocation) -> int | None:
@@ -330,7 +339,8 @@ NOT_SERVICE = _names("not_service", "Services to exclude, separated by commas.")
 NOT_HANDLER = _names("not_handler", "Handlers to exclude, separated by commas.")
 DEPLOYMENT = parameters.text(
     "deployment",
-    "The deployment that an invocation is pinned to, or else that its last attempt ran on.",
+    "The deployment that an invocation is pinned to, or else that its last attempt ran on. "
+    "A failing invocation also matches the deployment on which it failed.",
 )
 ERROR = parameters.text("error", "Text to find in the last failure's message, ignoring case.")
 CREATED_AFTER = parameters.time("created_after", "Created at this time or later.")

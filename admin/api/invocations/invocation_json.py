@@ -53,6 +53,7 @@ class FailedAttempt(msgspec.Struct, kw_only=True):
     """The error that ended an attempt.
 
     If the error relates to an operation in the journal, the `command_*` fields identify it.
+    `deployment` is where the attempt ran, if the invocation wasn't pinned to that deployment.
     """
 
     code: Count
@@ -62,6 +63,7 @@ class FailedAttempt(msgspec.Struct, kw_only=True):
     command_index: Given[Count] = UNSET
     command_name: Given[str] = UNSET
     command_type: Given[str] = UNSET
+    deployment: Given[str] = UNSET
 
 
 class AwaitedResult(msgspec.Struct, kw_only=True):
@@ -362,6 +364,7 @@ def failure_json(failure: AttemptFailure) -> FailedAttempt:
         command_index=given(failure.command_index),
         command_name=failure.command_name or UNSET,
         command_type=type_name(kind) if kind is not None else UNSET,
+        deployment=failure.deployment_id or UNSET,
     )
 
 

@@ -20,8 +20,8 @@ from perdure.admin.api.invocations.wait_graph import (
     has_unnamed_waits,
     must_wait,
     urgency_of,
-    without_ciphertext,
 )
+from perdure.admin.error_patterns import without_ciphertext
 
 DESCENDANTS_MAX = 100_000
 """The maximum number of unfinished descendants that are searched."""

@@ -6,7 +6,6 @@ when it forms a cycle, which indicates a deadlock. Among several paths, the sear
 that ends at the invocation most in need of attention.
 """
 
-import re
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from itertools import pairwise
 
@@ -26,7 +25,6 @@ LINKS_MAX = 20
 
 _READS_MAX = 256
 _TOLD_MAX = 4
-_CIPHERTEXT = re.compile(r"(\[encoded [^\[\]]{1,200}: )[A-Za-z0-9+/=]*\]?")
 
 # How urgently an invocation needs attention. Stopped invocations never continue on their own.
 _STOPPED, _FAILING, _SUSPICIOUS = 3, 2, 1
@@ -107,14 +105,6 @@ def must_wait(link: Link, id: str) -> bool:
     if reason is UNSET or not (reason.waits_for_count == 1 or reason.waits_for_all):
         return False
     return id in awaited_by(link) or has_unnamed_waits(link)
-
-
-def without_ciphertext(message: str) -> str:
-    """Removes the encrypted parts of an error message, so that messages can be compared.
-
-    Encrypting the same text twice produces different ciphertexts.
-    """
-    return _CIPHERTEXT.sub(r"\1", message)
 
 
 def traverse(start: Link, leads: Mapping[str, str] | None = None) -> Search:
