@@ -531,6 +531,8 @@ RUN_HOLD_MS = 50
 STEP_LASTING_MS = 1_000
 # After this many failures, hooks and metrics report an invocation. Most errors clear up sooner.
 PERSISTENT_FAILURES = 3
+# How long a call from newer code waits for the workers to catch up. This covers a slow deploy.
+NEW_CODE_WAIT_MS = 3_600_000
 # Progress is sent at most this often per invocation. Each report is a record in the log.
 STEP_PROGRESS_MS = 1_000
 # Progress is stored in the invocation's row, which is rewritten with every journal entry.

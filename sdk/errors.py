@@ -239,6 +239,7 @@ class RetryLater(Exception):
     """
 
     hold = ""
+    _code = 500  # of the failed attempt
 
     def __init__(
         self,

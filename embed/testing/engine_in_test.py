@@ -107,6 +107,8 @@ class EngineInTest:
             _CONFIG, link, host_process=parts, has_schedules=self.has_schedules, allows_private=True
         )
         await node.start(has_new_services=not self.is_open)
+        for local in node.node.partitions:
+            local.leader.failure_log = None  # A test's calls are sends, but it sees their failures.
         self.ingress, self.admin = node.connect(Listener.INGRESS), node.connect(Listener.ADMIN)
         self.ingress.payloads = self.payloads
         self._node = node

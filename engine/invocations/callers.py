@@ -1,5 +1,6 @@
 """Delivers an invocation's result to all waiting callers."""
 
+from perdure.core.ids import InvocationId
 from perdure.engine import hooks
 from perdure.engine.commands.actions import InvocationEnded
 from perdure.engine.commands.apply_version import LIFECYCLE
@@ -12,10 +13,16 @@ from perdure.engine.tables.invocations import (
     Completed,
     Failure,
     InvocationOutcome,
+    Progress,
     Result,
     SinkType,
+    Spec,
 )
+from perdure.engine.tables.partition_store import PartitionStore
 from perdure.proto.frames import MessageType
+
+# These sinks never deliver the result to a handler.
+_PASSIVE_SINKS = frozenset({*SinkType, MessageType.CALL_INVOCATION_ID_COMPLETION})
 
 
 def encode_completion(sink: CallerSink, result: Result, outcome: int = 0) -> Complete:
@@ -43,6 +50,9 @@ def send_result(end: Termination) -> None:
     if existed and context.store.ruleset.hooks:
         hooks.on_ended(context, end.id, spec, result, end.outcome)
     outcome = end.outcome if context.store.apply_version >= LIFECYCLE else 0
+    is_unheard = end.outcome is InvocationOutcome.FAILED and not has_waiting_handler(
+        context.store, end.id, spec, end.progress
+    )
     if spec.sink is not None:
         context.send(spec.sink.caller, encode_completion(spec.sink, result, outcome))
     if end.progress.has_attachers:
@@ -51,7 +61,20 @@ def send_result(end: Termination) -> None:
             if sink.type != MessageType.CALL_INVOCATION_ID_COMPLETION:
                 context.send(sink.caller, encode_completion(sink, result, outcome))
         context.store.attachers.clear(end.id)
-    context.actions.append(InvocationEnded(end.id, result, spec if existed else None, end.outcome))
+    context.actions.append(
+        InvocationEnded(end.id, result, spec if existed else None, end.outcome, is_unheard)
+    )
+
+
+def has_waiting_handler(
+    store: PartitionStore, id: InvocationId, spec: Spec, progress: Progress
+) -> bool:
+    """Returns whether another invocation has called this one, or has attached to it."""
+    if spec.sink is not None and spec.sink.type not in _PASSIVE_SINKS:
+        return True
+    return progress.has_attachers and any(
+        sink.type not in _PASSIVE_SINKS for _, sink in store.attachers.scan(id)
+    )
 
 
 def keep_if_waiting(rerun: RerunHandover) -> None:

@@ -35,6 +35,7 @@ from perdure.node.registry.calls import HandlerCall
 from perdure.node.registry.catalogue import Route
 from perdure.node.registry.coalescing import CoalescingRule
 from perdure.proto.automatic_keys import is_automatic
+from perdure.proto.input_declarations import SENDER_HEADER, is_same
 from perdure.web.codec_interface import Headers
 from perdure.web.header_fields import combine, decode_text
 
@@ -127,6 +128,12 @@ def make_invoke(
         raise BadRequest(problem)
     if rule is not None:
         _check_coalesced(call, rule, idempotency_key, delay_ms is not None)
+    is_query = not call.is_send or QUERY_HEADER in fields
+    # The sender's declaration is worth storing only if the send may have to wait for new code.
+    if SENDER_HEADER in fields and (
+        is_query or not route.inputs or is_same(fields[SENDER_HEADER], route.inputs[-1].declared)
+    ):
+        del fields[SENDER_HEADER]
     handler_call = HandlerCall(
         service=call.service,
         handler=call.handler,
@@ -136,7 +143,7 @@ def make_invoke(
         idempotency_key=idempotency_key,
         execute_at_ms=0 if delay_ms is None else clock.now_ms() + delay_ms,
         flow=flow,
-        is_query=not call.is_send or QUERY_HEADER in fields,
+        is_query=is_query,
     )
     made = calls.make_invoke(
         route, handler_call, _source(kind, entropy), clock, entropy, rule, choose_partition_key

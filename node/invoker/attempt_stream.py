@@ -56,6 +56,7 @@ from perdure.node.invoker.capabilities import capabilities_of
 from perdure.node.invoker.command_validation import find_self_call
 from perdure.node.invoker.effect_batches import batches, can_wait, is_lone_sleep
 from perdure.node.invoker.interfaces import CLOSED_STREAM, Session, Stream, StreamWriters
+from perdure.node.invoker.new_code import offer_delay_ms
 from perdure.node.invoker.publications import ReceivedPublication, confirm
 from perdure.node.invoker.retries import retry_after_ms
 from perdure.node.invoker.start_message import pooled_frame, start_frame
@@ -236,6 +237,9 @@ class AttemptStream:
         )
         version = self.protocol.version
         id = self.session.id
+        delay_ms = 0
+        if self.route.is_perdure_sdk:
+            delay_ms = offer_delay_ms(ports, id, row, self.route, self.started_at_ms)
         opening = start_frame(
             id,
             row,
@@ -246,6 +250,7 @@ class AttemptStream:
             retry,
             step_report,
             self.reserved_steps,
+            delay_ms,
         )
         if row.spec.flow is not None and capabilities.retry_permits:
             opening += pooled_frame(row.spec.flow, ports.store)

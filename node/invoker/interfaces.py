@@ -260,6 +260,7 @@ class SessionPorts(msgspec.Struct, frozen=True):
     open_writers: OpenWriters | None = None
     # Called when an invocation is paused until its code is fixed.
     on_stuck: Callable[[InvocationId], None] = lambda _: None
+    has_waiting_client: Callable[[InvocationId], bool] = lambda _: False
 
 
 class Session(Protocol):

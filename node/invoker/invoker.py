@@ -44,6 +44,7 @@ from perdure.node.invoker.session_statistics import (
 from perdure.node.invoker.slot_reclaimer import SlotReclaimer
 from perdure.node.invoker.step_owners import StepOwners
 from perdure.node.invoker.step_starts import Reservations
+from perdure.proto.input_declarations import NEEDS_NEW_CODE
 
 # Maximum number of sessions per partition that may be backing off, in addition to the running ones.
 # Each uses a few KiB. Beyond this limit, sessions start only within their handler's share.
@@ -360,12 +361,14 @@ class Invoker:
         """Retries the invocations that a new or changed deployment may have unblocked.
 
         An invocation is retried if it is waiting for a worker, or if its last attempt couldn't
-        reach the service.
+        reach the service or needed new code.
         """
         for session in list(self._sessions.values()):
             failed = session.last_failure
-            is_unreached = failed is not None and not failed.is_reached
-            if lacks_process(session) or (is_backing_off(session) and is_unreached):
+            may_be_helped = failed is not None and (
+                not failed.is_reached or failed.failure.code == NEEDS_NEW_CODE
+            )
+            if lacks_process(session) or (is_backing_off(session) and may_be_helped):
                 session.retry_now()
         if self._owners is not None:
             self._missing.open_connected(self._owners.workers)

@@ -44,12 +44,14 @@ def start_frame(
     retry: tuple[int, int],
     step_report: bytes | None = None,
     reserved_steps: tuple[int, ...] = (),
+    new_code_delay_ms: int = 0,
 ) -> bytes:
     """Encodes the ``Start`` frame that opens an attempt.
 
     ``retry`` is (failures since the last stored command, milliseconds since the last stored entry).
     ``step_report`` is the last report of running steps, and may be empty. Pass None if the service
     isn't a worker. ``reserved_steps`` are the at-most-once steps that this attempt may start.
+    For ``new_code_delay_ms``, see ``new_code.py``.
     """
     target = row.spec.target
     start = pb.StartMessage(
@@ -59,6 +61,7 @@ def start_frame(
         retry_count_since_last_stored_entry=retry[0],
         duration_since_last_stored_entry=retry[1],
         random_seed=_seed(id, row.spec),
+        new_code_delay_ms=new_code_delay_ms,
     )
     if target.key is None:
         start.partial_state = True

@@ -26,6 +26,7 @@ from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import TimerKind
 from perdure.node.invoker.wakeups import has_unseen_notification, wake_index_of
+from perdure.proto.input_declarations import NEEDS_NEW_CODE
 
 _HELPED_BY_DEPLOYMENT = frozenset(
     error.code
@@ -123,7 +124,9 @@ class DelayScan:
     def _needs_deployment(self, id: InvocationId, row: Queued) -> bool:
         event = self._store.events.get(id, index_suffix(max(row.progress.event_count - 1, 0)))
         failure = event.failure if event is not None else None
-        return failure is not None and failure.error_code in _HELPED_BY_DEPLOYMENT
+        return failure is not None and (
+            failure.error_code in _HELPED_BY_DEPLOYMENT or failure.code == NEEDS_NEW_CODE
+        )
 
     def _is_notified(self, id: InvocationId, row: Queued) -> bool:
         return has_unseen_notification(self._store, id, wake_index_of(row.progress.steps))

@@ -57,12 +57,13 @@ from perdure.engine.commands.commands import (
 )
 from perdure.engine.commands.stream_commands import ForkDecided, StreamChanged
 from perdure.engine.data_loss_recovery import may_skip
-from perdure.engine.tables.invocations import HandlerKind
+from perdure.engine.tables.invocations import Failure, HandlerKind
 from perdure.engine.tables.keys import object_group
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import Outgoing, inbound_counter, is_expiry
 from perdure.node.invoker.invoker import Invoker, InvokerStatistics
 from perdure.node.partition.delay_scan import DelayScan
+from perdure.node.partition.failure_log import FailureLog
 from perdure.node.partition.leader_ports import (
     NoStreams,
     Observe,
@@ -159,6 +160,7 @@ class Leader:
         self.observe: Observe | None = None
         self.fence: Fence | None = None
         self.duties = Duties()
+        self.failure_log: FailureLog | None = None
         self.rule_source: RuleSource | None = None
         self.streams: StreamDuties = NoStreams()
         self._create_parts()
@@ -423,6 +425,8 @@ class Leader:
                         self.tracer.invocation_ended(
                             action.id, action.spec, store, action.result, action.outcome
                         )
+                    if action.is_unheard_failure:
+                        self._log_failure(action)
                     for waiter in tuple(self.waiters.pop(action.id, {}).values()):
                         waiter(action.result)
                     self._undecided.end(action.id, action.result)
@@ -470,6 +474,12 @@ class Leader:
         if self._is_leading and self._is_accepting:
             self._versions.raise_to(version, self._propose_own)
 
+    def _log_failure(self, ended: InvocationEnded) -> None:
+        if self.failure_log is None or ended.id in self.waiters:
+            return
+        if ended.spec is not None and isinstance(ended.result, Failure):
+            self.failure_log.add(ended.id, ended.spec.target.handler_name(), ended.result)
+
     def _drop_workflow(self, dropped: WorkflowDropped) -> None:
         """Proposes a command that explicitly clears a deleted workflow's state.
 
@@ -510,6 +520,8 @@ class Leader:
         for proposed in abandoned:
             if proposed.on_lost is not None:
                 proposed.on_lost(error)
+        if self.failure_log is not None:
+            self.failure_log.flush()
         self.streams.stop(error)
         self._undecided.stop(error)
         waiting, self.waiters = self.waiters, {}

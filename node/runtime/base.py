@@ -132,6 +132,8 @@ class Runtime(ABC):
         self._factory.on_workers_changed(host, count)
         for local in self.partitions:
             local.leader.invoker.on_catalogue_change()
+            if count == 1:  # A version gets calls only once its first worker has connected.
+                local.leader.delay_scan.start()
 
     @abstractmethod
     def _route_message(

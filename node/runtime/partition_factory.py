@@ -13,6 +13,7 @@ from perdure.node.invoker.interfaces import SessionPorts
 from perdure.node.invoker.invoker import Invoker
 from perdure.node.invoker.long_journals import LongJournals
 from perdure.node.invoker.receive_budget import ReceiveBudget
+from perdure.node.partition.failure_log import FailureLog
 from perdure.node.partition.gateway import LocalPartition
 from perdure.node.partition.leader import Leader
 from perdure.node.partition.leader_ports import RouteApplied, RouteDropped, RouteMessage
@@ -49,6 +50,7 @@ class PartitionFactory:
         self._options = options
         self._routes = routes
         self._on_durable = on_durable
+        self._failure_log = FailureLog()
         self._limiters = ConcurrencyLimiters(unsent_bytes=ports.unsent_bytes)
         self._receive_budget = ReceiveBudget()
         self.schedulers = Schedulers(
@@ -94,6 +96,7 @@ class PartitionFactory:
             ports.observe,
             ports.rule_source,
         )
+        leader.failure_log = self._failure_log
         leader.is_read_only = self._options.is_read_only
         leader.duties.make = lambda: (
             self.schedulers.make(store, leader),
@@ -168,6 +171,7 @@ class PartitionFactory:
             streams_url=ports.streams_url,
             open_writers=lambda id, attempt: leader.streams.open_writers(id, attempt),
             on_stuck=partial(_respond_to_callers, leader),
+            has_waiting_client=lambda id: id in leader.waiters,
         )
 
 

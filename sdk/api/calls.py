@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar
 from perdure.core.host_names import HOST_HEADER, HOSTS_NEED_UPGRADE, format_host
 from perdure.sdk import strict_mode
 from perdure.sdk.api.encoded_inputs import encode_input, payloads_of
+from perdure.sdk.api.inputs import sender_headers
 from perdure.sdk.api.labels import LabelValues
 from perdure.sdk.api.server_options import add_option_headers, warn_of_call_options
 from perdure.sdk.api.unique import Unique
@@ -252,6 +253,8 @@ class CallOptions(Generic[P, R]):
         invocation, request = self._request(args, kwargs)
         if invocation.observer is not None:
             invocation.observer.on_call("send", self._handler, self._key, args, kwargs)
+        with invocation.loop.hidden():  # building a schema for the first time may run user code
+            request = request._replace(headers={**request.headers, **sender_headers(self._handler)})
         due_ms = 0
         if isinstance(self._delay, datetime):
             due_ms = max(round(self._delay.timestamp() * 1000), invocation.clock.now_ms())

@@ -14,6 +14,7 @@ from zlib import crc32
 import msgspec
 
 from perdure.proto.frames import MessageType
+from perdure.proto.input_declarations import SENDER_HEADER, is_same
 from perdure.sdk.api.encoded_inputs import decode_input
 from perdure.sdk.errors import RetryLater, TerminalError, UndecodablePayload
 from perdure.sdk.runtime.payloads import refuse
@@ -72,37 +73,62 @@ def declared_by(handler: "Handler[..., Any]") -> str:
     return declare_input(handler.signature)
 
 
+@lru_cache(maxsize=4096)
+def sender_headers(handler: "Handler[..., Any]") -> Mapping[str, str]:
+    """Returns the header with which a send to a plain service declares its input."""
+    if handler.kind is not None or handler.service_name.startswith("perdure."):
+        return {}
+    try:
+        return {SENDER_HEADER: ":".join(declared_by(handler).split(":")[:2])}
+    except Exception:  # bulkhead: a caller's types only have to be serializable, not have a schema
+        return {}
+
+
 def read_input(handler: "Handler[..., Any]", invocation: "HandlerAttempt") -> dict[str, Any]:
     """Deserializes an invocation's input into the handler's arguments, keyed by name.
 
     Raises:
         TerminalError: The caller's input doesn't match the handler's signature.
-        UnreadableInput: The input was accepted before the signature changed.
+        UnreadableInput: The input was accepted before the signature changed, or may need new code.
     """
     signature, content = handler.signature, invocation.journal.input
     payload = content if invocation.payloads.codec is None else decode_input(invocation)
     declared = invocation.start.declared_input
     try:
-        if not declared or _is_same(declared, declared_by(handler)):
-            return signature.complete(signature.decode(payload))
-        return signature.complete(_read_former(signature, declared, payload))
+        if declared and not is_same(declared, declared_by(handler)):
+            declared = _choose_declaration(handler, invocation, declared)
+            if not is_same(declared, declared_by(handler)):
+                return signature.complete(_read_former(signature, declared, payload))
+        return signature.complete(signature.decode(payload))
     except TerminalError as failure:
         if payload.startswith(_ENCODED):
             refuse(UndecodablePayload(_NO_CODEC))
-        is_present = declared is None or _is_same(declared, declared_by(handler))
+        sent = invocation.journal.read_all_headers().get(SENDER_HEADER)
+        is_foreign = sent and not is_same(sent, declared_by(handler))
+        if is_foreign and handler.kind is None and invocation.journal.peek() is None:
+            from perdure.sdk.api.new_code import wait_for_new_code  # rarely needed
+
+            name = f"{handler.service_name}/{handler.name}"
+            wait_for_new_code(invocation, f"{name} rejects the input: {failure}", failure)
+        is_present = declared is None or is_same(declared, declared_by(handler))
         if _has_begun(invocation) or not is_present:
             raise _unreadable(handler, invocation, failure) from failure
         raise
 
 
-def _is_same(declared: str, now: str) -> bool:
-    """Returns whether two input declarations describe the same signature.
-
-    ``declared`` comes from the server, and ``now`` from the current code. Earlier releases omitted
-    the ``FIELDS`` part (see ``declare_input``), so that part is compared only if ``declared``
-    includes it.
-    """
-    return declared == now or (declared.count(":") == 1 and now.startswith(f"{declared}:"))
+def _choose_declaration(
+    handler: "Handler[..., Any]", invocation: "HandlerAttempt", accepted: str
+) -> str:
+    """Returns the sender's declaration if this code has caught up with it, or else ``accepted``."""
+    sent = invocation.journal.read_all_headers().get(SENDER_HEADER)
+    run, gather = invocation.start.run, handler.options.gather
+    if not sent or (run and run.number) or (gather and (gather.within or gather.count)):
+        return accepted  # the input doesn't come from that sender alone
+    # The checksum also depends on library versions, so added parameters are recognized by name.
+    names = {*unquote(sent.partition(":")[0]).split(",")}
+    has_added = sent.count(",") > accepted.partition(":")[0].count(",")
+    is_caught_up = has_added and names <= handler.signature.arguments.keys()
+    return sent if is_caught_up or is_same(sent, declared_by(handler)) else accepted
 
 
 def _read_former(signature: Signature, declared: str, payload: bytes) -> dict[str, Any]:

@@ -22,6 +22,7 @@ from perdure.proto.automatic_keys import KeyMaker, is_automatic
 from perdure.sdk.api.calls import handler_of, target_of
 from perdure.sdk.api.encoded_inputs import encode_input, payloads_of
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method
+from perdure.sdk.api.inputs import sender_headers
 from perdure.sdk.api.labels import LabelValues
 from perdure.sdk.api.server_options import (
     OPTION_HEADERS,
@@ -751,6 +752,8 @@ class ClientCall:
         send or a bulk send.
         """
         headers, is_send = {**self._headers, **own_headers}, verb != "call"
+        if is_send:
+            headers |= sender_headers(handler)
         if "idempotency-key" in self._headers and "idempotency-key" not in own_headers:
             del headers["idempotency-key"]
         path = _format_path(handler.service_name, key, handler.name, verb, self._scope)

@@ -14,6 +14,7 @@ import msgspec
 
 from perdure.core.limits import FRAME_BYTES_MAX, HANDLER_UNSENT_BYTES_HIGH
 from perdure.proto.frames import REQUESTED_ACK, FrameReader, MessageType, encode_frame, is_command
+from perdure.proto.input_declarations import SENDER_HEADER
 from perdure.proto.rate_limits import RATE_LIMITED
 from perdure.proto.runs import Run, decode_run
 from perdure.sdk.errors import AttemptOver, Failure, JournalMismatch
@@ -79,6 +80,7 @@ class Start(msgspec.Struct, frozen=True, gc=False):
     marked_steps: bytes = b""  # the steps whose reserved starts belong to this attempt
     needs_retry_permit: bool = False  # this attempt hasn't counted against a rate limit
     is_unique: bool = False
+    new_code_delay_ms: int = 0  # 0 if the invocation may not wait for a deploy
     attempts_report: bytes | None = None  # None if the server doesn't store step attempts
     changed_keys: tuple[str, ...] = ()  # state that a rerun replays, and others have changed since
     entries_at_suspension: int = 0  # the journal's length at the last suspension, if known
@@ -206,6 +208,11 @@ class Journal:
     @property
     def headers(self) -> dict[str, str]:
         """The headers of the request that started the invocation."""
+        headers = self.read_all_headers()
+        headers.pop(SENDER_HEADER, None)  # it would be wrong if a handler forwarded it
+        return headers
+
+    def read_all_headers(self) -> dict[str, str]:
         pairs = (dict(wire.fields(header)) for field, header in self._input_fields if field == 1)
         return {pair.get(1, b"").decode(): pair.get(2, b"").decode() for pair in pairs}
 
@@ -516,6 +523,7 @@ def _read_start(payload: bytes) -> Start:
         marked_steps=found.get(1050, b""),
         needs_retry_permit=1040 in found,
         is_unique=1031 in found,
+        new_code_delay_ms=found.get(1097, 0),
         attempts_report=found.get(1032),
         changed_keys=tuple(changed_keys),
         entries_at_suspension=found[1070],

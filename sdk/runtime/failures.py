@@ -77,6 +77,8 @@ def encode_error(
     stack = payloads.encode_text("".join(traceback.format_exception(error)), "stack trace")
     delay_ms = None if delay_s is None else max(round(delay_s * 1000), 0)
     code = NEEDS_CORRECTION if isinstance(primary, NeedsCorrection) else FAILED
+    if isinstance(primary, RetryLater):
+        code = primary._code
     payload = encode_fault(code, message, delay_ms) + wire.error_text(3, stack)
     if command is not None:
         payload += wire.number(4, command.number) + wire.data(5, command.name.encode())

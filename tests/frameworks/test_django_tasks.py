@@ -222,12 +222,9 @@ def test_every_ending_gives_a_result(name: str) -> None:
     assert all(each.attempts == len(each.errors) for each in results.values())
 
 
-def test_renamed_task_fails_and_earlier_results_stay_readable(monkeypatch) -> None:
+def test_results_of_a_renamed_task_stay_readable(monkeypatch) -> None:
     backend, earlier = task_backends["default"], finish(tasks.add_later.enqueue(1, 2))
-    with transaction.atomic():
-        later = tasks.add_later.enqueue(3, 4)
-        monkeypatch.delattr(tasks, "add_later")
-    assert [each.exception_class for each in finish(later).errors] == [LookupError] * 2
+    monkeypatch.delattr(tasks, "add_later")
     with override_settings(TASKS={"default": {**settings.TASKS["default"], "QUEUES": ["other"]}}):
         found = backend.get_result(earlier.id)
     assert (found.return_value, found.task.queue_name) == ([3], "mail")
@@ -374,6 +371,23 @@ def test_callers_reach_only_tasks(path: str) -> None:
     with pytest.raises(LookupError, match=f"this project has no task {path}"):
         find_task(path)
     assert "antigravity" not in sys.modules
+
+
+def test_missing_task_waits_an_hour_for_new_code(durable: Durable, monkeypatch) -> None:
+    with override_settings(TASKS={"default": {"BACKEND": "perdure.django.Backend"}}):
+        call = as_call(tasks.count_tries, 0)
+        with monkeypatch.context() as old_code:
+            old_code.delattr(tasks, "count_tries")
+            expired = durable.start(*call)
+            durable.advance(minutes=30)
+            waiting, cancelled = durable.start(*call), durable.start(*call)
+            cancelled.cancel()
+            durable.advance(minutes=45)
+        durable.advance(minutes=5)
+        assert waiting.result.value == [1, waiting.id], "waiting uses up no attempts"
+        for run, message in ((expired, "LookupError"), (cancelled, "cancelled")):
+            with pytest.raises(TerminalError, match=message):
+                _ = run.result
 
 
 def test_tasks_in_virtual_time(durable: Durable) -> None:

@@ -39,6 +39,7 @@ from perdure.django.tasks_api import (
 )
 from perdure.sdk.api.context import invocation
 from perdure.sdk.api.handlers import Object, handler
+from perdure.sdk.api.new_code import wait_for_new_code
 from perdure.sdk.api.steps import step
 from perdure.sdk.errors import (
     OriginalError,
@@ -183,7 +184,13 @@ def _sender_of(call: Enqueued) -> Any:
 
 
 async def _run_as_step(path: str, call: Enqueued) -> Outcome:
-    task = restore_task(path)
+    try:
+        task = find_task(path)
+    except LookupError as error:
+        # A task that already has a result, or has been cancelled, doesn't need its function.
+        if not current().journal.notifications:
+            wait_for_new_code(current(), str(error), error)
+        task = restore_task(path)
     options = options_of(task)
     tries = options.tries or getattr(task, "tries", None)
     if options.retry is None:

@@ -1,0 +1,15 @@
+"""How a sender declares its input, and how a worker asks to wait for code that can read it."""
+
+SENDER_HEADER = "x-perdure-sender-input"
+"""The input declaration in the code of a send's caller, as ``NAMES:CHECKSUM``."""
+NEEDS_NEW_CODE = 573
+"""The error code of an attempt that should be retried as soon as new code is deployed."""
+
+
+def is_same(declared: str, full: str) -> bool:
+    """Returns whether two input declarations describe the same signature.
+
+    Senders and earlier releases omit the last part of ``NAMES:CHECKSUM:FIELDS``, so that part is
+    compared only if ``declared`` includes it.
+    """
+    return declared == full or (declared.count(":") == 1 and full.startswith(f"{declared}:"))
