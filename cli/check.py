@@ -3,8 +3,11 @@
 import asyncio
 import logging
 import os
+import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, redirect_stdout
+from contextlib import closing, contextmanager, redirect_stdout
+from functools import partial
+from http import HTTPStatus
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
@@ -12,6 +15,7 @@ import click
 
 from perdure.cli.admin_client import DEPLOYMENTS
 from perdure.cli.completion import complete_file
+from perdure.cli.errors import AdminApiError
 from perdure.cli.options import (
     ADMIN_URL_HELP,
     ADMIN_VARIABLES,
@@ -19,13 +23,15 @@ from perdure.cli.options import (
     check_url,
     open_client_of,
 )
-from perdure.cli.output import emit_json, print_message, style
+from perdure.cli.output import emit_json, print_message
 
 if TYPE_CHECKING:  # imported lazily at runtime, so that other commands start faster
+    from perdure.cli.check_report import Report
     from perdure.cli.journals import JournalClient
-    from perdure.embed.check.fetching import Skipped
-    from perdure.embed.check.journals import Comparison, Difference
+    from perdure.embed.check.server_check import Coverage
+    from perdure.proto.check import Finding
     from perdure.sdk.serving.app import App
+    from perdure.sdk.serving.check.checker import Checker
 
 _TRACES_OFF = "OTEL_SDK_DISABLED"
 
@@ -75,6 +81,19 @@ def _without_output() -> Iterator[None]:
 @click.option(
     "--allow-skipped", is_flag=True, help="Succeed even if some journals can't be fetched."
 )
+@click.option(
+    "--strict", is_flag=True, help="Also fail if arguments differ from the recorded ones."
+)
+@click.option(
+    "--sample",
+    metavar="N",
+    type=click.IntRange(min=1),
+    help="Check at most N invocations of each handler, and N state values of each service.",
+)
+@click.option(
+    "--version",
+    help="The version of this code, if you pass one to your workers. Defaults to a hash of it.",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")
 @without_traces()
 def check(
@@ -83,57 +102,44 @@ def check(
     ca_file: Path | None,
     save: Path | None,
     allow_skipped: bool,
+    strict: bool,
+    sample: int | None,
+    version: str | None,
     as_json: bool,
 ) -> int:
     """Check that new code is compatible with in-flight invocations.
 
-    Fetches the journals of in-flight invocations and replays them locally against your program,
-    without running any steps. Pass a file (`shop.py`), a module (`shop`) or an App in a module
-    (`shop:app`).
+    Replays their journals locally against your program, without running any steps. Also checks
+    queued inputs, waiting Django tasks, stored state and the inputs of schedules, and reports which
+    guards and previous definitions can be deleted. Pass a file (`shop.py`), a module (`shop`) or an
+    App in a module (`shop:app`).
 
-    Exits with code 1 if an invocation couldn't continue or couldn't be checked, or if the new code
-    would break existing callers.
+    Exits with code 1 if an invocation couldn't continue or couldn't be checked, if stored data
+    can't be read, or if the new code would break existing callers.
     """
-    from perdure.cli import check_seeds
+    from perdure.cli import check_report, check_seeds
     from perdure.cli.journals import JournalClient
-    from perdure.embed.check.interfaces import find_changes
-    from perdure.embed.check.journals import Comparison
     from perdure.embed.check.set_order import SetOrderProbe
+    from perdure.sdk.serving.check.checker import Checker
 
     if check_seeds.has_fixed_seed():
         return check_seeds.rerun_with_random_seed(click.get_current_context())
     probe = SetOrderProbe(program)
-    app = _load(program)
-    comparison = Comparison(app)
-    admin = open_client_of(JournalClient, server, ca_file)
-    try:
-        services = cast("list[Any]", admin.get("/services")["services"])
-        deployments = cast("list[Any]", admin.get(DEPLOYMENTS)["deployments"])
-        with _without_output():
-            skipped = asyncio.run(_compare(comparison, admin, set(app.services), save))
-        if comparison.differences:
-            probe.add_hints(comparison, check_seeds.find_worker_seeds(admin))
-    finally:
-        admin.close()
-    changes = find_changes(app, services, deployments)
-    count, differences = comparison.count, comparison.differences
+    checker = Checker(_load(program), is_strict=strict)
+    with closing(open_client_of(JournalClient, server, ca_file)) as admin:
+        report, suspects = _make_report(checker, admin, program, version, sample, save)
+        if not as_json:
+            check_report.show_findings(report)
+        if suspects:
+            probe.add_hints(suspects, checker.examples, check_seeds.find_worker_seeds(admin))
     if as_json:
-        fields = ("target", "count", "example", "is_harmless", "text", "hint")
-        shown = [{name: getattr(each, name) for name in fields} for each in differences]
-        emit_json(
-            {
-                "journals": count,
-                "differences": shown,
-                "changes": changes,
-                "skipped": [each._asdict() for each in skipped],
-            }
-        )
+        emit_json(check_report.to_json(report))
     else:
-        _show(count, differences, changes, skipped)
-    if skipped and not allow_skipped:
+        check_report.show_summary(report)
+    if report.coverage.skipped and not allow_skipped:
         print_message("Some invocations couldn't be checked. Pass --allow-skipped to ignore them.")
         return 1
-    return int(bool(changes) or not all(each.is_harmless for each in differences))
+    return int(report.has_errors)
 
 
 def _load(program: str) -> "App":
@@ -141,7 +147,8 @@ def _load(program: str) -> "App":
     from perdure.sdk.serving.program import UnusableProgram, load_for_command
 
     try:
-        app = load_for_command(program)
+        with redirect_stdout(sys.stderr):  # stdout is for the findings
+            app = load_for_command(program)
     except UnusableProgram as error:
         raise click.ClickException(str(error)) from None
     if refusal := find_refusal(app):
@@ -149,61 +156,59 @@ def _load(program: str) -> "App":
     return app
 
 
-async def _compare(
-    comparison: "Comparison", admin: "JournalClient", services: set[str], save: Path | None
-) -> "list[Skipped]":
-    """Fetches and replays the journals of the given services' in-flight invocations.
+def _make_report(
+    checker: "Checker",
+    admin: "JournalClient",
+    program: str,
+    version: str | None,
+    sample: int | None,
+    save: Path | None,
+) -> "tuple[Report, list[Finding]]":
+    """Runs the check. Returns its report, and the findings that set order may have caused."""
+    from perdure.cli.check_report import Report
+    from perdure.embed.check.interfaces import find_changes
+    from perdure.embed.check.leftovers import RunningCode, find_leftovers, find_running_code
+    from perdure.embed.check.set_order import find_suspects
+    from perdure.sdk.serving.program_version import find_sources, name_of, version_of
 
-    The results accumulate in ``comparison``. If ``save`` is given, the journals are also written to
-    that directory. Returns the invocations whose journals couldn't be fetched.
-    """
+    app, name = checker.app, name_of(program)
+    services = cast("list[Any]", admin.get("/services")["services"])
+    deployments = cast("list[Any]", admin.get(DEPLOYMENTS)["deployments"])
+    # Decide this first: replays may import more modules, and a worker that leaves during the check
+    # may have started invocations that the check has missed.
+    running = find_running_code(app, version or version_of(app), deployments, _list_workers(admin))
+    with _without_output():
+        coverage = asyncio.run(_check(checker, admin, name, sample, save))
+    findings, sources = checker.findings, [*find_sources(app).values()]
+    changes = find_changes(app, services, deployments, name)
+    leftovers = find_leftovers(checker, coverage, sources, running)
+    report = Report(findings, changes, leftovers, checker.counts, coverage)
+    return report, find_suspects(findings, sources, is_deployed=running is RunningCode.SAME)
+
+
+def _list_workers(admin: "JournalClient") -> list[Any]:
+    try:
+        return cast("list[Any]", admin.get("/perdure/workers")["workers"])
+    except AdminApiError as error:
+        if error.status != HTTPStatus.NOT_FOUND:  # early releases don't list their workers
+            raise
+        return []
+
+
+async def _check(
+    checker: "Checker", admin: "JournalClient", name: str, sample: int | None, save: Path | None
+) -> "Coverage":
     from perdure.cli.journals import JournalSource
     from perdure.embed.check import journals
-    from perdure.embed.check.fetching import IN_FLIGHT, fetch_journals
+    from perdure.embed.check.server_check import check_server
     from perdure.sdk.errors import TerminalError
 
-    skipped: list[Skipped] = []
-    source = JournalSource(admin)
+    on_journal = partial(journals.save, save) if save is not None else None
     try:
-        async for invocation, recording in fetch_journals(source, IN_FLIGHT, skipped.append):
-            if recording.service in services:
-                if save is not None:
-                    journals.save(save, invocation, recording)
-                await comparison.add(invocation, recording)
+        return await check_server(
+            checker, JournalSource(admin), program=name, sample=sample, on_journal=on_journal
+        )
     except TerminalError as error:
         raise click.ClickException(f"can't fetch journals from {admin.url}: {error}") from error
     except OSError as error:
         raise click.ClickException(f"can't write to {save}: {error.strerror}") from error
-    return [each for each in skipped if each.service in services]
-
-
-def _show(
-    count: int, differences: "list[Difference]", changes: list[str], skipped: "list[Skipped]"
-) -> None:
-    from perdure.embed.check.journals import describe
-
-    for difference in differences:
-        click.echo(f"{describe(difference)}\n")
-    if changes:
-        click.echo("These changes would break existing callers:")
-        for change in changes:
-            click.echo(f"  {change}")
-        click.echo("")
-    if any(not each.is_harmless for each in differences):
-        print_message(
-            'Keep the old steps, or branch with perdure.changed("..."). Alternatively, keep '
-            "the old deployment running until these invocations finish."
-        )
-    for each in skipped:
-        text = f"{each.service}/{each.handler}: {each.invocation} was not checked: {each.reason}"
-        print_message(style(text, "yellow"))
-    total = count + len(skipped)
-    if total == 0:
-        print_message("These services have no in-flight invocations.")
-        return
-    noun = "invocation" if total == 1 else "invocations"
-    broken = sum(each.count for each in differences if not each.is_harmless)
-    text = f"{count - broken} of {total} in-flight {noun} can continue with this code."
-    if skipped:
-        text += f" {len(skipped)} could not be checked."
-    print_message(style(text, "red" if broken else "yellow" if skipped else "green"))

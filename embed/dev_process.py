@@ -32,8 +32,8 @@ SLOW_S = 3.0
 _NEEDED = (
     "perdure.embed.check.fetching",
     "perdure.embed.check.interfaces",
-    "perdure.embed.check.journals",
     "perdure.embed.engine",
+    "perdure.sdk.serving.check.checker",
     "perdure.sdk.serving.program",
     "perdure.sdk.serving.sample_call",
     "perdure.server.administration",
@@ -166,16 +166,17 @@ async def _find_differences(app: "App", admin_url: str) -> tuple[str, ...]:
     check times out or a request fails, the result covers only the journals replayed so far.
     """
     from perdure.embed.check.fetching import IN_FLIGHT, fetch_journals
-    from perdure.embed.check.journals import Comparison, describe
+    from perdure.proto.check import describe
     from perdure.sdk.client.async_client import Client
     from perdure.sdk.errors import TerminalError, Unreachable
+    from perdure.sdk.serving.check.checker import Checker
 
-    comparison = Comparison(app)
+    checker = Checker(app)
     with suppress(TimeoutError, TerminalError, Unreachable):  # the engine will detect any mismatch
         async with asyncio.timeout(_COMPARE_S), Client(admin_url) as client:
             async for invocation, recording in fetch_journals(client, IN_FLIGHT):
-                await comparison.add(invocation, recording)
-    return tuple(describe(each) for each in comparison.differences if not each.is_harmless)
+                await checker.add_recording(invocation, recording)
+    return tuple(describe(each) for each in checker.findings if each.severity == "error")
 
 
 def _load(program: str) -> "App | Failed":

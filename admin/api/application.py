@@ -89,7 +89,7 @@ from perdure.admin.api.invocations import (
     undone_calls,
 )
 from perdure.admin.api.invocations.actions import FROM_ENTRY, FROM_STEP
-from perdure.admin.api.objects import objects, promises, state
+from perdure.admin.api.objects import objects, promises, state, state_scan
 from perdure.admin.api.openapi.admin_document import api_document
 from perdure.admin.api.triggers import (
     databases,
@@ -147,6 +147,7 @@ ROUTES: tuple[Route[Endpoint], ...] = (
     *services.ROUTES,
     *serdes.ROUTES,
     *state.ROUTES,
+    *state_scan.ROUTES,
     *actions.ROUTES,
     *batches.ROUTES,
     *repeated_calls.ROUTES,

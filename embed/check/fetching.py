@@ -3,7 +3,7 @@
 A journal arrives as the same protocol frames that the server would send to a worker.
 """
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from http import HTTPStatus
 from typing import Any, NamedTuple, Protocol
 from urllib.parse import quote
@@ -49,13 +49,17 @@ class Skipped(NamedTuple):
 
 
 async def fetch_journals(
-    admin: Admin, statuses: str, on_skipped: Callable[[Skipped], None] | None = None
+    admin: Admin,
+    statuses: str,
+    on_skipped: Callable[[Skipped], None] | None = None,
+    is_wanted: Callable[[dict[str, Any]], Awaitable[bool]] | None = None,
 ) -> AsyncIterator[tuple[str, Recording]]:
     """Downloads the journals of invocations with the given statuses, newest first.
 
     Yields ``(invocation ID, journal)`` pairs. ``statuses`` is a comma-separated list, such as
     ``"running,suspended"``. An invocation without a journal is skipped silently. If the server has
-    a journal but can't send it, the invocation is reported to ``on_skipped``.
+    a journal but can't send it, the invocation is reported to ``on_skipped``. ``is_wanted``
+    selects invocations by their descriptions, before their journals are fetched.
 
     Raises:
         TerminalError, Unreachable: The server rejects the request or doesn't respond.
@@ -65,6 +69,8 @@ async def fetch_journals(
     while True:
         page = msgspec.json.decode(await admin.request("GET", f"{path}{cursor}", b"", {}))
         for row in page["invocations"]:
+            if is_wanted is not None and not await is_wanted(row):
+                continue
             try:
                 frames = await fetch_frames(admin, row["id"])
             except TerminalError as error:

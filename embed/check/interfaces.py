@@ -1,18 +1,30 @@
 """Detects breaking changes between a program's handlers and those registered on a server."""
 
-import json
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, NamedTuple
+
+import msgspec
 
 from perdure.core.errors import PerdureError
 from perdure.embed.check.narrowing import find_narrowing
 from perdure.node.registry.manifest import parse_manifest
+from perdure.node.registry.versions import PROGRAM
 from perdure.node.runtime.service_registration import check_discovered
-from perdure.sdk.api.inputs import METADATA
+from perdure.sdk.api.handlers import Handler
+from perdure.sdk.api.inputs import METADATA, declared_by
 from perdure.sdk.serving.app import App
+from perdure.sdk.serving.check import remedies
 from perdure.sdk.serving.manifest import VERSIONS, make_manifest
 
 Document = dict[str, Any]
+_KINDS = {"Service": "SERVICE", "VirtualObject": "VIRTUAL_OBJECT", "Workflow": "WORKFLOW"}
+
+
+class Change(NamedTuple):
+    """A change that would break existing callers."""
+
+    text: str
+    remedy: str
 
 
 def find_refusal(app: App) -> str:
@@ -29,45 +41,70 @@ def find_refusal(app: App) -> str:
     return ""
 
 
-def find_changes(app: App, services: list[Document], deployments: list[Document]) -> list[str]:
-    """Returns a message for each change in ``app`` that would break existing callers.
+def find_changes(
+    app: App, services: list[Document], deployments: list[Document], program: str = ""
+) -> list[Change]:
+    """Returns the changes in ``app`` that would break existing callers.
 
     ``services`` and ``deployments`` list what is registered on the server, which may include other
-    programs. A service missing from ``app`` therefore counts as removed only if its deployment also
-    contains a service from ``app``.
+    programs. ``program`` is the name under which the app's workers connect, if known.
     """
-    manifest = make_manifest(app.services.values(), VERSIONS[-1], is_streaming=True)
-    now = {each["name"]: each for each in json.loads(manifest)["services"]}
-    return list(_changes(now, services, _ours(set(now), deployments)))
-
-
-def _ours(names: set[str], deployments: list[Document]) -> set[str]:
-    """Returns the IDs of the deployments that serve any of the named services."""
-    return {
-        deployment["id"]
-        for deployment in deployments
-        if names & {service["name"] for service in deployment["services"]}
-    }
-
-
-def _changes(now: dict[str, Document], services: list[Document], ours: set[str]) -> Iterator[str]:
+    dropped, changes = find_dropped_services(app, program, services, deployments), list[Change]()
     for old in services:
-        name, new = old["name"], now.get(old["name"])
-        if new is None:
-            if old["deployment_id"] in ours:
-                yield f"{name} was removed"
+        if (name := old["name"]) in app.services:
+            changes += _compare_service(app, old)
+        elif name in dropped:
+            changes.append(Change(f"{name} was removed", remedies.keep_service(name)))
+    return changes
+
+
+def find_dropped_services(
+    app: App, program: str, services: list[Document], deployments: list[Document]
+) -> set[str]:
+    """Returns the services of the program's earlier versions that nothing would serve any more."""
+    ours = _find_versions(app, program, deployments)
+    ids = {each["id"] for each in ours}
+    moved = {each["name"] for each in services if each["deployment_id"] not in ids}
+    return {name for each in ours for name in _services_of(each)} - moved - {*app.services}
+
+
+def find_serving(app: App, deployments: list[Document]) -> list[Document]:
+    """Returns the deployments that have any of the app's services."""
+    return [each for each in deployments if _services_of(each) & {*app.services}]
+
+
+def _find_versions(app: App, program: str, deployments: list[Document]) -> list[Document]:
+    """Returns the deployments of a program, even if the program or its services were renamed."""
+    serving = find_serving(app, deployments)
+    named = [each for each in deployments if each.get("metadata", {}).get(PROGRAM) == program]
+    return [each for each in named if each in serving] or serving or named
+
+
+def _services_of(deployment: Document) -> set[str]:
+    return {service["name"] for service in deployment["services"]}
+
+
+def _compare_service(app: App, old: Document) -> Iterator[Change]:
+    name, kind = old["name"], app.services[old["name"]].service_kind
+    if _KINDS.get(old["ty"], old["ty"]) != kind:
+        yield Change(f"{name} changed from a {old['ty']} to a {kind}", remedies.keep_service(name))
+    for registered in old["handlers"]:
+        target = f"{name}/{registered['name']}"
+        if (handler := app.find(name, registered["name"])) is None:
+            remedy = remedies.keep_handler_name(app.services[name], registered["name"])
+            yield Change(f"{target} was removed", remedy)
             continue
-        kind = {"Service": "SERVICE", "VirtualObject": "VIRTUAL_OBJECT", "Workflow": "WORKFLOW"}
-        if kind.get(old["ty"], old["ty"]) != new["ty"]:
-            yield f"{name} changed from a {old['ty']} to a {new['ty']}"
-        handlers = {each["name"]: each for each in new["handlers"]}
-        for handler in old["handlers"]:
-            target = f"{name}/{handler['name']}"
-            if handler["name"] not in handlers:
-                yield f"{target} was removed"
-            else:
-                for change in _narrowed(handler, handlers[handler["name"]]):
-                    yield f"{target}: {change}"
+        definitions = (handler, *handler.previous_definitions)
+        narrowed = [[*_narrowed(registered, _describe_input(each))] for each in definitions]
+        if all(narrowed):  # a previous definition takes the calls that only it can read
+            remedy = remedies.accept_old_input(handler)
+            yield from (Change(f"{target}: {text}", remedy) for text in narrowed[0])
+
+
+def _describe_input(handler: Handler[..., Any]) -> Document:
+    """Returns what a handler's entry in the discovery document says about its input."""
+    rules = msgspec.json.decode(msgspec.json.encode(handler.signature.input_rules()))
+    return {"input": rules, "metadata": {METADATA: declared_by(handler)}}
 
 
 def _took_input(old: Document) -> bool:

@@ -16,7 +16,7 @@ from urllib.parse import urlencode
 import msgspec
 
 from perdure.core.limits import FRAME_BYTES_MAX
-from perdure.embed.check.journals import Comparison, describe, load, load_file
+from perdure.embed.check.journals import load, load_file
 from perdure.embed.testing.engine_in_test import EngineInTest
 from perdure.embed.testing.fixture_client import FixtureClient, run_here
 from perdure.embed.testing.fixture_hooks import FixtureHooks
@@ -34,6 +34,7 @@ from perdure.embed.testing.watchdog import Watchdog
 from perdure.engine.tables.invocations import Success
 from perdure.node.ingress.invoke_request import QUERY_HEADER
 from perdure.proto.automatic_keys import PREFIX
+from perdure.proto.check import Finding, describe
 from perdure.proto.frames import FrameReader, is_command
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method
 from perdure.sdk.api.resources import (
@@ -48,6 +49,7 @@ from perdure.sdk.protocol import wire
 from perdure.sdk.runtime import guard
 from perdure.sdk.serialization.payloads import decode_text
 from perdure.sdk.serialization.untyped import encode_untyped
+from perdure.sdk.serving.check.checker import Checker
 from perdure.sdk.serving.replay import Recording
 from perdure.sdk.steps.runners import run_async
 
@@ -63,6 +65,7 @@ _GARBAGE_MAX = 50_000  # allocations between garbage collections, enough for sev
 _COMMAND_FIELDS = (11, 12)  # the completion ID and the name
 _NOTIFICATION_FIELDS = (1, 2, 3)  # the completion ID, or a signal's index or name
 _JSON = {"content-type": "application/json"}
+_LOGGED_FINDINGS = ("arguments", "signal")  # these don't fail a test
 
 
 class Durable:
@@ -354,14 +357,14 @@ class Durable:
             ReplayDiffers: The code is incompatible with one of the journals.
             FileNotFoundError: The directory contains no journals.
         """
-        comparison = Comparison(self._services.app_for_replays())
+        checker = Checker(self._services.app_for_replays())
 
         async def compare() -> None:
             for invocation, recording in load(Path(folder)):
-                await comparison.add(invocation, recording)
+                await checker.add_recording(invocation, recording)
 
         self._do(compare())
-        _raise_differences(comparison)
+        _raise_differences(checker.findings)
 
     def reproduce(
         self,
@@ -759,7 +762,7 @@ class Durable:
         handlers outside the test's ``App``. During ``crashes`` and ``cancels``, each code path is
         replayed only once.
         """
-        comparison = Comparison(self._services.app)
+        checker = Checker(self._services.app)
         async for id, recording in self._engine.read_ended_journals(self._replayed):
             if not recording.has_result or not self._services.has_handler(recording):
                 continue
@@ -768,8 +771,9 @@ class Durable:
                     continue
                 self._ways.add(way)
             with guard.paused():
-                await comparison.add(id, recording)
-        _raise_differences(comparison)
+                await checker.add_recording(id, recording)
+        # The code hasn't been edited, so the remedies for edits don't apply.
+        _raise_differences([msgspec.structs.replace(each, remedy="") for each in checker.findings])
 
     async def _read(self, path: str) -> dict[str, Any]:
         document: dict[str, Any] = msgspec.json.decode(
@@ -778,11 +782,11 @@ class Durable:
         return document
 
 
-def _raise_differences(comparison: Comparison) -> None:
-    for difference in comparison.differences:
-        if difference.is_warning:
-            _log.warning("%s", describe(difference))
-    if failures := [each for each in comparison.differences if not each.is_warning]:
+def _raise_differences(findings: list[Finding]) -> None:
+    for finding in findings:
+        if finding.kind in _LOGGED_FINDINGS:
+            _log.warning("%s", describe(finding))
+    if failures := [each for each in findings if each.kind not in _LOGGED_FINDINGS]:
         raise ReplayDiffers("\n\n".join(map(describe, failures)))
 
 

@@ -96,9 +96,9 @@ def read_definition(fields: ScheduleFields, *, is_from_code: bool = False) -> De
     if not 0 <= fields.pause_on_failure < 1 << 31:
         raise BadRequest("pause_on_failure: use the number of consecutive failures, or 0 for never")
     headers = {name.lower(): value for name, value in fields.headers.items()}
-    content = b"" if isinstance(fields.input, UnsetType) else bytes(fields.input)
-    if content and _JSON not in headers.setdefault("content-type", _JSON):
-        content = _plain_text(content)
+    content = read_input(fields)
+    if content:
+        headers.setdefault("content-type", _JSON)
     if len(content) > SCHEDULE_INPUT_BYTES_MAX:
         raise BadRequest(
             f"the input is {len(content)} bytes, which exceeds the limit of "
@@ -116,6 +116,14 @@ def read_definition(fields: ScheduleFields, *, is_from_code: bool = False) -> De
         is_from_code=is_from_code,
         flow=_read_flow(fields),
     )
+
+
+def read_input(fields: ScheduleFields) -> bytes:
+    """Returns the request body of a schedule's calls."""
+    content = b"" if isinstance(fields.input, UnsetType) else bytes(fields.input)
+    headers = {name.lower(): value for name, value in fields.headers.items()}
+    is_json = _JSON in headers.get("content-type", _JSON)
+    return content if is_json or not content else _plain_text(content)
 
 
 def fields_of(definition: Definition) -> ScheduleFields:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from perdure.sdk.api.handlers import Handler
     from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 
-_SCHEDULE_HEADER = "x-perdure-schedule"
+SCHEDULE_HEADER = "x-perdure-schedule"
 
 
 def payloads_of(handler: "Handler[..., Any]", payloads: Payloads) -> Payloads:
@@ -60,7 +60,7 @@ def decode_input(invocation: "HandlerAttempt") -> bytes:
         return found
     if b'"[encoded item: ' in content and (items := split_items(content)) is not None:
         return join_items([payloads.decode_json(each) or payloads.decode(each) for each in items])
-    if _SCHEDULE_HEADER in invocation.journal.headers and is_json(content):
+    if SCHEDULE_HEADER in invocation.journal.headers and is_json(content):
         # A schedule's input is usually plain JSON, but may have been encoded by a JSON-based codec.
         assert payloads.codec is not None
         with suppress(Exception):  # bulkhead: codecs have many ways to reject plaintext

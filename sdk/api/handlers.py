@@ -240,7 +240,7 @@ class Handler(Generic[P, R]):
         elif self.options.unique is not None and not start.is_unique and invocation.runs_steps:
             warn_unsupported(repr(self), "unique")  # an older node has accepted this call
         if invocation.definition is None:  # otherwise, this is a trial within another attempt
-            if around_handlers and self.has_middleware and invocation.observer is None:
+            if around_handlers and self.has_middleware and invocation.runs_middleware:
                 enter_handler(invocation)
             if self._definitions is not None:
                 invocation.definition = await self._definitions.choose(invocation)

@@ -101,7 +101,7 @@ class Entries(Generic[T]):
         """Deletes all entries of this mapping, and leaves the object's other fields alone."""
         self._check_writable()
         # A short prefix, such as "", also matches the keys of other fields.
-        fields = _fields_of(self._owner).values()
+        fields = fields_of(self._owner).values()
         names = {each.name for each in fields if isinstance(each, StateField)}
         prefixes = (each.prefix or "" for each in fields if isinstance(each, MappingField))
         longer = tuple(each for each in prefixes if len(each) > len(self._prefix))
@@ -154,7 +154,7 @@ class MappingField(Generic[T]):
     """The descriptor for a mapping declared in an ``Object``."""
 
     def __init__(self, kind: "TypeForm[T]", prefix: str | None) -> None:
-        self._codec = codec_for(kind, Use.STATE)
+        self.codec = codec_for(kind, Use.STATE)
         self.prefix = prefix
 
     def __set_name__(self, owner: type[Any], name: str) -> None:
@@ -170,7 +170,7 @@ class MappingField(Generic[T]):
             return self
         states = states_of(instance, f"{owner.__name__}.{self.prefix}")
         return Entries(
-            states.invocation, owner, self.prefix or "", self._codec, states.is_writable, states
+            states.invocation, owner, self.prefix or "", self.codec, states.is_writable, states
         )
 
 
@@ -201,7 +201,8 @@ def mapping(kind: "TypeForm[T]", *, prefix: str | None = None) -> MappingField[T
     return MappingField(kind, prefix)
 
 
-def _fields_of(owner: type[Any]) -> dict[str, StateField[Any] | MappingField[Any]]:
+def fields_of(owner: type[Any]) -> dict[str, StateField[Any] | MappingField[Any]]:
+    """Returns the state fields and mappings of a class, by attribute name."""
     return {
         name: field
         for base in reversed(owner.__mro__)
@@ -214,7 +215,7 @@ def _fields_outside(owner: type[Any], prefix: str) -> list[str]:
     """Returns the names of the state fields that ``owner`` stores outside ``prefix``."""
     keys = {
         name: field.name if isinstance(field, StateField) else field.prefix or ""
-        for name, field in _fields_of(owner).items()
+        for name, field in fields_of(owner).items()
     }
     return [name for name, key in keys.items() if not key.startswith(prefix)]
 

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 # rest of a call, so the worker warns: at most once per interval for each field.
 STATE_WARNING_BYTES = 100_000
 STATE_WARNING_INTERVAL_MS = 3_600_000
+TYPE_MISMATCH = "has a stored value that doesn't match its current type"
 
 
 T = TypeVar("T")
@@ -384,8 +385,8 @@ def decode_state(codec: Codec, name: str, content: bytes) -> Any:
         return codec.decode(content)
     except ValueError as error:
         raise ValueError(
-            f"{name} has a stored value that doesn't match its current type: {error}. Use a type "
-            "that accepts both old and new values, or store new values under another name"
+            f"{name} {TYPE_MISMATCH}: {error}. Use a type that accepts both old and new values, "
+            "or store new values under another name"
         ) from error
 
 

@@ -113,6 +113,8 @@ class Journal:
     the bytes to send back.
     """
 
+    # The first mismatch, for the compatibility check. See its ``Divergence`` for the fields.
+    divergence: "tuple[str, int, Command, Command | None, str] | None" = None
     is_pooled = False  # each retry of a step needs a permit
     is_rate_limited = False  # one of the invocation's pools has a rate limit
     # True until the handler receives anything that arrived after its last suspension. Until then,
@@ -322,7 +324,8 @@ class Journal:
         last_retained = run.retained[-1].last_command if run is not None and run.retained else 0
         if not fits(recorded, command, is_strict=self.is_strict and number > last_retained):
             was, now = describe_difference(recorded, command)
-            raise self._mismatch(was, f"{now}   {location}" if location != "?" else now)
+            now = f"{now}   {location}" if location != "?" else now
+            raise self._mismatch(was, now, (recorded, command, location))
         if not has_arguments(command):
             return
         if self.arguments is None:
@@ -363,7 +366,7 @@ class Journal:
         """
         if self._recorded:
             self._commands += 1
-            raise self._mismatch(describe(self._recorded[0]), now)
+            raise self._mismatch(describe(self._recorded[0]), now, (self._recorded[0], None, "?"))
 
     def take_notification(self) -> Notification:
         """Removes and returns the next notification. The queue must not be empty."""
@@ -455,7 +458,9 @@ class Journal:
         name = self.start.name if self.start is not None else "this invocation"
         return f"This code doesn't match the journal of {name}."
 
-    def _mismatch(self, recorded: str, now: str) -> JournalMismatch:
+    def _mismatch(
+        self, recorded: str, now: str, compared: "tuple[Command, Command | None, str]"
+    ) -> JournalMismatch:
         lines = [
             self.headline(),
             f"  recorded #{self._commands}  {recorded}",
@@ -471,6 +476,8 @@ class Journal:
                 "unchanged, move whatever differs between replays into a step."
             )
         self.mismatch = JournalMismatch("\n".join(lines))
+        if self.divergence is None:
+            self.divergence = (str(self.mismatch), self._commands, *compared)
         return self.mismatch
 
     def _read_input(self, payload: bytes) -> None:

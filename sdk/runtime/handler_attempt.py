@@ -104,6 +104,7 @@ class HandlerAttempt:
     definition: Any = None  # the chosen one, if the handler has previous definitions
     slots: HandlerSlots | None = None  # limits the concurrency of its steps
     on_end: Callable[[Any], None] | None = None  # called with the handler's task once all tasks end
+    runs_middleware = True  # false in an inspection and in the automatic check
     observer: "Observer | None" = None  # set in a replay that is being inspected
     labels: LabelState | None = None
     logs: "LogTail | None" = None  # created by the first log record, if log capture is enabled

@@ -7,10 +7,7 @@ from perdure.sdk.errors import JournalMismatch
 
 
 class Observer(Protocol):
-    """Callbacks for inspecting what a handler does during one attempt.
-
-    Handler middleware is skipped in an attempt that has an observer.
-    """
+    """Callbacks for inspecting what a handler does during one attempt."""
 
     def on_step(self, step: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         """Called just before a step is compared with the journal."""

@@ -7,7 +7,7 @@ unchanged.
 
 import re
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -51,20 +51,14 @@ def version_of(app: App) -> str:
     handlers.
     """
     digest = sha256()
-    for name, file in sorted(_sources(_packages(app)).items()):
+    for name, file in sorted(find_sources(app).items()):
         digest.update(f"{name}\0".encode() + sha256(file.read_bytes()).digest())
     return digest.hexdigest()[:_DIGITS]
 
 
-def _packages(app: App) -> set[str]:
-    """Returns the top-level packages or modules that declare the handlers."""
-    handlers = (each for service in app.services.values() for each in service.handlers.values())
-    return {each.function.__module__.partition(".")[0] for each in handlers}
-
-
-def _sources(packages: Iterable[str]) -> dict[str, Path]:
+def find_sources(app: App) -> dict[str, Path]:
     """Returns the program's source files by module name."""
-    found = dict[str, Path]()
+    found, packages = dict[str, Path](), _packages(app)
     for name, module in [*sys.modules.items()]:
         top, path = name.partition(".")[0], getattr(module, "__file__", None)
         if top == "perdure" or not path or not path.endswith(".py"):
@@ -73,3 +67,9 @@ def _sources(packages: Iterable[str]) -> dict[str, Path]:
         if (top in packages or is_users(str(file))) and file.is_file():
             found[name] = file
     return found
+
+
+def _packages(app: App) -> set[str]:
+    """Returns the top-level packages or modules that declare the handlers."""
+    handlers = (each for service in app.services.values() for each in service.handlers.values())
+    return {each.function.__module__.partition(".")[0] for each in handlers}

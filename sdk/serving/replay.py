@@ -16,13 +16,17 @@ from perdure.sdk.api.inputs import UnreadableInput
 from perdure.sdk.errors import TerminalError, UndecodablePayload
 from perdure.sdk.protocol import wire
 from perdure.sdk.protocol.arguments import ArgumentDifference
-from perdure.sdk.protocol.commands import describe, read_output_failure
+from perdure.sdk.protocol.commands import read_output_failure
 from perdure.sdk.runtime.causes import name_error
 from perdure.sdk.runtime.change_guards import GuardUse
 from perdure.sdk.runtime.failures import MISMATCH
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.wait_comparison import WaitComparison, WaitWatcher
 from perdure.sdk.serialization.payloads import decode_text
+from perdure.sdk.serving.check import problems, remedies
+from perdure.sdk.serving.check.edits import Divergence
+from perdure.sdk.serving.check.isolation import Isolation
+from perdure.sdk.serving.check.problems import ReplayProblem
 from perdure.sdk.serving.manifest import PROTOCOL_MAX, PROTOCOL_MIN
 
 if TYPE_CHECKING:  # avoids an import cycle
@@ -63,14 +67,6 @@ class Recording(NamedTuple):
         return next(found, None)
 
 
-class ReplayProblem(msgspec.Struct, frozen=True):
-    """The reason why new code is incompatible with a journal."""
-
-    text: str
-    # True if only values differ, so the invocation can continue with the recorded ones.
-    is_harmless: bool = False
-
-
 class ReplayResult(msgspec.Struct, frozen=True):
     """The outcome of checking a program's code against a recorded journal."""
 
@@ -91,36 +87,42 @@ async def check_replay(app: "App", recording: Recording) -> ReplayProblem | None
     return (await replay(app, recording)).problem
 
 
-async def replay(app: "App", recording: Recording) -> ReplayResult:
+async def replay(app: "App", recording: Recording, *, is_isolated: bool = False) -> ReplayResult:
     """Checks whether an application's code can replay a journal.
 
     No steps run. If the invocation hasn't started, its input is checked without running the
-    handler. A mismatch that only affects recorded values is reported as harmless.
+    handler. A mismatch that only affects recorded values is reported as harmless. With
+    ``is_isolated``, side effects are blocked and middleware is skipped.
     """
-    name = f"{recording.service}/{recording.handler}"
+    if recording.service not in app.services:
+        return ReplayResult(problems.explain_missing_service(recording.service))
     handler = app.find(recording.service, recording.handler)
     if handler is None:
-        return ReplayResult(ReplayProblem(f"  now          {name} doesn't exist"))
+        text = f"  now          {recording.service}/{recording.handler} doesn't exist"
+        remedy = remedies.keep_handler_name(app.services[recording.service], recording.handler)
+        return ReplayResult(ReplayProblem("handler", text, remedy))
     if not PROTOCOL_MIN <= recording.version <= PROTOCOL_MAX:
         text = f"  recorded     in version {recording.version} of the service protocol"
-        return ReplayResult(ReplayProblem(text))
+        return ReplayResult(ReplayProblem("journal", text, remedies.finish_elsewhere()))
     if not recording.has_begun:  # any code is compatible, provided that it can read the input
         invocation = app.invoke(handler, recording.version, _Output(), SystemClock())
         invocation.journal.feed(recording.frames)
-        unreadable = _find_input_problem(invocation, handler, UnreadableInput)
-        problem = ReplayProblem(unreadable) if unreadable else None
+        problem = _find_input_problem(invocation, handler, recording, UnreadableInput)
         return ReplayResult(problem, definition=name_definition(invocation))
     # Try a strict replay first, which also compares values and usually succeeds. Skip it if there
     # is a codec, because encryption produces different bytes each time.
     strict = None
     if not app.encodes_payloads:
-        result = await _replay(app, handler, recording, is_strict=True)
+        result = await _replay(app, handler, recording, is_strict=True, is_isolated=is_isolated)
         if (strict := result.problem) is None:
             return result
-    result = await _replay(app, handler, recording, is_strict=False)
+    result = await _replay(app, handler, recording, is_strict=False, is_isolated=is_isolated)
     if result.problem is not None or strict is None:
         return result
-    return msgspec.structs.replace(result, problem=ReplayProblem(strict.text, is_harmless=True))
+    problem = ReplayProblem(
+        "values", strict.text, remedies.keep_old_values(handler), strict.redacted
+    )
+    return msgspec.structs.replace(result, problem=problem)
 
 
 def name_definition(attempt: HandlerAttempt) -> str:
@@ -143,28 +145,39 @@ class _Output:
 
 
 async def _replay(
-    app: "App", handler: Handler[..., object], recording: Recording, *, is_strict: bool
+    app: "App",
+    handler: Handler[..., object],
+    recording: Recording,
+    *,
+    is_strict: bool,
+    is_isolated: bool,
 ) -> ReplayResult:
     """Replays a journal once. With ``is_strict``, recorded values must match too."""
     output = _Output()
     invocation = app.invoke(handler, recording.version, output, SystemClock())
     invocation.runs_steps = False
     invocation.journal.is_strict = is_strict
+    isolation = Isolation(invocation) if is_isolated else None
     watcher = WaitWatcher(invocation)
     loop = asyncio.get_running_loop()
     loop.call_soon(invocation.feed, recording.frames)
     loop.call_soon(invocation.end_input)
     await asyncio.sleep(0)
     if not invocation.journal.is_complete:
-        return ReplayResult(ReplayProblem("  recorded     an incomplete journal: fetch it again"))
+        text = "  recorded     an incomplete journal"
+        return ReplayResult(ReplayProblem("journal", text, remedies.fetch_again()))
     await output.closed
-    problem = _find_problem(invocation, bytes(output.sent), recording.failure)
+    problem = _find_problem(invocation, handler, recording, bytes(output.sent))
+    if isolation is not None:
+        problem = isolation.review(problem)
     if not recording.has_failed:  # otherwise, its input may have been invalid
-        unreadable = _find_input_problem(invocation, handler, TerminalError, UnreadableInput)
+        unreadable = _find_input_problem(
+            invocation, handler, recording, TerminalError, UnreadableInput
+        )
         problem = unreadable or problem
     arguments = invocation.journal.arguments
     return ReplayResult(
-        problem=ReplayProblem(problem) if problem else None,
+        problem=problem,
         differences=tuple(arguments.differences) if arguments is not None else (),
         guards=invocation.guards.uses() if invocation.guards is not None else (),
         wait=watcher.compare(),
@@ -173,46 +186,57 @@ async def _replay(
 
 
 def _find_input_problem(
-    invocation: HandlerAttempt, handler: Handler[..., object], *kinds: type[Exception]
-) -> str:
+    invocation: HandlerAttempt,
+    handler: Handler[..., object],
+    recording: Recording,
+    *kinds: type[Exception],
+) -> ReplayProblem | None:
+    """Returns a problem if reading the input raises one of ``kinds``, or the service objects."""
     try:
         if invocation.definition is None and handler._definitions is not None:
             invocation.definition = handler._definitions.choose_for_input(invocation)
-        (invocation.definition or handler)._read_input(invocation)
+        arguments = (invocation.definition or handler)._read_input(invocation)
     except kinds as error:
         reason = error.__cause__ if isinstance(error, UnreadableInput) else error
-        return f"  recorded #0  the input\n  now          {handler.name} rejects it: {reason}"
+        return problems.explain_input(handler, reason)
     except TerminalError:
-        pass  # the input is invalid, so the invocation would fail with any code
+        return None  # the input is invalid, so the invocation would fail with any code
     except Exception as error:  # bulkhead: the codec is the program's code
-        return f"  recorded #0  the input\n  now          it can't be decoded: {name_error(error)}"
-    return ""
+        text = f"  recorded #0  the input\n  now          it can't be decoded: {name_error(error)}"
+        return problems.explain_codec(text)
+    # A service that dispatches by key, as Django's tasks do, knows more than its signature says.
+    find_problem = getattr(handler.service, "_find_call_problem", None)
+    if find_problem is None or recording.has_result:
+        return None
+    problem: ReplayProblem | None = find_problem(invocation.start.key, **arguments)
+    return problem
 
 
-def _find_problem(invocation: HandlerAttempt, sent: bytes, known: str) -> str:
-    """Describes the incompatibility revealed by a replay, or returns "" if there is none.
+def _find_problem(
+    invocation: HandlerAttempt, handler: Handler[..., object], recording: Recording, sent: bytes
+) -> ReplayProblem | None:
+    """Returns the incompatibility that a replay has revealed, if any.
 
-    ``sent`` holds the frames written during the replay. ``known`` is the error that the invocation
-    was already failing with, which doesn't count against the new code. Neither does a handler's
-    request for a pause or a delayed retry.
+    ``sent`` holds the frames written during the replay. The error that the invocation was already
+    failing with doesn't count against the new code. Neither does a handler's request for a pause or
+    a delayed retry.
     """
     frames = FrameReader(FRAME_BYTES_MAX).feed(sent)
     ended = next((each for each in frames if each.type == MessageType.ERROR), None)
     if ended is None:
-        return ""
-    found = dict(wire.fields(ended.payload))
+        return None
+    fields, journal = dict(wire.fields(ended.payload)), invocation.journal
     codec = invocation.payloads.codec
-    message, known = decode_text(found.get(2, b"").decode(), codec), decode_text(known, codec)
-    if found[1] == MISMATCH:
-        return "\n".join(line for line in message.splitlines() if line.startswith(" "))
+    message = decode_text(fields.get(2, b"").decode(), codec)
+    if fields[1] == MISMATCH:
+        divergence = Divergence(*journal.divergence) if journal.divergence else None
+        return problems.explain_mismatch(handler, message, divergence, recording.frames)
     error = invocation.fault
     if isinstance(error, UndecodablePayload):
-        return f"  now          {message}"
-    if known and message == known:
-        return ""
+        return problems.explain_codec(f"  now          {message}")
     # Fields 8 and 9 mean that the handler asked for a delayed retry or a pause.
-    if error is None or 8 in found or 9 in found:
-        return ""
-    recorded = invocation.journal.peek()
-    next_one = f"next is {describe(recorded)}" if recorded is not None else "nothing further"
-    return f"  recorded     {next_one}\n  now          {message}"
+    if error is None or 8 in fields or 9 in fields:
+        return None
+    if problems.is_same_error(message, decode_text(recording.failure, codec)):
+        return None
+    return problems.explain_exception(handler, error, message, journal.peek())

@@ -257,7 +257,7 @@ def test_interfaces_are_compared(tmp_path: Path) -> None:
         {"id": "dp_1", "services": [{"name": "Shop"}, {"name": "Stock"}]},
         {"id": "dp_2", "services": [{"name": "Other"}]},
     ]
-    assert find_changes(program, services, deployments) == [
+    assert [each.text for each in find_changes(program, services, deployments)] == [
         "Shop/buy: the input was integer and is string now",
         "Shop/sell was removed",
         "Stock was removed",
@@ -291,7 +291,7 @@ def test_unchanged_handlers_without_arguments_have_no_difference() -> None:
             for name, text in zip(("light", "load"), declared, strict=True)
         ]
         old = {"name": "Lamp", "ty": "Service", "deployment_id": "dp_1", "handlers": handlers}
-        return find_changes(App(lamp), [old], [])
+        return [each.text for each in find_changes(App(lamp), [old], [])]
 
     assert find(":1", "content:2") == []
     assert find("content:2", "content:2") == ["Lamp/light: it no longer accepts input"]

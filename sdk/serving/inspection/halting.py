@@ -133,7 +133,7 @@ def _prepare(
     if not recording.has_begun:
         raise CannotReplay("The invocation hasn't started, so there is nothing to replay.")
     invocation = app.invoke(handler, recording.version, output, SystemClock())
-    invocation.runs_steps = False
+    invocation.runs_steps = invocation.runs_middleware = False
     try:
         invocation.journal.feed(recording.frames)
     except InvalidMessage as error:

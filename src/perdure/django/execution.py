@@ -13,7 +13,7 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import cache
 from os import getpid
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from django.conf import settings
@@ -58,6 +58,9 @@ from perdure.sdk.runtime.handler_attempt import current, current_if_any
 from perdure.sdk.serialization.codecs import codec_for
 from perdure.sdk.source_location import find_raising_line
 from perdure.sdk.steps.current_step import current_step, running_step
+
+if TYPE_CHECKING:
+    from perdure.sdk.serving.check.problems import ReplayProblem
 
 TRIES = 10  # about five minutes, with backoff
 # The first retry delay. Workers retry after shorter delays without telling the server, so staying
@@ -124,6 +127,13 @@ class DjangoTask(Object, elsewhere=True):
     async def run(self, call: Enqueued) -> Outcome:
         """Runs the task as a single step, retrying it if it fails."""
         return await _run_as_step(self.key, call)
+
+    @staticmethod
+    def _find_call_problem(key: str, call: Enqueued | None = None) -> "ReplayProblem | None":
+        """A hook for the compatibility check. The handlers of schedules have no ``call``."""
+        from perdure.django.waiting_tasks import find_task_problem  # rarely needed
+
+        return find_task_problem(key, call.args, call.kwargs) if call is not None else None
 
 
 @cache

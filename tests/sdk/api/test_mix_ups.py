@@ -17,6 +17,7 @@ from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.arguments import ArgumentComparison
 from perdure.sdk.protocol.fingerprints import take_fingerprint
 from perdure.sdk.runtime import changed_arguments
+from perdure.sdk.serving.check.checker import Checker
 from perdure.sdk.serving.replay import Recording, ReplayResult
 
 CODEC = AesGcmCodec({"1": bytes(32)})
@@ -45,9 +46,9 @@ def test_check_of_saved_journal_fails_only_for_a_mix_up(
 ) -> None:
     program = FleetProgram().record("ab")
     journals.save(tmp_path, "inv_1test", Recording("Fleet", "run", 7, program.frames))
-    program.names, comparison = names, journals.Comparison(program.app)
-    asyncio.run(comparison.add(*next(journals.load(tmp_path))))
-    assert [not each.is_harmless for each in comparison.differences] == [fails]
+    program.names, checker = names, Checker(program.app)
+    asyncio.run(checker.add_recording(*next(journals.load(tmp_path))))
+    assert [each.severity == "error" for each in checker.findings] == [fails]
 
 
 def test_mix_up_records_nothing() -> None:

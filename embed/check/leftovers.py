@@ -1,0 +1,104 @@
+"""Works out after a check which guards and previous definitions are no longer needed.
+
+Code is unused only if the check saw everything, and no other version can still start invocations
+that would need it.
+"""
+
+from collections.abc import Iterable, Iterator
+from enum import Enum
+from pathlib import Path
+
+import msgspec
+
+from perdure.embed.check.interfaces import Document, find_serving
+from perdure.embed.check.server_check import Coverage
+from perdure.sdk.serving.app import App
+from perdure.sdk.serving.check.checker import Checker
+from perdure.sdk.serving.guard_advice import GuardAdvice, find_guards
+
+
+class RunningCode(Enum):
+    """How the code that is serving calls relates to the checked code."""
+
+    SAME = "same"
+    OTHER = "other"
+    UNKNOWN = "unknown"  # no worker is connected, or the services are at an address
+
+
+class DefinitionAdvice(msgspec.Struct, frozen=True):
+    """How many invocations and schedules use one of a handler's definitions."""
+
+    target: str
+    name: str
+    is_current: bool
+    invocations: int
+    schedules: int
+    can_go: bool
+    text: str
+
+
+class Leftovers(msgspec.Struct, frozen=True):
+    """The advice on a program's guards and definitions."""
+
+    guards: list[GuardAdvice]
+    definitions: list[DefinitionAdvice]
+    running_code: RunningCode
+
+
+def find_leftovers(
+    checker: Checker, coverage: Coverage, sources: Iterable[Path], running: RunningCode
+) -> Leftovers:
+    """Returns advice on every guard and previous definition of a checked program."""
+    replays = (each for each in checker.findings if each.unit != "stored value")
+    is_complete = coverage.is_complete and all(each.severity == "warning" for each in replays)
+    checker.guards.declare(find_guards(sources))
+    guards = checker.guards.advise(
+        is_complete=is_complete, has_other_workers=running is RunningCode.OTHER
+    )
+    obstacle = ""
+    if not is_complete:
+        obstacle = "not every invocation was replayed"
+    elif running is RunningCode.OTHER:
+        obstacle = "another version is still running"
+    return Leftovers(guards, [*_advise_on_definitions(checker, obstacle)], running)
+
+
+def find_running_code(
+    app: App, version: str, deployments: list[Document], workers: list[Document]
+) -> RunningCode:
+    """Compares the checked code's version with those of the workers that serve its services."""
+    serving = {each["id"] for each in find_serving(app, deployments)}
+    versions = {each["version"] for each in workers if each["deployment"] in serving} - {""}
+    if not versions:
+        return RunningCode.UNKNOWN
+    # A worker that serves only some of the services adds a suffix to its version.
+    is_same = all(version in (each, each.rpartition("+")[0]) for each in versions)
+    return RunningCode.SAME if is_same else RunningCode.OTHER
+
+
+def _advise_on_definitions(checker: Checker, obstacle: str) -> Iterator[DefinitionAdvice]:
+    services = checker.app.services.values()
+    for handler in (each for service in services for each in service.handlers.values()):
+        if not handler.previous_definitions:
+            continue
+        target = f"{handler.service_name}/{handler.name}"
+        for definition in (handler, *handler.previous_definitions):
+            name, is_current = definition.function.__name__, definition is handler
+            uses = checker.definitions[target, definition.definition_name]
+            users = [f"{n:,} {unit}{'' if n == 1 else 's'}" for unit, n in uses.items()]
+            subject = "the current definition" if is_current else name
+            if users or is_current:
+                verdict = f"{' and '.join(users) or 'no invocations'} on {subject}"
+            elif obstacle:
+                verdict = f"no invocations on {name}, but keep it for now, because {obstacle}"
+            else:
+                verdict = f"{name} can be deleted"
+            yield DefinitionAdvice(
+                target=target,
+                name=name,
+                is_current=is_current,
+                invocations=uses["invocation"],
+                schedules=uses["schedule"],
+                can_go=not (users or is_current or obstacle),
+                text=f"{target}: {verdict}.",
+            )

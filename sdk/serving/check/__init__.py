@@ -1,0 +1,1 @@
+"""Tests a program against everything that it will have to read after a deploy."""

@@ -1,0 +1,172 @@
+"""The compatibility check: tests a program against stored items, and groups what it finds.
+
+``perdure check``, the automatic check, ``perdure dev`` and the test fixture all use this module.
+They differ only in where the items come from.
+"""
+
+import re
+from collections import Counter, defaultdict
+from copy import copy
+from typing import TYPE_CHECKING, Any, assert_never, get_args
+from urllib.parse import unquote
+
+from perdure.proto.check import Finding, Item, Severity, StoredJournal, StoredSchedule, StoredState
+from perdure.proto.frames import MessageType, encode_frame
+from perdure.sdk.api.encoded_inputs import SCHEDULE_HEADER
+from perdure.sdk.api.handlers import Handler
+from perdure.sdk.protocol import wire
+from perdure.sdk.serving.check import remedies, stored_state
+from perdure.sdk.serving.check.problems import ReplayProblem, redact_description
+from perdure.sdk.serving.guard_advice import GuardTally
+from perdure.sdk.serving.manifest import PROTOCOL_MAX
+from perdure.sdk.serving.replay import Recording, ReplayResult, replay
+
+if TYPE_CHECKING:  # avoids an import cycle
+    from perdure.sdk.serving.app import App
+
+# Numbers, other than line numbers, differ between invocations that took the same code path.
+_NUMBERS = re.compile(r"(?<![:\d])\d+")
+
+
+class Checker:
+    """Tests whether an application can read journals, state and the inputs of schedules.
+
+    Args:
+        is_strict: Whether a difference in arguments is an error rather than a warning.
+        is_isolated: Whether to block side effects, skip middleware and keep values out of the
+            findings. A replay that may have failed only for these reasons counts as unchecked.
+    """
+
+    def __init__(self, app: "App", *, is_strict: bool = False, is_isolated: bool = False) -> None:
+        self.app = app
+        self.counts = Counter[str]()  # the number of items, by unit
+        # The same for each handler and definition. The current definition's name is "".
+        self.definitions = defaultdict[tuple[str, str], Counter[str]](Counter)
+        self.guards = GuardTally()
+        self.examples = dict[str, Recording]()  # the journal of each finding's example
+        self._is_strict = is_strict
+        self._is_isolated = is_isolated
+        self._groups = dict[str, Finding]()
+        self._states = dict[str, stored_state.StateCheck]()
+
+    @property
+    def findings(self) -> list[Finding]:
+        """The findings so far, sorted by severity and then from most to least frequent."""
+        findings = [*self._groups.values()]
+        if not self._is_isolated:  # a stored name may contain a mapping's key
+            for state in self._states.values():
+                findings += state.find_renamed_fields()
+        order = get_args(Severity)
+        return sorted(findings, key=lambda each: (order.index(each.severity), -each.count))
+
+    async def add(self, item: Item) -> Finding | None:
+        """Checks one item, and returns its own finding, if it has one."""
+        match item:
+            case StoredJournal(id, service, handler, version, frames, failure, has_begun):
+                recording = Recording(service, handler, version, frames, failure, has_begun)
+                return await self.add_recording(id, recording)
+            case StoredState():
+                return self._add_state(item)
+            case StoredSchedule():
+                return await self._replay("schedule", item.name, _record_next_run(item))
+            case _:
+                assert_never(item)
+
+    async def add_recording(self, invocation: str, recording: Recording) -> Finding | None:
+        """Like ``add``, for an invocation's journal."""
+        finding = await self._replay("invocation", invocation, recording)
+        if finding is not None:
+            self.examples.setdefault(self._groups[finding.group].example, recording)
+        return finding
+
+    def add_problem(self, invocation: str, target: str, problem: ReplayProblem) -> None:
+        """Reports an invocation whose problem is known without a replay."""
+        self.counts["invocation"] += 1
+        self._report("invocation", invocation, target, problem)
+
+    async def _replay(self, unit: str, name: str, recording: Recording) -> Finding | None:
+        self.counts[unit] += 1
+        target = f"{recording.service}/{recording.handler}"
+        result = await replay(self.app, recording, is_isolated=self._is_isolated)
+        problem, handler = result.problem, self.app.find(recording.service, recording.handler)
+        self.guards.add(result.guards)
+        if handler is not None and (problem is None or problem.is_harmless):
+            self.definitions[target, result.definition][unit] += 1
+            difference = problem or _find_changed_arguments(handler, result)
+            signal = _find_dropped_signal(handler, result)
+            problem = (difference or signal) if self._is_strict else (signal or difference)
+        return self._report(unit, name, target, problem) if problem is not None else None
+
+    def _add_state(self, state: StoredState) -> Finding | None:
+        self.counts[stored_state.UNIT] += 1
+        service: object = self.app.services.get(state.service)
+        if not isinstance(service, type):
+            return None  # no code will read it
+        if state.service not in self._states:
+            self._states[state.service] = stored_state.StateCheck(service, self.app.payloads)
+        if (unreadable := self._states[state.service].read(state)) is None:
+            return None
+        example = "" if self._is_isolated else f"in {state.service}/{state.key}"
+        return self._report(stored_state.UNIT, example, *unreadable)
+
+    def _report(self, unit: str, example: str, target: str, problem: ReplayProblem) -> Finding:
+        redacted = problem.redacted or problem.text
+        finding = Finding(
+            kind=problem.kind,
+            severity=self._rate(problem),
+            unit=unit,
+            target=target,
+            text=redacted if self._is_isolated else problem.text,
+            remedy=problem.remedy,
+            example=example,
+            group=f"{unit} {target} {problem.kind}\n"
+            + (redacted if problem.kind == "task" else _NUMBERS.sub("0", redacted)),
+        )
+        if finding.group in self._groups:
+            self._groups[finding.group].count += 1
+        else:
+            self._groups[finding.group] = copy(finding)
+        return finding
+
+    def _rate(self, problem: ReplayProblem) -> Severity:
+        # A codec may need the network, which an isolated check doesn't have.
+        if self._is_isolated and problem.kind in ("blocked", "codec"):
+            return "unchecked"
+        if self._is_strict and problem.kind in ("arguments", "values"):
+            return "error"
+        return "warning" if problem.is_harmless else "error"
+
+
+def _find_changed_arguments(
+    handler: Handler[..., Any], result: ReplayResult
+) -> ReplayProblem | None:
+    changed = next((each for each in result.differences if not each.is_expected), None)
+    if changed is None:
+        return None
+    text, redacted = (
+        f"  recorded #{changed.command}  {description}\n"
+        f"  now          different arguments   {changed.location}"
+        for description in (changed.description, redact_description(changed.description))
+    )
+    return ReplayProblem("arguments", text, remedies.keep_old_values(handler), redacted)
+
+
+def _find_dropped_signal(handler: Handler[..., Any], result: ReplayResult) -> ReplayProblem | None:
+    if result.wait is None or not result.wait.dropped:
+        return None
+    text = (
+        f"  recorded     a wait for {' and '.join(result.wait.dropped)}\n"
+        f"  now          the code awaits {' and '.join(result.wait.awaited) or 'no signal'} there"
+    )
+    return ReplayProblem("signal", text, remedies.keep_definition(handler))
+
+
+def _record_next_run(schedule: StoredSchedule) -> Recording:
+    """Returns the journal with which a schedule's next run will start."""
+    service, *key, handler = map(unquote, schedule.call.split("/"))
+    # One known entry and the key. With an empty input declaration, a rejected input is blamed on
+    # the code rather than on the caller.
+    start = wire.number(3, 1) + wire.text(6, "/".join(key)) + wire.data(1000, b"")
+    entry = wire.headers(1, {SCHEDULE_HEADER: schedule.name}) + wire.value(14, schedule.input)
+    frames = encode_frame(MessageType.START, start) + encode_frame(MessageType.INPUT_COMMAND, entry)
+    return Recording(service, handler, PROTOCOL_MAX, frames, has_begun=False)

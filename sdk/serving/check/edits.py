@@ -1,0 +1,95 @@
+"""Infers from a journal mismatch which edit was probably made, in order to suggest its remedy."""
+
+import inspect
+from collections.abc import Iterator
+from types import CodeType, FunctionType, ModuleType
+from typing import Any, NamedTuple
+
+from perdure.proto.frames import FrameReader
+from perdure.sdk.api.handlers import Handler
+from perdure.sdk.api.steps import Step
+from perdure.sdk.protocol.commands import Command, describe, is_run
+from perdure.sdk.serving.check import remedies
+from perdure.sdk.source_location import is_users
+
+
+class Divergence(NamedTuple):
+    """The first command at which a replay differs from its journal."""
+
+    message: str
+    number: int
+    recorded: Command
+    now: Command | None  # None if the code issues no further command
+    location: str
+
+
+def suggest_remedy(handler: Handler[..., Any], divergence: Divergence, frames: bytes) -> str:
+    """Returns the remedies for the likely edits, followed by the one that suits any edit."""
+    likely = [*_suggest_for_steps(handler, divergence, frames)]
+    general = remedies.keep_definition(handler, "Otherwise, keep" if likely else "Keep")
+    return "\n".join([*likely, general])
+
+
+def _suggest_for_steps(
+    handler: Handler[..., Any], divergence: Divergence, frames: bytes
+) -> Iterator[str]:
+    old, new = _name_step(divergence.recorded), _name_step(divergence.now)
+    marker, _, guard = old.partition(" ")
+    if guard and marker in ("changed", "unchanged"):
+        yield (remedies.retire_guard if marker == "changed" else remedies.keep_old_branch)(guard)
+        return
+    if old == new:
+        return
+    entries = FrameReader(len(frames)).feed(frames)
+    recorded = {_name_step(Command(each.type, each.payload)) for each in entries}
+    is_added = bool(new) and new not in recorded
+    if old and old not in _find_called_steps(handler):
+        if is_added:
+            yield remedies.keep_step_name(old, new)
+        yield remedies.guard_removed_step(handler, old)
+    elif is_added:
+        yield remedies.guard_added_step(handler, new)
+        # The step may have come from beyond the end of the journal.
+        yield remedies.guard_moved_step(handler, new)
+    else:
+        yield remedies.guard_moved_step(handler, old or new)
+
+
+def _name_step(command: Command | None) -> str:
+    """Returns the name of a step, or an empty string for any other command."""
+    if command is None or not is_run(command):
+        return ""
+    return describe(command).removeprefix('step "').removesuffix('"')
+
+
+def _find_called_steps(handler: Handler[..., Any]) -> set[str]:
+    """Returns the names of the steps that a handler mentions, directly or through its helpers."""
+    steps, seen = set[str](), set[object]()
+    pending: list[object] = [handler.function]
+    while pending:
+        member = pending.pop()
+        # `isinstance` would evaluate lazy objects, such as Django's.
+        if issubclass(type(member), Step):
+            assert isinstance(member, Step)
+            steps.add(member.name)
+        elif type(member) is FunctionType and member not in seen:
+            seen.add(member)
+            pending += _find_references(inspect.unwrap(member), handler.service)
+    return steps
+
+
+def _find_references(function: Any, service: object) -> list[object]:
+    """Returns the globals, methods and members of modules whose names occur in a function."""
+    if type(function) is not FunctionType or not is_users(function.__code__.co_filename):
+        return []
+    names = {*_list_names(function.__code__)}
+    members = [function.__globals__.get(name) for name in names]
+    owners = [service, *(each for each in members if type(each) is ModuleType)]
+    return members + [inspect.getattr_static(each, name, None) for each in owners for name in names]
+
+
+def _list_names(code: CodeType) -> Iterator[str]:
+    yield from code.co_names
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _list_names(constant)
