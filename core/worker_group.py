@@ -74,6 +74,8 @@ class WorkerGroup:
     ) -> None:
         self.last_failure = ""
         """Why a current worker last exited or failed to start."""
+        self.reload_failure = ""
+        """Why the last reload failed, unless it succeeded."""
         self.on_crash: Callable[[WorkerProcess], bool] = lambda _: True
         """Called when a current worker has exited. Returns whether to restart it."""
         self.fetch_environment: Callable[[], Awaitable[Mapping[str, str]]] = _no_variables
@@ -140,8 +142,10 @@ class WorkerGroup:
             try:
                 started = await self._replace([*self._backoffs], timeout_s)
             except WorkerFailed as error:
+                self.reload_failure = str(error)
                 log.error("handlers.reload.failed", reason=error)
                 raise
+        self.reload_failure = ""
         log.report("handlers.reloaded", workers=len(started))
         draining = [each for each in self._watchers if each.is_ready and each not in started]
         return [each.child.pid for each in started], [each.child.pid for each in draining]

@@ -33,6 +33,8 @@ class HandlerOptions(msgspec.Struct, frozen=True, kw_only=True):
     # The number of workers. The default is one per CPU, up to ``PROCESSES_MAX``.
     count: int | None = None
     worker: WorkerOptions = WorkerOptions()
+    # Whether the program takes over services that belong to others.
+    replaces: bool = False
     show: Show
     # Called with the program's service names once they are ready for calls.
     on_connected: Callable[[Sequence[str]], None]
@@ -92,9 +94,12 @@ def start_local_workers(node: "Node", workers: LocalWorkers, clock: Clock) -> No
 
     The node must already be running, because the workers need its Unix socket.
     """
+    from perdure.node.workers.crash_loops import summarize_failure  # only nodes with workers
+
     options = workers.options
     command = [sys.executable, "-P", "-m", "perdure", "run", options.program]
     command += ["--connect", f"unix:{node.socket_path()}", *options.worker.to_arguments()]
+    command += ["--replace"] * options.replaces
     group = WorkerGroup(
         [*command, "--beside", "--worker"],
         options.process_count,
@@ -111,7 +116,7 @@ def start_local_workers(node: "Node", workers: LocalWorkers, clock: Clock) -> No
             options.on_connected(sorted(deployment.services))
 
     def on_crash(worker: WorkerProcess) -> bool:
-        cause = worker.describe_failure().rpartition("\n")[2]  # Omit the captured output.
+        cause = summarize_failure(worker.describe_failure())
         programs.crash_loops.on_exit(worker.name, socket.gethostname(), cause, clock.now_ms())
         return True
 

@@ -21,6 +21,7 @@ from perdure.node.sources.edits import address_of, kind_of, name_of
 from perdure.node.streams.subscription_names import id_of, without_path
 from perdure.node.webhooks.inbound import AWAKEABLE, split_handler
 from perdure.node.workers.connections import WorkerInfo
+from perdure.node.workers.crash_loops import summarize_failure
 
 # The status reports a handler once one of its invocations has queued for a slot for this long.
 # Ordinary bursts drain sooner.
@@ -153,6 +154,12 @@ def _workers(node: NodeComponents, _: RuntimeStatistics) -> Failing:
 
 def _crash_loops(node: NodeComponents, _: RuntimeStatistics) -> Failing:
     return node.crash_loops()
+
+
+def _reloads(node: NodeComponents, _: RuntimeStatistics) -> Failing:
+    if (group := node.worker_group()) is None or not group.reload_failure:
+        return {}
+    return {socket.gethostname(): summarize_failure(group.reload_failure)}
 
 
 def _abandoned_steps(node: NodeComponents, _: RuntimeStatistics) -> Failing:
@@ -306,6 +313,12 @@ PARTS = {
         "worker {} keeps crashing",
         "check its output for a traceback, and the system log for out-of-memory kills. This clears "
         "two minutes after the last crash",
+    ),
+    "reloads": Component(
+        _reloads,
+        "the last reload on {} failed",
+        "fix or restore the program's files, and run `perdure reload`. Until then, a worker that "
+        "exits is restarted from the files that failed",
     ),
     "abandoned steps": Component(
         _abandoned_steps,

@@ -5,6 +5,7 @@ the connection breaks without a graceful shutdown. Then a new process of the sam
 connects from the same machine.
 """
 
+import re
 from typing import NamedTuple
 
 from perdure.core.limits import DEPARTED_WORKERS_MAX
@@ -12,6 +13,8 @@ from perdure.core.limits import DEPARTED_WORKERS_MAX
 # A crash loop is this many crashes, each within ``CRASH_LOOP_MS`` of the previous one.
 CRASH_LOOP_CRASHES = 3
 CRASH_LOOP_MS = 120_000
+# A frame of a traceback that is followed by the exception rather than by another frame.
+_INNERMOST_FRAME = re.compile(r'^  File "(.+)", line (\d+).*\n(?:    .*\n)*(\S.*)', re.MULTILINE)
 
 
 CrashSite = tuple[str, str]
@@ -82,3 +85,14 @@ class CrashLoops:
         }
         streak = self._streaks.pop(former, None)
         self._streaks[current] = Streak(worker, cause, streak.crashes + 1 if streak else 1, now_ms)
+
+
+def summarize_failure(failure: str) -> str:
+    """Reduces a worker's failure to one line, without its traceback or captured output."""
+    heading, last_line = failure.partition("\n")[0], failure.rpartition("\n")[2]
+    if not heading.endswith("can't be loaded:"):
+        return last_line
+    if not (frames := _INNERMOST_FRAME.findall(failure)):
+        return f"{heading} {last_line}"
+    file, line, exception = frames[-1]
+    return f"{heading} {exception} ({file}:{line})"

@@ -21,9 +21,11 @@ from perdure.admin.maintenance.problem_types import Severity
 from perdure.core.clock import SystemClock
 from perdure.core.ids import parse_invocation_id
 from perdure.core.limits import LONG_JOURNAL_ENTRIES
+from perdure.core.worker_group import WorkerFailed, WorkerGroup
 from perdure.node.config.model import Config
 from perdure.node.workers.connections import WorkerInfo
 from perdure.proto.worker_slots import WorkerStatus
+from perdure.server.local_workers import HandlerOptions, LocalWorkers
 
 ROOT = Path(__file__).resolve().parents[3]
 _JSON = {"content-type": "application/json"}
@@ -199,6 +201,15 @@ def break_crash_loops(node: RunningNode, port: int) -> str:
     return "worker handlers-1 on web-1 keeps crashing: exit code 3"
 
 
+def break_reloads(node: RunningNode, port: int) -> str:
+    workers = LocalWorkers(HandlerOptions(program="shop.py", show=print, on_connected=print))
+    workers.group = WorkerGroup(["false"], 1, 0, SystemClock(), {})
+    node.node._workers = workers
+    with pytest.raises(WorkerFailed):
+        node._run(workers.group.reload(60))
+    return "failed: the worker exited"
+
+
 def report_status(node: RunningNode, status: WorkerStatus) -> None:
     """Stands in for a worker. tests/sdk/serving/test_worker_problems.py has real ones."""
     process = WorkerInfo(id="s", machine="media-2", pid=42, deployment="dp", caller="", since_ms=1)
@@ -322,6 +333,7 @@ BREAK: dict[str, Callable[[RunningNode, int], str]] = {
     "stream workers": break_stream_workers,
     "workers": break_workers,
     "crash loops": break_crash_loops,
+    "reloads": break_reloads,
     "abandoned steps": break_abandoned_steps,
     "blocked slots": break_blocked_slots,
     "compaction": break_compaction,

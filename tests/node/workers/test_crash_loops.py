@@ -1,6 +1,9 @@
 """Which crashes of workers count as a crash loop."""
 
-from perdure.node.workers.crash_loops import CRASH_LOOP_MS, CrashLoops
+import pytest
+
+from perdure.node.workers.crash_loops import CRASH_LOOP_MS, CrashLoops, summarize_failure
+from perdure.sdk.serving.program import describe_failure
 
 PLACE = ("media-1", "dp_1")
 
@@ -47,3 +50,18 @@ def test_reconnecting_is_no_crash() -> None:
         loops.on_lost("a", PLACE)
         loops.on_connected("a", PLACE, 0)
     assert loops.find(0) == {}
+
+
+@pytest.mark.parametrize(
+    ("source", "summary"),
+    [
+        ("a b", "SyntaxError: invalid syntax (shop.py:1)"),
+        ("raise ValueError('bad\\nsettings')", "ValueError: bad (shop.py:1)"),
+        ("try: 1 / 0\nfinally: {}['URL']", "KeyError: 'URL' (shop.py:2)"),
+    ],
+)
+def test_import_error_is_summarized_with_its_location(source: str, summary: str) -> None:
+    with pytest.raises((SyntaxError, ValueError, KeyError)) as raised:
+        exec(compile(source, "shop.py", "exec"))
+    failure = f"shop.py can't be loaded:\n{describe_failure(raised.value)}"
+    assert summarize_failure(failure) == f"shop.py can't be loaded: {summary}"
