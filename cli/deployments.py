@@ -165,8 +165,8 @@ def remove(context: CliContext, deployment_id: str, force: bool, yes: bool) -> N
     """Remove a deployment.
 
     Fails if the deployment still receives new calls or has invocations pinned to it. If you pass
-    --force, pinned invocations can't continue: either cancel them, or pause them and resume them on
-    another deployment.
+    --force, new calls go to each service's previous deployment, if it has one. Pinned invocations
+    can't continue: either cancel them, or pause them and resume them on another deployment.
     """
     path = path_to(DEPLOYMENTS, deployment_id)
     document = context.client.get(path)

@@ -116,6 +116,7 @@ PERMISSIONS = {
     "schedules resume": "`act`",
     "schedules trigger": "`act`",
     "services config patch": "`deploy`",
+    "services config reset": "`deploy`",
     "services config view": "`look`",
     "services describe": "`look`",
     "services list": "`look`",

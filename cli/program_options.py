@@ -52,6 +52,12 @@ _OPTIONS = (
         callback=lambda _, __, values: values or None,
         help="Run only these comma-separated services. The others need workers elsewhere.",
     ),
+    click.option(
+        "--replace",
+        is_flag=True,
+        callback=lambda _, __, value: value or None,
+        help="Take over services that another program has registered.",
+    ),
     concurrency_option,
     click.option(
         "--grace",
@@ -74,7 +80,15 @@ _OPTIONS = (
         help="Recycle a worker when it uses more than this much memory, such as 2GiB.",
     ),
 )
-_FOR_PROGRAMS = ("processes", "only", "concurrency", "grace", "max_invocations", "max_memory")
+_FOR_PROGRAMS = (
+    "processes",
+    "only",
+    "replace",
+    "concurrency",
+    "grace",
+    "max_invocations",
+    "max_memory",
+)
 
 
 def program_options(command: Callable[..., int | None]) -> Callable[..., int | None]:
@@ -100,7 +114,7 @@ def program_options(command: Callable[..., int | None]) -> Callable[..., int | N
             invocations_max=given["max_invocations"],
             memory_bytes_max=given["max_memory"],
         )
-        handlers = _options(loaded, program, given["processes"], worker)
+        handlers = _options(loaded, program, given["processes"], worker, bool(given["replace"]))
         return command(loaded, handlers=handlers, **arguments)
 
     decorated: Callable[..., int | None] = wrapped
@@ -110,7 +124,7 @@ def program_options(command: Callable[..., int | None]) -> Callable[..., int | N
 
 
 def _options(
-    loaded: ResolvedConfig, program: str, count: int | None, worker: WorkerOptions
+    loaded: ResolvedConfig, program: str, count: int | None, worker: WorkerOptions, replaces: bool
 ) -> HandlerOptions:
     is_announced, is_read_only = False, loaded.config.read_only
 
@@ -132,6 +146,11 @@ def _options(
             print("".join(f"{prefix}{text}\n" for text in texts), end="", file=sys.stderr)
 
     options = HandlerOptions(
-        program=program, count=count, worker=worker, show=show, on_connected=on_connected
+        program=program,
+        count=count,
+        worker=worker,
+        replaces=replaces,
+        show=show,
+        on_connected=on_connected,
     )
     return options

@@ -1,5 +1,7 @@
 """``perdure services``: shows services and their handlers, and changes their settings."""
 
+from typing import cast
+
 import click
 
 from perdure.cli.admin_client import Document, path_to, rows_of
@@ -7,16 +9,15 @@ from perdure.cli.options import CliContext, CommandGroup, admin_options, identif
 from perdure.cli.output import emit_facts, emit_rows, print_message
 
 # The admin API's fields for a service's settings, in display order.
-_SETTINGS = (
+_OVERRIDABLE = (
     "public",
     "idempotency_retention",
     "workflow_completion_retention",
     "journal_retention",
     "inactivity_timeout",
     "abort_timeout",
-    "enable_lazy_state",
-    "retry_policy",
 )
+_SETTINGS = (*_OVERRIDABLE, "enable_lazy_state", "retry_policy")
 
 _AT = "/services"
 
@@ -95,7 +96,7 @@ def config() -> None:
 def view(context: CliContext, name: str) -> None:
     """Show a service's settings."""
     document = context.client.get(path_to(_AT, name))
-    settings = {key: document[key] for key in _SETTINGS if key in document}
+    settings = {key: document[key] for key in (*_SETTINGS, "overrides") if key in document}
     context.emit(settings, lambda: emit_facts(_settings(document)))
 
 
@@ -132,10 +133,10 @@ def view(context: CliContext, name: str) -> None:
 )
 @admin_options
 def patch(context: CliContext, name: str, **settings: bool | str | None) -> None:
-    """Change a service's settings.
+    """Override a service's settings.
 
-    Settings that you omit are left unchanged. The changes apply to new calls, and last until
-    SERVICE is registered again.
+    Settings that you omit are left unchanged. Overrides survive deploys of workers, until you reset
+    them. For a service at an address, they last until it is registered again.
     """
     body: Document = {key: value for key, value in settings.items() if value is not None}
     if not body:
@@ -145,5 +146,25 @@ def patch(context: CliContext, name: str, **settings: bool | str | None) -> None
     print_message(f"Updated {name}.")
 
 
+@config.command()
+@click.argument("name", metavar="SERVICE", type=identifier)
+@click.option(
+    "--setting",
+    type=click.Choice([key.replace("_", "-") for key in _OVERRIDABLE]),
+    metavar="NAME",
+    help="Reset only this setting, such as public or abort-timeout.",
+)
+@admin_options
+def reset(context: CliContext, name: str, setting: str | None) -> None:
+    """Remove a service's overrides, so that its code applies again."""
+    path = path_to("/perdure/services", name, "overrides")
+    query = {"setting": setting.replace("-", "_")} if setting else {}
+    response = context.client.request("DELETE", path, query=query)
+    context.emit(response.document, lambda: emit_facts(_settings(response.document)))
+    print_message(f"Reset {name}.")
+
+
 def _settings(document: Document) -> list[tuple[str, object]]:
-    return [(key.replace("_", " "), document.get(key)) for key in _SETTINGS]
+    facts = [(key.replace("_", " "), document.get(key)) for key in _SETTINGS]
+    overrides = ", ".join(cast("list[str]", document.get("overrides", [])))
+    return [*facts, ("overrides", overrides.replace("_", "-") or None)]

@@ -77,4 +77,4 @@ def _without_overridable(service: Service) -> Service:
         preloaded_keys=service.options.preloaded_keys,
         retry=service.options.retry,
     )
-    return replace(service, handlers=handlers, public=True, options=options)
+    return replace(service, handlers=handlers, public=True, options=options, declared={})

@@ -5,6 +5,7 @@ compare-and-set conflict.
 """
 
 import re
+from collections.abc import Container
 from enum import Enum
 from urllib.parse import urlsplit, urlunsplit
 
@@ -22,11 +23,15 @@ from perdure.node.registry.manifest import Discovered
 from perdure.node.registry.model import (
     Deployment,
     Function,
-    Handler,
-    Options,
     Registry,
     Service,
     ServiceType,
+)
+from perdure.node.registry.overrides import (
+    find_overrides,
+    inherit_overrides,
+    recover_overrides,
+    set_overrides,
 )
 from perdure.web.request_stream import CONNECTED_DOMAIN
 
@@ -208,7 +213,8 @@ def register(registry: Registry, candidate: Candidate) -> Registered:
     )
     change = Change.CREATED if known is None else Change.OVERWRITTEN
     moved_services = dict.fromkeys(services, deployment.id)
-    return Registered(_install(registry, deployment, moved_services), deployment, change)
+    registry = _install(registry, deployment, moved_services)
+    return Registered(registry, registry.deployments[deployment.id], change)
 
 
 def update_deployment(
@@ -258,7 +264,8 @@ def update_deployment(
 def remove_deployment(registry: Registry, deployment_id: str) -> Registry:
     """Returns a copy of the registry without the given deployment.
 
-    A service is removed too if this was its latest deployment.
+    Its services fall back to their newest revisions in other deployments. A service that has no
+    other revision is removed.
 
     Raises:
         DeploymentNotFound: There is no deployment with this ID.
@@ -266,12 +273,11 @@ def remove_deployment(registry: Registry, deployment_id: str) -> Registry:
     if deployment_id not in registry.deployments:
         raise DeploymentNotFound(f"there is no deployment {deployment_id}")
     deployments = {k: d for k, d in registry.deployments.items() if k != deployment_id}
-    latest = {name: at for name, at in registry.latest.items() if at != deployment_id}
-    return Registry(deployments, latest)
+    return _with_fallback(deployments, registry.latest)
 
 
 def patch_service(registry: Registry, name: str, patch: SettingsPatch) -> tuple[Registry, Service]:
-    """Overrides settings in a service's latest revision, without creating a new revision.
+    """Overrides a service's settings, without creating a new revision.
 
     Raises:
         ServiceNotFound: There is no such service.
@@ -283,22 +289,32 @@ def patch_service(registry: Registry, name: str, patch: SettingsPatch) -> tuple[
     retention = patch.workflow_completion_retention_ms
     if retention is not None and service.type is not ServiceType.WORKFLOW:
         raise BadRequest(f"{name!r} is not a workflow: workflow_completion_retention doesn't apply")
-    options = _patched(service.options, patch)
-    public = service.public if patch.public is None else patch.public
-    handlers = service.handlers
-    if retention is not None:
-        handlers = {known: _without_retention(h) for known, h in handlers.items()}
-    changed = msgspec.structs.replace(service, options=options, public=public, handlers=handlers)
-    deployment = registry.deployments[registry.latest[name]]
-    deployment = msgspec.structs.replace(
-        deployment, services={**deployment.services, name: changed}
-    )
-    deployments = {**registry.deployments, deployment.id: deployment}
-    return Registry(deployments, registry.latest), changed
+    registry = recover_overrides(registry, name)
+    changes = {k: v for k, v in msgspec.structs.asdict(patch).items() if v is not None}
+    registry = set_overrides(registry, name, find_overrides(registry, name) | changes)
+    return registry, registry.deployments[registry.latest[name]].services[name]
+
+
+def reset_service(registry: Registry, name: str, settings: Container[str]) -> Registry:
+    """Removes any overrides of ``settings``, so that the service's code determines them again.
+
+    Raises:
+        ServiceNotFound: There is no such service.
+    """
+    if name not in registry.latest:
+        raise ServiceNotFound(f"there is no service {name!r}")
+    registry = recover_overrides(registry, name)
+    kept = {k: v for k, v in find_overrides(registry, name).items() if k not in settings}
+    return set_overrides(registry, name, kept)
 
 
 def make_latest(
-    registry: Registry, name: str, deployment_id: str, *, stands_in_for: str = ""
+    registry: Registry,
+    name: str,
+    deployment_id: str,
+    *,
+    stands_in_for: str = "",
+    allows_breaking: bool = False,
 ) -> Registry:
     """Makes a deployment receive new calls to the service ``name``.
 
@@ -309,14 +325,15 @@ def make_latest(
     Raises:
         ServiceNotFound: There is no such service.
         DeploymentNotFound: The deployment doesn't exist, or doesn't contain the service.
-        ServiceTypeChanged: The service has a different type in that deployment.
+        ServiceTypeChanged: The service has a different type there, without ``allows_breaking``.
     """
     latest, deployment = registry.service(name), registry.deployments.get(deployment_id)
     if latest is None:
         raise ServiceNotFound(f"there is no service {name!r}")
     if deployment is None or name not in deployment.services:
         raise DeploymentNotFound(f"there is no deployment {deployment_id} with service {name!r}")
-    _check_type(latest, deployment.services[name])
+    if not allows_breaking:
+        _check_type(latest, deployment.services[name])
     service = msgspec.structs.replace(deployment.services[name], stands_in_for=stands_in_for)
     services = {**deployment.services, name: service}
     return _install(
@@ -351,12 +368,7 @@ def _install(
     """
     deployments = {**registry.deployments, deployment.id: deployment}
     latest = {**registry.latest, **moved_services}
-    dropped = [
-        name
-        for name, at in latest.items()
-        if at == deployment.id and name not in deployment.services
-    ]
-    return Registry(deployments, _with_fallback(deployments, latest, dropped))
+    return inherit_overrides(registry, _with_fallback(deployments, latest))
 
 
 def _overwrite_services(
@@ -378,37 +390,19 @@ def _overwrite_services(
     return services, moved_services
 
 
-def _without_retention(handler: Handler) -> Handler:
-    """Clears the handler's retention period for workflows, so that the service's applies."""
-    options = msgspec.structs.replace(handler.options, workflow_completion_retention_ms=None)
-    return msgspec.structs.replace(handler, options=options)
-
-
-def _patched(options: Options, patch: SettingsPatch) -> Options:
-    changes = {
-        field: value
-        for field in (
-            "idempotency_retention_ms",
-            "workflow_completion_retention_ms",
-            "journal_retention_ms",
-            "inactivity_timeout_ms",
-            "abort_timeout_ms",
-        )
-        if (value := getattr(patch, field)) is not None
-    }
-    return msgspec.structs.replace(options, **changes)
-
-
-def _with_fallback(
-    deployments: dict[str, Deployment], latest: dict[str, str], dropped: list[str]
-) -> dict[str, str]:
-    latest_after = {name: at for name, at in latest.items() if name not in dropped}
-    for name in dropped:
-        carriers = [d for d in deployments.values() if name in d.services]
-        if carriers:
-            newest = max(carriers, key=lambda d: d.services[name].revision)
+def _with_fallback(deployments: dict[str, Deployment], latest: dict[str, str]) -> Registry:
+    """Builds a registry in which a service that has lost its latest revision uses its newest."""
+    deployments, latest_after = dict(deployments), dict[str, str]()
+    for name, at in latest.items():
+        if at in deployments and name in deployments[at].services:
+            latest_after[name] = at
+        elif carriers := [each for each in deployments.values() if name in each.services]:
+            newest = max(carriers, key=lambda each: each.services[name].revision)
+            service = msgspec.structs.replace(newest.services[name], stands_in_for="")
+            services = {**newest.services, name: service}
+            deployments[newest.id] = msgspec.structs.replace(newest, services=services)
             latest_after[name] = newest.id
-    return latest_after
+    return Registry(deployments, latest_after)
 
 
 def _with_compression(function: Function | None, discovered: Discovered) -> Function | None:

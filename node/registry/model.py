@@ -13,6 +13,8 @@ from msgspec.structs import asdict, replace
 
 from perdure.core.retry import RetryPolicy
 
+SettingValue = bool | int | None
+
 
 class ServiceType(Enum):
     """The type of a service. Virtual objects and workflows are keyed."""
@@ -145,6 +147,8 @@ class Service(msgspec.Struct, frozen=True, omit_defaults=True):
     # The deployment that was the latest until its workers disconnected, and that becomes the latest
     # again if they return. This is meaningful only in the latest revision.
     stands_in_for: str = ""
+    # What the code declares for each setting that an operator has overridden. See ``overrides.py``.
+    declared: dict[str, SettingValue] = {}
 
 
 class Function(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -46,7 +46,10 @@ class Claimant:
             return True
         # Credentials that are limited to certain services were issued for exactly this purpose.
         is_limited = not self._caller.may(Permission.CONNECT)
-        return is_limited or all(self._caller.may(Permission.DEPLOY, each) for each in services)
+        return is_limited or self.may_deploy(services)
+
+    def may_deploy(self, services: Iterable[str]) -> bool:
+        return all(self._caller.may(Permission.DEPLOY, each) for each in services)
 
     def check(self, deployment: Deployment) -> None:
         """Checks that this caller may connect a worker to a deployment.

@@ -17,9 +17,17 @@ from msgspec.structs import replace
 from perdure.core.errors import BadRequest, Conflict
 from perdure.core.ids import format_deployment_id
 from perdure.node.registry.digests import is_same_declaration, with_digest
-from perdure.node.registry.edits import Candidate, Change, Registered, find_by_address, register
+from perdure.node.registry.edits import (
+    Candidate,
+    Change,
+    Registered,
+    find_by_address,
+    make_latest,
+    register,
+)
 from perdure.node.registry.model import Deployment, Registry, Service
-from perdure.node.registry.versions import PROGRAM
+from perdure.node.registry.overrides import recover_overrides
+from perdure.node.registry.versions import PROGRAM, preferred_version
 from perdure.node.workers.ownership import (
     OWNER,
     PROJECT,
@@ -46,7 +54,7 @@ class Announcement(msgspec.Struct, frozen=True, kw_only=True):
     replaces: bool = False
     # Distinguishes programs that always have the same name, such as Django projects.
     project: Annotated[str, msgspec.Meta(max_length=255)] = ""
-    # True if a node started the worker. The operator then chose this project explicitly, so it is
+    # True if a node started the worker. The operator then chose this program explicitly, so it is
     # accepted even if its name has changed.
     is_beside: bool = False
     manifest: msgspec.Raw
@@ -101,12 +109,15 @@ def find_owners(
     if announcement.replaces:
         return {}
     project = "" if announcement.is_beside else announcement.project
+
+    def is_own(deployment: Deployment, name: str) -> bool:
+        is_same = _is_version_of(deployment, announcement.name, project)
+        return is_same and claimant.may_serve(deployment, [name])
+
     return {
         name: deployment.id
         for name, deployment in _latest(registry, names).items()
-        if deployment.metadata.get(PROGRAM) != announcement.name
-        or is_other_project(deployment, project)
-        or not claimant.may_serve(deployment, [name])
+        if not is_own(deployment, name) and not is_own(preferred_version(registry, name), name)
     }
 
 
@@ -119,6 +130,9 @@ def announce(
     call, so all of them must have the same services and options. A worker that differs gets a
     separate deployment, even if the program's name and version match.
 
+    If a node starts a program whose services all belong to one other program, that program has been
+    renamed, and the services are taken over.
+
     Raises:
         BadRequest: The program declares no services.
         Conflict: All of the program's services have other owners.
@@ -129,25 +143,22 @@ def announce(
         raise BadRequest(f"the program {announcement.name} declares no services")
     owners = find_owners(registry, announcement, claimant, set(declared))
     own = declared.keys() - owners.keys()
+    if not own and not _find_known(registry, announcement, claimant, declared, own):
+        if not _is_renamed(registry, announcement, claimant, owners):
+            first, owner = min(owners.items())
+            raise Conflict(_describe_conflict(announcement, first, registry.deployments[owner]))
+        own = set(declared)
     registry = claimant.claim(registry, announcement.name, own)
-    variant = announcement.project, *sorted(own)
-    digests = [declared[name].digest for name in sorted(declared)]
-    uris = candidate.uri, uri_of(announcement, *variant), uri_of(announcement, *variant, *digests)
-    deployments = {uri: find_by_address(registry, uri) for uri in uris}
-    for uri, known in deployments.items():
-        if known is None or not _has_declarations(known, own, declared):
-            continue
-        if uri == candidate.uri and (
-            is_other_project(known, announcement.project)
-            or not claimant.may_serve(known, known.services)
-        ):
-            continue
+    for name in sorted(own):
+        registry = recover_overrides(registry, name, declared[name])
+    if (known := _find_known(registry, announcement, claimant, declared, own)) is not None:
         claimant.check(known)
-        return _rejoin(registry, known, announcement.project, declared)
-    if not own:
-        first, owner = min(owners.items())
-        raise Conflict(_describe_conflict(announcement, first, registry.deployments[owner]))
-    uri = next((uri for uri, known in deployments.items() if known is None), uris[-1])
+        registry = _rejoin(registry, known, announcement.project, declared)
+        if announcement.replaces:
+            registry = _take_back(registry, announcement, known)
+        return Registered(registry, registry.deployments[known.id], Change.UNCHANGED)
+    uris = _addresses(announcement, declared, own)
+    uri = next((uri for uri in uris if find_by_address(registry, uri) is None), uris[-1])
     services = tuple(service for name, service in declared.items() if name in own)
     candidate = replace(
         candidate,
@@ -159,6 +170,57 @@ def announce(
     return register(registry, candidate)
 
 
+def _addresses(
+    announcement: Announcement, declared: dict[str, Service], own: set[str]
+) -> list[str]:
+    """Returns the addresses that a worker's deployment may have, from least to most specific."""
+    variant = announcement.project, *sorted(own)
+    digests = [declared[name].digest for name in sorted(declared)]
+    return [uri_of(announcement, *parts) for parts in ((), variant, (*variant, *digests))]
+
+
+def _find_known(
+    registry: Registry,
+    announcement: Announcement,
+    claimant: Claimant,
+    declared: dict[str, Service],
+    own: set[str],
+) -> Deployment | None:
+    uris = _addresses(announcement, declared, own)
+    for uri in uris:
+        known = find_by_address(registry, uri)
+        if known is None or not _has_declarations(known, own, declared):
+            continue
+        if uri == uris[0] and (
+            is_other_project(known, announcement.project)
+            or not claimant.may_serve(known, known.services)
+        ):
+            continue
+        return known
+    return None
+
+
+def _is_version_of(deployment: Deployment, program: str, project: str) -> bool:
+    return deployment.metadata.get(PROGRAM) == program and not is_other_project(deployment, project)
+
+
+def _is_renamed(
+    registry: Registry, announcement: Announcement, claimant: Claimant, owners: dict[str, str]
+) -> bool:
+    programs = {registry.deployments[id].metadata.get(PROGRAM) for id in owners.values()}
+    is_one_program = len(programs) == 1 and None not in programs
+    return is_one_program and announcement.is_beside and claimant.may_deploy(owners)
+
+
+def _take_back(registry: Registry, announcement: Announcement, known: Deployment) -> Registry:
+    """Returns to a known version the services that other programs have taken from it."""
+    for name in _latest(registry, set(known.services)):
+        holder = preferred_version(registry, name)
+        if not _is_version_of(holder, announcement.name, announcement.project):
+            registry = make_latest(registry, name, known.id, allows_breaking=True)
+    return registry
+
+
 def _has_declarations(known: Deployment, own: set[str], declared: dict[str, Service]) -> bool:
     return own <= known.services.keys() <= declared.keys() and all(
         is_same_declaration(service, declared[name]) for name, service in known.services.items()
@@ -167,7 +229,7 @@ def _has_declarations(known: Deployment, own: set[str], declared: dict[str, Serv
 
 def _rejoin(
     registry: Registry, known: Deployment, project: str, declared: dict[str, Service]
-) -> Registered:
+) -> Registry:
     """Reuses a known deployment, filling in any missing project name or service digests."""
     metadata = {PROJECT: project, **known.metadata} if project else known.metadata
     services = {
@@ -177,7 +239,7 @@ def _rejoin(
     updated = replace(known, metadata=metadata, services=services)
     if updated != known:
         registry = replace(registry, deployments={**registry.deployments, known.id: updated})
-    return Registered(registry, updated, Change.UNCHANGED)
+    return registry
 
 
 def _with_at_most_once(known: Service, declared: Service) -> Service:
@@ -222,6 +284,6 @@ def _describe_conflict(announcement: Announcement, service: str, owner: Deployme
     else:
         return describe_owner(service, owner)
     return (
-        f"{service} belongs to {holder} ({owner.id}): take it over with --replace, or remove that "
-        "deployment"
+        f"{service} belongs to {holder} ({owner.id}): take it over with --replace, or remove the "
+        "service's deployments"
     )

@@ -2,13 +2,15 @@
 
 Pools, limits, batching and schedules are read from the deployment that the registry marks as
 latest. After a rollback of code or settings, that deployment has no workers. An older deployment is
-then marked as latest, and *stands in* for the newer one.
+then marked as latest, and *stands in* for the newer one. This also rolls back the renaming of a
+program, whose former name counts as an older version.
 """
 
 from collections.abc import Container
 
 from perdure.node.registry.edits import make_latest
 from perdure.node.registry.model import Deployment, Registry
+from perdure.node.registry.overrides import inherit_overrides
 from perdure.node.registry.versions import PROGRAM, host_of, is_program, preferred_version
 from perdure.node.workers.ownership import OWNER, PROJECT
 
@@ -30,7 +32,8 @@ def follow_workers(registry: Registry, hosts: Container[str], *, may_fall_back: 
     present = [each for each in registry.deployments.values() if host_of(each) in hosts]
     for name in registry.latest:
         registry = _follow(registry, name, present, may_fall_back)
-    return registry
+    # Nodes of older releases register new versions without their overrides.
+    return inherit_overrides(registry, registry)
 
 
 def _follow(
@@ -44,28 +47,41 @@ def _follow(
     def rank(version: Deployment) -> tuple[bool, int]:
         return version.id == preferred.id, version.created_at_ms
 
-    best = max((v for v in present if _can_replace(v, latest, name)), key=rank, default=latest)
+    best = max(
+        (v for v in present if _can_replace(registry, v, preferred, name)), key=rank, default=latest
+    )
     if best.id == latest.id or (rank(best) <= rank(latest) and not may_fall_back):
         return registry
     if best.id == preferred.id:
         return make_latest(registry, name, best.id)
     digest = best.services[name].digest
-    if digest and digest == latest.services[name].digest:
+    if digest and digest == latest.services[name].digest and _program(best) == _program(latest):
         return registry  # only the code differs, and routing doesn't need a write
     return make_latest(registry, name, best.id, stands_in_for=preferred.id)
 
 
-def _can_replace(version: Deployment, latest: Deployment, name: str) -> bool:
-    """Returns whether the deployment ``version`` can stand in for ``latest``.
+def _can_replace(registry: Registry, version: Deployment, preferred: Deployment, name: str) -> bool:
+    """Returns whether the deployment ``version`` can stand in for ``preferred``.
 
-    Both deployments must have the same program, owner and project. They must also define the
-    service ``name`` with the same type.
+    Both must have the same owner, and define the service ``name`` with the same type. They must
+    also belong to the same program and project, unless ``version`` has a former name.
     """
     return (
         name in version.services
-        and version.services[name].type is latest.services[name].type
-        and all(
-            version.metadata.get(key) == latest.metadata.get(key)
-            for key in (PROGRAM, OWNER, PROJECT)
-        )
+        and version.services[name].type is preferred.services[name].type
+        and version.metadata.get(OWNER) == preferred.metadata.get(OWNER)
+        and (_program(version) == _program(preferred) or _is_renamed(registry, version))
     )
+
+
+def _is_renamed(registry: Registry, version: Deployment) -> bool:
+    """Returns whether other programs have taken over all of a version's services.
+
+    A program that retains a service may run for months with outdated code for the others.
+    """
+    served = version.services.keys() & registry.latest.keys()
+    return all(_program(preferred_version(registry, name)) != _program(version) for name in served)
+
+
+def _program(version: Deployment) -> tuple[str | None, str | None]:
+    return version.metadata.get(PROGRAM), version.metadata.get(PROJECT)

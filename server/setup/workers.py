@@ -204,10 +204,10 @@ class ConnectedPrograms:
     def _describe(
         self, announcement: Announcement, claimant: Claimant, names: set[str], outcome: Registered
     ) -> Announced:
-        deployments = outcome.registry.deployments
-        owners = find_owners(outcome.registry, announcement, claimant, names)
+        registry = self._registry.registry  # in which the deployment may now be a stand-in
+        owners = find_owners(registry, announcement, claimant, names)
         return Announced(
             outcome.deployment.id,
             tuple(outcome.deployment.services),
-            {name: deployments[owner].address for name, owner in owners.items()},
+            {name: registry.deployments[owner].address for name, owner in owners.items()},
         )

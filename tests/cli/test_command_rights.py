@@ -33,6 +33,7 @@ USES = {
     "services describe": ("A",),
     "services config view": ("A",),
     "services config patch": ("A --public",),
+    "services config reset": ("A",),
     "invocations watch": (ID,),
     "invocations stream": (ID,),
     "invocations list": ("",),

@@ -162,7 +162,10 @@ def test_change_service_settings(shop: Shop) -> None:
     shown = shop.type("services", "config", "view", "Till")
     assert ["abort timeout", "5m"] in shown.table
     assert ["public", "no"] in shown.table
-    assert shop.type("services", "config", "patch", "Till", "--public").code == 0
+    assert ["overrides", "public, abort-timeout"] in shown.table
+    reset = ("services", "config", "reset", "Till", "--json")
+    assert shop.type(*reset, "--setting", "abort-timeout").json["overrides"] == ["public"]
+    assert shop.type(*reset).json["public"]
     nothing = shop.type("services", "config", "patch", "Till")
     assert nothing.code == exit_codes.USAGE
     bad = shop.type("services", "config", "patch", "Till", "--abort-timeout", "soon")

@@ -27,6 +27,13 @@ def test_processes_of_a_program_are_shown(
     program.write_text(PROGRAM)
     with connected(program, running.shop.url):
         id = running.admin("GET", "services/Ledger")["deployment_id"]
+        running.admin("PATCH", "services/Ledger", {"public": False})
+        page = visitor.open("services/Ledger")
+        page.get_by_text("overrides code").wait_for()
+        page.get_by_role("button", name="Reset").click()
+        page.get_by_role("dialog").get_by_role("button", name="Reset").click()
+        page.get_by_text("overrides code").wait_for(state="detached")
+        assert running.admin("GET", "services/Ledger")["public"]
         page = visitor.open(f"deployments/{id}")
         page.get_by_role("heading", name="ledger, version").wait_for()
         page.get_by_text("1 worker on").wait_for()

@@ -13,9 +13,12 @@ from perdure.core.durations import format_duration
 from perdure.engine.tables.invocations import HandlerKind
 from perdure.node.registry import model
 from perdure.node.registry.catalogue import Defaults, effective
+from perdure.node.registry.overrides import SETTINGS
 
 HandlerType = Literal["Exclusive", "Shared", "Workflow"]
 
+OVERRIDABLE = {key.removesuffix("_ms"): key for key in SETTINGS}
+"""Maps each field that an operator can override to its name in the registry."""
 _HANDLER_TYPES: dict[int, HandlerType] = {
     HandlerKind.EXCLUSIVE: "Exclusive",
     HandlerKind.SHARED: "Shared",
@@ -88,7 +91,10 @@ class Handlers(msgspec.Struct):
 
 
 class Service(msgspec.Struct, kw_only=True):
-    """One revision of a service, with its effective settings."""
+    """One revision of a service, with its effective settings.
+
+    `overrides` lists the settings that come from an operator rather than from the code.
+    """
 
     name: str
     ty: model.ServiceType
@@ -106,6 +112,7 @@ class Service(msgspec.Struct, kw_only=True):
     documentation: Given[str] = UNSET
     metadata: Given[dict[str, str]] = UNSET
     workflow_completion_retention: Given[Duration] = UNSET
+    overrides: Given[list[str]] = UNSET
     info: Given[list[SettingWarning]] = UNSET
 
 
@@ -231,6 +238,7 @@ def service_json(
         enable_lazy_state=bool(service.options.lazy_state),
         state_preload_policy=_preload(service.options.state_preload or model.StatePreload()),
         retry_policy=_retry_in_effect(settings.retry),
+        overrides=[field for field, key in OVERRIDABLE.items() if key in service.declared] or UNSET,
         info=_remarks(service, deployment, defaults) or UNSET,
     )
 

@@ -4,6 +4,7 @@ import msgspec
 
 from perdure.admin.api.deployments import deployment_json
 from perdure.admin.api.deployments.deployment_json import (
+    OVERRIDABLE,
     Handler,
     Handlers,
     Services,
@@ -19,12 +20,13 @@ from perdure.core.durations import parse_duration
 from perdure.core.errors import BadRequest, ServiceNotFound, Unprocessable
 from perdure.core.structured_logging import logger
 from perdure.node.access.permissions import Permission
-from perdure.node.registry.edits import SettingsPatch, make_latest, patch_service
+from perdure.node.registry.edits import SettingsPatch, make_latest, patch_service, reset_service
 from perdure.node.registry.model import Deployment, Registry, Service
 
 log = logger("admin")
 
 DEPLOYMENT = parameters.text("deployment", "The deployment that will receive new calls.")
+SETTING = parameters.choice("setting", "The setting to reset.", ("all", *OVERRIDABLE), "all")
 ROUTES = Routes("services")
 
 
@@ -69,7 +71,7 @@ async def get_service(context: Context, request: Request) -> deployment_json.Ser
     errors=(400, 404, 409, 415, 422),
 )
 async def update_service(context: Context, request: Request) -> deployment_json.Service:
-    """Update a service's settings. The changes last until the service is registered again.
+    """Override a service's settings.
 
     Null values are ignored.
     """
@@ -79,6 +81,24 @@ async def update_service(context: Context, request: Request) -> deployment_json.
         return await get_service(context, request)
     changed = await context.registry.change(
         lambda registry: patch_service(registry, name, patch)[0]
+    )
+    log.info("admin.service.changed", service=name)
+    return _latest(context, changed, name)
+
+
+@ROUTES.add(
+    "DELETE",
+    "/perdure/services/{service}/overrides",
+    permission=Permission.DEPLOY,
+    query=(SETTING,),
+    errors=(400, 404, 409),
+)
+async def reset_overrides(context: Context, request: Request) -> deployment_json.Service:
+    """Remove a service's overrides, so that the settings in its code apply again."""
+    name, setting = request.parameters["service"], request.get(SETTING)
+    settings = [key for field, key in OVERRIDABLE.items() if setting in (field, "all")]
+    changed = await context.registry.change(
+        lambda registry: reset_service(registry, name, settings)
     )
     log.info("admin.service.changed", service=name)
     return _latest(context, changed, name)

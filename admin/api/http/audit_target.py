@@ -88,6 +88,7 @@ _QUERY = frozenset(
         "pattern",
         "pool",
         "segment",
+        "setting",
         "to",
     }
 )

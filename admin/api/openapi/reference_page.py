@@ -48,7 +48,8 @@ _SECTIONS = {
     ),
     "services": (
         "Services",
-        "Settings that you change here are reset when the service is registered again.",
+        "Overrides survive deploys of workers. For a service at an address, they last until it is "
+        "registered again.",
     ),
     "invocations": (
         "Invocations",

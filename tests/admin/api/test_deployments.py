@@ -291,6 +291,12 @@ def test_change_service_settings(empty: RunningNode) -> None:
     assert {name: after[name] for name in expected} == expected
     assert after["revision"] == before["revision"]
     assert empty.admin("GET", "/services/Flow").json() == after
+    assert after["overrides"] == [*change]
+    path = "/perdure/services/Flow/overrides"
+    assert empty.admin("DELETE", f"{path}?setting=colour").status == 400
+    assert empty.admin("DELETE", "/perdure/services/Nope/overrides").status == 404
+    assert empty.admin("DELETE", f"{path}?setting=public").json()["overrides"] == [*expected]
+    assert empty.admin("DELETE", path).json() == before
 
 
 @pytest.mark.parametrize(

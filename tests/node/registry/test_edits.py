@@ -26,6 +26,7 @@ from perdure.node.registry.edits import (
     patch_service,
     register,
     remove_deployment,
+    reset_service,
     update_deployment,
 )
 from perdure.node.registry.manifest import Discovered
@@ -211,9 +212,9 @@ def test_refused_updates(target: str, change: Update, error: type[PerdureError])
         update_deployment(registry, target, change)
 
 
-def test_removal_removes_services_with_their_latest_revision_there() -> None:
+def test_removal_hands_services_back_to_their_previous_deployment() -> None:
     registry = registered(candidate(1, offers("A", "B")), candidate(2, offers("A")))
-    assert remove_deployment(registry, "dp_2").latest == {"B": "dp_1"}
+    assert remove_deployment(registry, "dp_2").latest == {"A": "dp_1", "B": "dp_1"}
     assert remove_deployment(registry, "dp_1").latest == {"A": "dp_2"}
     with pytest.raises(DeploymentNotFound):
         remove_deployment(registry, "dp_3")
@@ -232,9 +233,19 @@ def test_settings_change_the_latest_revision() -> None:
 
 def test_workflow_retention_overrides_the_run_handler() -> None:
     registry = registered(candidate(1, offers("W", kind=ServiceType.WORKFLOW)))
-    _, service = patch_service(registry, "W", SettingsPatch(workflow_completion_retention_ms=9))
+    changed, service = patch_service(
+        registry, "W", SettingsPatch(workflow_completion_retention_ms=9)
+    )
     assert service.options.workflow_completion_retention_ms == 9
     assert service.handlers["run"].options.workflow_completion_retention_ms is None
+    assert reset_service(changed, "W", service.declared) == registry
+
+
+@pytest.mark.parametrize(("host", "is_public"), [("shop", True), ("embedded.invalid", False)])
+def test_registration_resets_overrides_only_at_an_address(host: str, is_public: bool) -> None:
+    first = candidate(1, offers("A"), uri=f"http://{host}/", overwrites=True)
+    registry, _ = patch_service(registered(first), "A", SettingsPatch(public=False))
+    assert register(registry, first).registry.service("A").public is is_public
 
 
 def test_refused_settings() -> None:

@@ -18,8 +18,8 @@ FIRST, SECOND = (Caller(f"key/{name}", [make_grant("service")]) for name in ("fi
 LOCAL = Caller("socket/ada", [make_grant("admin")])
 
 
-def _service(name: str, options: dict) -> Service:
-    service = Service(name, elsewhere=True)
+def _service(name: str, settings: dict, options: dict) -> Service:
+    service = Service(name, elsewhere=True, **settings)
 
     @service.handler(**options)
     async def who() -> str:
@@ -29,7 +29,7 @@ def _service(name: str, options: dict) -> Service:
 
 
 class Server:
-    """A registry that programs named ``main`` announce themselves to."""
+    """A registry that programs announce themselves to."""
 
     def __init__(self) -> None:
         self.registry = Registry()
@@ -42,14 +42,16 @@ class Server:
         services: str = "Mail",
         project: str = "",
         *,
+        program: str = "main",
+        settings: dict | None = None,
         replaces: bool = False,
         is_beside: bool = False,
         **options,
     ) -> Deployment:
-        app = App(*(_service(name, options) for name in services.split()))
+        app = App(*(_service(name, settings or {}, options) for name in services.split()))
         _, manifest = app.discover(CONTENT_TYPE.format(VERSIONS[-1]), is_streaming=True)
         announcement = Announcement(
-            name="main",
+            name=program,
             version=version,
             project=project,
             replaces=replaces,
@@ -63,7 +65,7 @@ class Server:
             http_version="HTTP/2.0",
             discovered=parse_manifest(manifest, ""),
             headers={},
-            metadata={PROGRAM: "main", VERSION: version},
+            metadata={PROGRAM: program, VERSION: version},
             created_at_ms=len(self.registry.deployments),
             allows_breaking=False,
             overwrites=False,

@@ -4,6 +4,7 @@ import { content, handlerKind, KINDS } from "../lib/services.js";
 import { readable } from "../lib/times.js";
 import { path, useData } from "../parts/api.js";
 import { Empty, Heading, Missing } from "../parts/basics.js";
+import { Act } from "../parts/forms.js";
 import { Gathering } from "../parts/gathering.js";
 import { html } from "../parts/html.js";
 import { InvocationTable } from "../parts/invocation-table.js";
@@ -70,12 +71,20 @@ export default function Service({ parts }) {
         <div><dt>Deployment</dt><dd><a href=${address(["deployments", service.deployment_id])}><code>${service.deployment_id.slice(0, 11)}…</code></a></dd></div>
         <div><dt>Revision</dt><dd>${service.revision}</dd></div>
         ${handlerName && service.ty === "Service" && html`<${Gathering} service=${name} handler=${handlerName} />`}
+        <div><dt>Visibility</dt><dd>${service.public ? "public" : "private"}<${Override} of=${service} field="public" label="Visibility" onDone=${data.reload} /></dd></div>
         ${SETTINGS.filter(([, field]) => service[field]).map(
-          ([text, field, zero]) => html`<div><dt>${text}</dt><dd>${service[field] === "0s" ? zero : readable(service[field])}</dd></div>`,
+          ([text, field, zero]) => html`<div><dt>${text}</dt><dd>${service[field] === "0s" ? zero : readable(service[field])}<${Override} of=${service} field=${field} label=${text} onDone=${data.reload} /></dd></div>`,
         )}
       </dl></aside>
     </div>
   `;
+}
+
+/** @param {{ of: any, field: string, label: string, onDone: () => void }} props */
+function Override({ of, field, label, onDone }) {
+  if (!of.overrides?.includes(field)) return null;
+  return html` <span class="tag">overrides code</span> ${may("deployments") && html`<${Act} title="Reset" look="in-row" method="DELETE"
+    target=${path`perdure/services/${of.name}/overrides?setting=${field}`} question=${`The ${label.toLowerCase()} of ${of.name} will follow its code again.`} onDone=${onDone} />`}`;
 }
 
 /** @param {{ of: any }} props */
