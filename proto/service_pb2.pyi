@@ -179,16 +179,18 @@ class StartMessage(_message.Message):
     def __init__(self, id: _Optional[bytes] = ..., debug_id: _Optional[str] = ..., known_entries: _Optional[int] = ..., state_map: _Optional[_Iterable[_Union[StartMessage.StateEntry, _Mapping]]] = ..., partial_state: _Optional[bool] = ..., key: _Optional[str] = ..., retry_count_since_last_stored_entry: _Optional[int] = ..., duration_since_last_stored_entry: _Optional[int] = ..., random_seed: _Optional[int] = ..., scope: _Optional[str] = ..., limit_key: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., declared_input: _Optional[str] = ..., step_report: _Optional[bytes] = ..., absent_state_keys: _Optional[_Iterable[bytes]] = ..., run: _Optional[bytes] = ..., labels: _Optional[str] = ..., deadline_ms: _Optional[int] = ..., holdable_pools: _Optional[str] = ..., is_unique: _Optional[bool] = ..., supports_hosts: _Optional[bool] = ..., attempts_report: _Optional[bytes] = ..., wakes_on_notifications: _Optional[bool] = ..., needs_retry_permit: _Optional[bool] = ..., marked_steps: _Optional[str] = ..., changed_state_keys: _Optional[_Iterable[bytes]] = ..., entries_at_suspension: _Optional[int] = ..., awaited_at_suspension: _Optional[bytes] = ..., new_code_delay_ms: _Optional[int] = ...) -> None: ...
 
 class SuspensionMessage(_message.Message):
-    __slots__ = ("waiting_completions", "waiting_signals", "waiting_named_signals", "awaiting_on")
+    __slots__ = ("waiting_completions", "waiting_signals", "waiting_named_signals", "awaiting_on", "seen_notifications")
     WAITING_COMPLETIONS_FIELD_NUMBER: _ClassVar[int]
     WAITING_SIGNALS_FIELD_NUMBER: _ClassVar[int]
     WAITING_NAMED_SIGNALS_FIELD_NUMBER: _ClassVar[int]
     AWAITING_ON_FIELD_NUMBER: _ClassVar[int]
+    SEEN_NOTIFICATIONS_FIELD_NUMBER: _ClassVar[int]
     waiting_completions: _containers.RepeatedScalarFieldContainer[int]
     waiting_signals: _containers.RepeatedScalarFieldContainer[int]
     waiting_named_signals: _containers.RepeatedScalarFieldContainer[str]
     awaiting_on: Future
-    def __init__(self, waiting_completions: _Optional[_Iterable[int]] = ..., waiting_signals: _Optional[_Iterable[int]] = ..., waiting_named_signals: _Optional[_Iterable[str]] = ..., awaiting_on: _Optional[_Union[Future, _Mapping]] = ...) -> None: ...
+    seen_notifications: int
+    def __init__(self, waiting_completions: _Optional[_Iterable[int]] = ..., waiting_signals: _Optional[_Iterable[int]] = ..., waiting_named_signals: _Optional[_Iterable[str]] = ..., awaiting_on: _Optional[_Union[Future, _Mapping]] = ..., seen_notifications: _Optional[int] = ...) -> None: ...
 
 class ErrorMessage(_message.Message):
     __slots__ = ("code", "message", "stacktrace", "related_command_index", "related_command_name", "related_command_type", "next_retry_delay", "behavior", "seen_notifications")

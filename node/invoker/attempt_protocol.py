@@ -120,6 +120,8 @@ class Suspended(msgspec.Struct, frozen=True):
     """The outcome of an attempt that suspended to wait for the future ``awaiting``."""
 
     awaiting: Future
+    # The number of journal entries that the SDK reports having processed, or 0.
+    delivered: int = 0
 
 
 class Completed(msgspec.Struct, frozen=True):
@@ -486,7 +488,7 @@ class Attempt:
         payload, offered = frame.payload, self.capabilities
         match frame.type:
             case MessageType.SUSPENSION:
-                return Suspended(self._parse_suspension(payload))
+                return self._parse_suspension(payload)
             case MessageType.ERROR:
                 return self._parse_error(payload)
             case MessageType.RECALLED if offered.step_reports:
@@ -557,10 +559,12 @@ class Attempt:
         self.has_reported_wait = not has_steps
         self.is_waiting = not self._runs_open
 
-    def _parse_suspension(self, payload: bytes) -> Future:
+    def _parse_suspension(self, payload: bytes) -> Suspended:
         message = pb.SuspensionMessage.FromString(payload)
+        # Otherwise, a signal that the handler has already consumed would resume it immediately.
+        delivered = self.cursor if message.seen_notifications >= self._notifications_sent > 0 else 0
         if self.version >= _FIRST_VERSION_WITH_FUTURES:
-            return _parse_future(message.awaiting_on, "Suspension")
+            return Suspended(_parse_future(message.awaiting_on, "Suspension"), delivered)
         future = Future(
             Combinator.UNKNOWN,
             tuple(message.waiting_completions),
@@ -569,7 +573,7 @@ class Attempt:
         )
         if is_empty(future):
             raise AttemptError("the Suspension names nothing to wait for")
-        return future
+        return Suspended(future, delivered)
 
     def _parse_error(self, payload: bytes) -> Failed:
         message = pb.ErrorMessage.FromString(payload)

@@ -545,7 +545,7 @@ class InvocationSession:
                 end = End(output.content_type or "", output.sets_content_type_if_empty)
                 self._record_end(AttemptEnd.COMPLETED, [*effects, *history, *attempts, end], None)
             case Suspended():
-                suspend = Suspend(terminal.awaiting, attempt.delivered)
+                suspend = Suspend(terminal.awaiting, max(attempt.delivered, terminal.delivered))
                 self._record_end(AttemptEnd.SUSPENDED, [*effects, suspend], None)
             case Recalled():
                 # Nothing failed, so there is no retry delay and the attempt isn't counted.

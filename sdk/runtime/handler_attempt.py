@@ -48,7 +48,7 @@ from perdure.sdk.runtime.live_steps import LiveSteps, Registry
 from perdure.sdk.runtime.loop import DurableFuture, DurableLoop
 from perdure.sdk.runtime.payloads import UNCHANGED, Payloads
 from perdure.sdk.runtime.pool_holds import hold_pool
-from perdure.sdk.runtime.retry_delays import encode_wake_up
+from perdure.sdk.runtime.retry_delays import encode_seen_notifications, encode_wake_up
 from perdure.sdk.runtime.runs import RunState
 from perdure.sdk.runtime.signal_inbox import SignalInbox
 from perdure.sdk.runtime.slots import HandlerSlots
@@ -742,6 +742,8 @@ class HandlerAttempt:
     def _suspend(self, condition: Condition | None = None) -> None:
         condition = condition or self.find_condition()
         payload = encode_suspension(condition, self.journal.version)
+        if self.start.capabilities.wakes_on_notifications:
+            payload += encode_seen_notifications(self)
         queue_attempt_history(self)
         self.journal.end(MessageType.SUSPENSION, payload)
         self._unwind()

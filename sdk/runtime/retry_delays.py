@@ -20,7 +20,7 @@ PAUSING_AT_MS = 1
 
 Resuming clears it like any other retry time, and earlier releases read it as "due".
 """
-_SEEN_NOTIFICATIONS = 1000  # a field of the Error message
+_SEEN_NOTIFICATIONS = 1000  # a field of the Error and Suspension messages
 
 
 class NotDue(RetryLater):
@@ -225,8 +225,11 @@ class RetryDelays:
 
 def encode_wake_up(invocation: "HandlerAttempt") -> bytes:
     """Returns the field of an Error message that makes any new notification end the backoff."""
-    if not _asks_for_wake_up(invocation):
-        return b""
+    return encode_seen_notifications(invocation) if _asks_for_wake_up(invocation) else b""
+
+
+def encode_seen_notifications(invocation: "HandlerAttempt") -> bytes:
+    """Returns the field of an Error or Suspension message that counts processed notifications."""
     journal = invocation.journal
     seen = journal.received_notifications - len(journal.notifications)
     return wire.number(_SEEN_NOTIFICATIONS, seen)

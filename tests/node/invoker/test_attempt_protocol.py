@@ -142,6 +142,16 @@ def test_flat_suspension(version: int) -> None:
     assert terminal == Suspended(any_of(1, "#1", "n"))
 
 
+@pytest.mark.parametrize(("seen", "delivered"), [(None, 0), (1, 0), (2, 2)])
+def test_signals_count_as_delivered_only_if_the_sdk_has_seen_them_all(seen, delivered) -> None:
+    protocol = attempt()
+    for _ in range(2):
+        protocol.send(Entry(T.SIGNAL_NOTIFICATION, b"", 0, None))
+    message = pb.SuspensionMessage(waiting_named_signals=["n"], seen_notifications=seen)
+    terminal = receive(protocol, encode_frame(T.SUSPENSION, message.SerializeToString()))
+    assert terminal == Suspended(any_of("n"), delivered)
+
+
 def test_nested_suspension_of_version_7() -> None:
     nested = tree(Combinator.ALL_COMPLETED, 2, 3)
     terminal = receive(attempt(7), encode_frame(T.SUSPENSION, TREE))
