@@ -485,25 +485,39 @@ def pause(
     help="Resume on this deployment, whose code must be compatible with the journal. If an "
     "invocation is failing, pause it first.",
 )
+@click.option(
+    "--accept-arguments",
+    is_flag=True,
+    help="Keep the results recorded so far, even if a replay finds that their arguments have "
+    "moved to other steps or calls.",
+)
 @dry_run_option
 @confirm_option
 @admin_options
 def resume(
     context: CliContext,
     deployment: str | None,
+    accept_arguments: bool,
     yes: bool,
     dry_run: bool,
     **chosen: Unpack[SelectionOptions],
 ) -> None:
     """Resume paused invocations, or immediately retry invocations that are failing."""
     selection = make_selection(**chosen)
+    query = {"deployment": deployment} if deployment else {}
     if dry_run:
         preview(context, "resume", selection)
+    elif accept_arguments:
+        ids = selection.ids or tuple(selection.find(context, "resume"))
+        if not ids:
+            print_message("No matching invocations.")
+        elif selection.is_filter:
+            confirm(f"Resume {_count(ids)}, even if results would be mixed up?", yes)
+        _each(context, "resume", ids, {**query, "accept_arguments": "true"})
     elif selection.is_filter:
-        extra: Document = {"deployment": deployment} if deployment else {}
-        act_on_matching(context, "resume", selection, "Resume {}?".format, yes, extra)
+        act_on_matching(context, "resume", selection, "Resume {}?".format, yes, {**query})
     else:
-        _each(context, "resume", selection.ids, {"deployment": deployment} if deployment else {})
+        _each(context, "resume", selection.ids, query)
 
 
 @invocations.command()

@@ -266,7 +266,7 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
         case PurgeJournal():
             return ending.purge_journal(context, command.id)
         case Resume():
-            return pausing.resume(context, command.id, command.pin)
+            return pausing.resume(context, command.id, command.pin, command.accepts_arguments)
         case Move():
             return pausing.move(context, command.id, command.host)
         case Pause():

@@ -88,7 +88,7 @@ from perdure.admin.api.invocations import (
     times,
     undone_calls,
 )
-from perdure.admin.api.invocations.actions import FROM_ENTRY, FROM_STEP
+from perdure.admin.api.invocations.actions import ACCEPT_ARGUMENTS, FROM_ENTRY, FROM_STEP
 from perdure.admin.api.objects import objects, promises, state, state_scan
 from perdure.admin.api.openapi.admin_document import api_document
 from perdure.admin.api.triggers import (
@@ -109,7 +109,7 @@ from perdure.core.errors import BodyTooLarge, PerdureError, TooManyRequests
 from perdure.core.ids import partition_key_of
 from perdure.core.limits import ADMIN_BODY_BYTES_MAX
 from perdure.core.structured_logging import logger
-from perdure.engine.commands.apply_version import RUNS
+from perdure.engine.commands.apply_version import ACCEPTED_ARGUMENTS, RUNS
 from perdure.node.access.audit_log import AuditStatistics
 from perdure.node.access.authenticator import rejection_headers
 from perdure.node.access.caller import ANONYMOUS, Caller
@@ -375,6 +375,8 @@ class AdminApplication:
         if FROM_STEP.name in match.query or FROM_ENTRY.name in match.query:
             # An older leader would ignore these parameters, and restart from the beginning.
             gateway.check_version(RUNS, "reruns and retries")
+        if ACCEPT_ARGUMENTS.name in match.query:  # An older leader would ignore this one too.
+            gateway.check_version(ACCEPTED_ARGUMENTS, "requests to accept arguments")
         handle = partial(self._handle, match, request, exchange)
         if partition is None or (routing := match.route.routing) is None:
             response = await handle()

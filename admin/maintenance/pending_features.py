@@ -40,6 +40,7 @@ FEATURES = {
     ),
     8: (
         "purging the promises of unstarted workflows",
+        "resuming with --accept-arguments",
         "protection of shared calls from one caller's cancellation",
     ),
 }

@@ -141,6 +141,8 @@ REBUILT_CALLS = 8
 """A call that is rebuilt after data loss is still part of a cleanup, or still cancelled."""
 SIGNAL_KEY_LIFETIMES = 8
 """A signal's idempotency key is forgotten if a rerun discards the signal, or if it expires."""
+ACCEPTED_ARGUMENTS = 8
+"""An operator can accept a mismatch of arguments when resuming an invocation."""
 PURGED_PROMISES = 8
 """All replicas support ``PurgePromises``."""
 MISSED_ERASURES = 8

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from typing import get_args
 
 from perdure.engine.commands.apply_version import (
+    ACCEPTED_ARGUMENTS,
     ACCOUNTED_CALLS,
     CALL_OWNERSHIP,
     COALESCING,
@@ -49,6 +50,7 @@ from perdure.engine.commands.commands import (
     PurgePromises,
     ReleaseParked,
     Rerun,
+    Resume,
     ScheduleCommand,
     SignalOnce,
     SourceCommand,
@@ -105,6 +107,8 @@ def needed_version(command: Command) -> int:
         return LIFECYCLE
     if isinstance(command, Rerun) and command.input is not None:
         return ACCOUNTED_CALLS
+    if type(command) is Resume and command.accepts_arguments:
+        return ACCEPTED_ARGUMENTS
     if isinstance(command, Publish) and command.extensions:
         return STREAM_WRITERS
     if isinstance(command, Invoke | PatchState) and command.flow is not None:

@@ -246,11 +246,13 @@ class Resume(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False):
     """Resumes a paused or suspended invocation, or skips the retry delay of a failing one.
 
     ``pin`` selects another deployment. It applies only to a paused or suspended invocation that is
-    already pinned.
+    already pinned. ``accepts_arguments`` allows the commands recorded so far to be replayed with
+    any arguments.
     """
 
     id: InvocationId
     pin: Pin | None = None
+    accepts_arguments: bool = False
 
 
 class Move(msgspec.Struct, frozen=True, array_like=True, tag=55, gc=False):

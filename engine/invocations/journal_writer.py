@@ -70,6 +70,7 @@ class JournalWriter:
         "_events",
         "_has_attachers",
         "_id",
+        "_last_accepted_command",
         "_started_at_ms",
         "cancellation",
         "command_count",
@@ -96,6 +97,7 @@ class JournalWriter:
         self.cancellation = progress.cancellation
         self._code_move = progress.code_move
         self.has_attempt_history = progress.has_attempt_history
+        self._last_accepted_command = progress.last_accepted_command
 
     def append(self, type_code: int, payload: bytes, call: CallInfo | None = None) -> int:
         """Appends an entry and returns its index."""
@@ -169,6 +171,7 @@ class JournalWriter:
             self.cancellation,
             self._code_move,
             self.has_attempt_history,
+            self._last_accepted_command,
         )
 
     def set_pin(self, pin: Pin, *, is_requested: bool = False) -> None:

@@ -79,17 +79,24 @@ def set_paused(
         context.leave_pools(target, spec.flow)
 
 
-def resume(context: ApplyContext, target: InvocationId, pin: Pin | None = None) -> OperatorResult:
+def resume(
+    context: ApplyContext,
+    target: InvocationId,
+    pin: Pin | None = None,
+    accepts_arguments: bool = False,
+) -> OperatorResult:
     """Resumes an invocation at an operator's request.
 
     Also skips any retry delays and cancels a pause that hasn't taken effect yet.
 
     ``pin`` moves the invocation to another deployment. It applies only to a paused or suspended
-    invocation that is already pinned.
+    invocation that is already pinned. For ``accepts_arguments``, see ``Resume``.
     """
     row = _find_started(context, target)
     if not isinstance(row, OperatorResult):
         row = _skip_step_delays(context, target, row)
+        if accepts_arguments:
+            row = _accept_arguments(context, target, row)
     match row:
         case OperatorResult():
             return row
@@ -131,6 +138,14 @@ def move(context: ApplyContext, target: InvocationId, host: str) -> OperatorResu
         update_queue(context, target, row)
         context.actions.append(StartAttempt(target, row.session))
     return OperatorResult.DONE
+
+
+def _accept_arguments(context: ApplyContext, target: InvocationId, row: Started) -> Started:
+    """Exempts the recorded commands from the check for mix-ups, and returns the updated row."""
+    last, replace = row.progress.command_count - 1, msgspec.structs.replace
+    row = replace(row, progress=replace(row.progress, last_accepted_command=last))
+    context.store.invocations.put(target, row)
+    return row
 
 
 def _skip_step_delays(context: ApplyContext, target: InvocationId, row: Started) -> Started:

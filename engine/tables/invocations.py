@@ -361,6 +361,8 @@ class Progress(msgspec.Struct, frozen=True, array_like=True, gc=False):
     code_move: CodeMove | None = None
     # Lets invocations that never failed skip the ``attempt_histories`` table.
     has_attempt_history: bool = False
+    # An operator has allowed the commands up to this number to be replayed with any arguments.
+    last_accepted_command: int = 0
 
 
 class Scheduled(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):

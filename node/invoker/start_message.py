@@ -127,6 +127,8 @@ def _add_extensions(
             start.deadline_ms = row.spec.deadline_ms
     if row.progress.event_count and capabilities.suspensions:
         add_last_suspension(start, store, id, row.progress.event_count)
+    if row.progress.last_accepted_command:
+        start.last_accepted_command = row.progress.last_accepted_command
     if row.spec.unique:
         start.is_unique = True
     if row.spec.flow is not None and row.spec.flow.pools and capabilities.pool_holds:

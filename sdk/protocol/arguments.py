@@ -1,28 +1,25 @@
-"""Detects replays in which a step or call would receive the wrong recorded result.
+"""Compares the arguments of replayed steps and calls with the recorded ones.
 
-Results are matched to commands by position. Suppose a handler ran ``charge(a)`` and then
-``charge(b)``. If a replay reverses the order, each step gets the other's result. This is called a
-*mix-up*.
-
-The sign of a mix-up is that arguments have moved from one command to another. Arguments that have
-merely changed are harmless: a deploy may have edited a constant.
+Arguments that have merely changed are harmless, because a deploy may have edited a constant.
+Arguments that have moved to another command may be a mix-up (see ``mix_ups.py``).
 """
 
 import json
+from collections.abc import Iterable
 from hashlib import blake2b
-from math import lgamma, log
-from typing import NamedTuple, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 import msgspec
 
-from perdure.sdk.protocol import commands
+from perdure.sdk.protocol import commands, wire
 from perdure.sdk.protocol.commands import Command
 from perdure.sdk.protocol.fingerprints import FINGERPRINT_BITS
+from perdure.sdk.protocol.mix_ups import Change, MixUp, MixUpDetector
 
-# Fingerprints can collide, so n matches count only if the probability of getting them by chance
-# is below this number divided by n². For any length of journal, these add up to less than 1e-4.
-_CHANCE_MAX = 3e-5
-_INPUT_DIGEST_BYTES = 16
+if TYPE_CHECKING:
+    from perdure.sdk.protocol.journal import Notification
+
+_DIGEST_BYTES = 16
 
 Position = tuple[int, str, object]
 """The number, source location and origin of a command. See ``Journal.add``."""
@@ -34,7 +31,7 @@ class ArgumentCodec(Protocol):
     def encode_fingerprint(self, content: bytes) -> bytes: ...
 
     def decode_arguments(self, content: bytes) -> bytes | None:
-        """Decodes a fingerprint or a call's input, or returns None if decoding fails."""
+        """Decodes a fingerprint, an input or a result, or returns None if decoding fails."""
         ...
 
 
@@ -56,98 +53,38 @@ class ArgumentDifference(msgspec.Struct, frozen=True, gc=False):
     is_expected: bool
 
 
-class MixUp(NamedTuple):
-    """Describes arguments that moved to a different command during a replay.
-
-    They were recorded for command number ``recorded_command``, but now appear in command number
-    ``command``.
-    """
-
-    description: str
-    recorded_command: int
-    command: int
-    location: str
-
-    def describe(self) -> str:
-        """Returns the lines that describe this mix-up in a ``JournalMismatch`` message.
-
-        The caller adds the headline and the advice.
-        """
-        where = f"   {self.location}" if self.location != "?" else ""
-        return (
-            f"  recorded #{self.recorded_command}  {self.description}\n"
-            f"  now          its arguments have moved to #{self.command}{where}\n"
-            "  so results would be mixed up. Is this a loop over a set, or a reordered list?"
-        )
-
-
-class _Group:
-    """Detects mix-ups among the calls to one step or handler.
-
-    Arguments are compared by digest. A mix-up is suspected when a replayed digest was recorded for
-    a different command. Commands with unchanged arguments are ignored, because an edited constant
-    could match one by coincidence.
-    """
-
-    def __init__(self, description: str, bits: int) -> None:
-        self._description = description
-        self._bits = bits
-        self._recorded: dict[bytes, int] = {}
-        self._replayed: dict[bytes, Position] = {}
-        self._moved: set[bytes] = set()
-        self._last_recorded = 0  # the number of the last command in `_recorded`
-
-    def add(self, recorded: bytes, now: bytes, position: Position) -> MixUp | None:
-        """Records a command's old and new argument digests, and checks for a mix-up.
-
-        ``recorded`` is the digest from the journal, and is empty for a new command. ``now`` is the
-        digest in this attempt. Pass empty bytes for an unknown digest. Returns None if no mix-up is
-        found.
-        """
-        if recorded:
-            self._recorded.setdefault(recorded, position[0])
-            self._last_recorded = position[0]
-        if now:
-            self._replayed.setdefault(now, position)
-        moved = [
-            digest
-            for digest in (now, recorded)
-            if digest in self._recorded and digest in self._replayed
-        ]
-        self._moved.update(moved)
-        if not moved or self._may_be_chance(position[0]):
-            return None
-        number, location, _ = self._replayed[moved[0]]
-        return MixUp(self._description, self._recorded[moved[0]], number, location)
-
-    def _may_be_chance(self, number: int) -> bool:
-        """Returns whether hash collisions could explain the matches found so far.
-
-        ``number`` is the current command's position in the journal. If ``m`` collisions are
-        expected on average, the probability of seeing ``n`` is at most ``m ** n / n!``.
-        """
-        # Few commands come right after the last difference, so one match among them is enough.
-        if 0 < len(self._recorded) * (number - self._last_recorded) < _CHANCE_MAX * 2**self._bits:
-            return False
-        expected = len(self._recorded) * len(self._replayed) / 2**self._bits
-        matches = len(self._moved)
-        return matches * log(expected) - lgamma(matches + 1) > log(_CHANCE_MAX / matches**2)
-
-
 class ArgumentComparison:
     """Collects the differences between replayed and recorded arguments.
 
-    In a rerun, ``last_retained`` is the number of the last retained command. Differences up to that
-    command are expected. For other runs, pass 0.
+    Args:
+        last_retained: In a rerun, the number of the last retained command, and otherwise 0.
+            Differences up to that command are expected.
+        last_accepted: The number of the last command whose differences an operator has accepted.
+        notifications: The notifications that the handler has yet to receive.
+        unchanged: The commands replayed with their own arguments. The journal keeps adding to it.
     """
 
-    def __init__(self, codec: ArgumentCodec | None, last_retained: int) -> None:
+    def __init__(
+        self,
+        codec: ArgumentCodec | None,
+        last_retained: int,
+        last_accepted: int,
+        notifications: "Iterable[Notification]",
+        unchanged: list[Command],
+    ) -> None:
         self.differences: list[ArgumentDifference] = []
         self.changed_steps: set[int] = set()  # completion IDs of steps with changed arguments
+        self.has_waited = False  # the handler has waited for the server since the replay
         self._reported = 0  # the number of differences already reported
         self._codec = codec
         self._last_retained = last_retained
-        self._groups: dict[tuple[str, object], _Group] = {}
+        self._last_accepted = last_accepted
+        self._results = {each.completion: each for each in notifications}
+        self._unchanged = unchanged
+        self._unchanged_digests: set[tuple[str, bytes | None]] = set()
+        self._detectors: dict[tuple[str, object], MixUpDetector] = {}
+        self._last_changes: dict[MixUpDetector, int] = {}  # ignores changes in timestamps
+        self._permutation: MixUp | None = None  # a move in the first complete permutation
 
     def compare(
         self, recorded: Command, now: Command, fingerprint: bytes, position: Position
@@ -155,37 +92,53 @@ class ArgumentComparison:
         """Compares a replayed command's arguments with the recorded ones.
 
         ``now`` is the replayed command. Steps are compared by fingerprint, and calls by input and
-        host. Any difference is appended to ``self.differences``. Returns a ``MixUp`` if the
-        arguments have moved between commands, and otherwise None.
+        host. Any difference is appended to ``self.differences``. Returns a ``MixUp`` if a
+        command is now known to get another's result, and otherwise None.
         """
         number, location, origin = position
-        is_expected = number <= self._last_retained
-        if is_step := commands.is_run(now):
-            before = self._read_fingerprint(recorded)
-            if before is None or before == fingerprint != b"":
-                return None
-            digests = before, fingerprint
-            self.changed_steps.add(commands.read_completion(recorded))
-        else:
-            stored = commands.read_input(recorded), commands.read_input(now)
-            hosts = commands.read_host(recorded), commands.read_host(now)
-            is_same_host = hosts[0] == hosts[1]
-            if is_same_host and stored[0] == stored[1]:
-                return None
-            was, given = self._decode(stored[0]), self._decode(stored[1])
-            if is_same_host and was == given is not None:
-                return None
-            digests = _digest(was, hosts[0]), _digest(given, hosts[1])
-            if digests[0] == digests[1] != b"":
-                return None
-            if is_same_host and was and given and commands.is_same(was, given):
-                is_expected = True
-        description = commands.describe(now)
+        found = self._find_difference(recorded, now, fingerprint)
+        if found is None:
+            self._unchanged.append(recorded)
+            return None
+        before, after, is_timestamp = found
+        description, is_step = commands.describe(now), commands.is_run(now)
+        is_expected = is_timestamp or number <= self._last_retained
         self.differences.append(ArgumentDifference(number, description, location, is_expected))
-        if (key := (description, origin)) not in self._groups:
-            bits = FINGERPRINT_BITS if is_step else 8 * _INPUT_DIGEST_BYTES
-            self._groups[key] = _Group(description, bits)
-        return self._groups[key].add(*digests, position)
+        if number <= self._last_accepted:
+            return None
+        if is_step:
+            self.changed_steps.add(commands.read_completion(recorded))
+        if (key := (description, origin)) not in self._detectors:
+            bits = FINGERPRINT_BITS if is_step else 8 * _DIGEST_BYTES
+            self._detectors[key] = MixUpDetector(description, bits)
+        detector = self._detectors[key]
+        if not is_timestamp:
+            self._last_changes[detector] = number
+        change = Change(number, location, before, after, self._digest_result(recorded))
+        mix_up = detector.add_replayed(change, self._was_unchanged(description, after))
+        if detector.is_permutation:  # start afresh, because a later loop may repeat these calls
+            self._permutation = self._permutation or detector.conclude()
+            del self._detectors[key]
+            self._last_changes.pop(detector, None)
+        return mix_up
+
+    def conclude(self) -> MixUp | None:
+        """Judges the moves that ``compare`` has left open, after the last recorded command.
+
+        A permutation is harmless only if it is complete and nothing else has changed since. Another
+        step may be halfway through the same items, and would then skip some and repeat others.
+        """
+        self._results.clear()
+        self._unchanged_digests.clear()
+        for detector in self._detectors.values():
+            if mix_up := detector.conclude():
+                return mix_up
+        if (move := self._permutation) is not None:
+            start = min(move.command, move.recorded_command)
+            for detector, last in self._last_changes.items():
+                if last > start and not detector.is_collapse:
+                    return move
+        return None
 
     def check_new(self, command: Command, fingerprint: bytes, position: Position) -> MixUp | None:
         """Checks whether recorded arguments have moved to a new command.
@@ -196,20 +149,63 @@ class ArgumentComparison:
         Returns a ``MixUp`` in such cases, and otherwise None. The new command's argument digest is
         saved for later checks.
         """
-        if not self._groups or not commands.has_arguments(command):
+        if not self._detectors or not commands.has_arguments(command):
             return None
-        group = self._groups.get((commands.describe(command), position[2]))
-        if group is None:
+        number, location, origin = position
+        detector = self._detectors.get((commands.describe(command), origin))
+        if detector is None:
             return None
-        if commands.is_run(command):
-            return group.add(b"", fingerprint, position)
-        content = self._decode(commands.read_input(command))
-        return group.add(b"", _digest(content, commands.read_host(command)), position)
+        digest = fingerprint if commands.is_run(command) else self._digest_input(command)
+        return detector.add_new(Change(number, location, b"", digest), self.has_waited)
 
     def take_unreported(self) -> list[ArgumentDifference]:
         """Returns the differences that haven't been reported yet, and marks them as reported."""
         first, self._reported = self._reported, len(self.differences)
         return self.differences[first:]
+
+    def _find_difference(
+        self, recorded: Command, now: Command, fingerprint: bytes
+    ) -> tuple[bytes, bytes, bool] | None:
+        """Returns the digests of the old and new arguments, or None if they are the same.
+
+        The third item is true if only timestamps differ.
+        """
+        if commands.is_run(now):
+            before = self._read_fingerprint(recorded)
+            if before is None or before == fingerprint != b"":
+                return None
+            return before, fingerprint, False
+        stored = commands.read_input(recorded), commands.read_input(now)
+        hosts = commands.read_host(recorded), commands.read_host(now)
+        is_same_host = hosts[0] == hosts[1]
+        if is_same_host and stored[0] == stored[1]:
+            return None
+        was, given = self._decode(stored[0]), self._decode(stored[1])
+        if is_same_host and was == given is not None:
+            return None
+        digests = _digest(was, hosts[0]), _digest(given, hosts[1])
+        if digests[0] == digests[1] != b"":
+            return None
+        return *digests, bool(is_same_host and was and given and commands.is_same(was, given))
+
+    def _was_unchanged(self, description: str, digest: bytes) -> bool:
+        """Returns whether an earlier command was recorded and replayed with these arguments."""
+        for command in filter(commands.has_arguments, self._unchanged):
+            read = self._read_fingerprint if commands.is_run(command) else self._digest_input
+            self._unchanged_digests.add((commands.describe(command), read(command)))
+        self._unchanged.clear()
+        return (description, digest) in self._unchanged_digests
+
+    def _digest_input(self, call: Command) -> bytes:
+        return _digest(self._decode(commands.read_input(call)), commands.read_host(call))
+
+    def _digest_result(self, command: Command) -> bytes:
+        """Hashes a command's recorded return value, or returns empty bytes if it has none."""
+        result = self._results.get(commands.read_completion(command))
+        if result is None or result.kind != wire.VALUE:
+            return b""
+        content = self._decode(wire.read_value(result.content))
+        return b"" if content is None else blake2b(content, digest_size=_DIGEST_BYTES).digest()
 
     def _read_fingerprint(self, run: Command) -> bytes | None:
         """Returns the decoded fingerprint of a recorded step.
@@ -236,4 +232,4 @@ def _digest(content: bytes | None, host: bytes) -> bytes:
         canonical = json.dumps(json.loads(content), sort_keys=True).encode()
     except (ValueError, RecursionError):
         canonical = content
-    return blake2b(host + b"\0" + canonical, digest_size=_INPUT_DIGEST_BYTES).digest()
+    return blake2b(host + b"\0" + canonical, digest_size=_DIGEST_BYTES).digest()

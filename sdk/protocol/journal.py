@@ -35,7 +35,8 @@ from perdure.sdk.protocol.wire import VOID, InvalidMessage
 from perdure.sdk.source_location import find_user_code
 
 if TYPE_CHECKING:
-    from perdure.sdk.protocol.arguments import ArgumentCodec, ArgumentComparison, MixUp, Position
+    from perdure.sdk.protocol.arguments import ArgumentCodec, ArgumentComparison, Position
+    from perdure.sdk.protocol.mix_ups import MixUp
 
 _START = int(MessageType.START)
 _INPUT = int(MessageType.INPUT_COMMAND)
@@ -46,14 +47,16 @@ _PROPOSED_VALUE, _PROPOSED_FAILURE = 14, 15  # field numbers
 # The fields of the Start message that protobuf omits if they are empty or zero.
 _START_DEFAULTS: dict[int, Any] = {
     **dict.fromkeys((1, 2, 6, 10, 1030, 1071), b""),
-    **dict.fromkeys((3, 5, 7, 9, 1021, 1070), 0),
+    **dict.fromkeys((3, 5, 7, 9, 1021, 1070, 1090), 0),
 }
 _FIRST_SIGNAL = 17  # lower ones are reserved
 # The name of a step that no code calls, so that every replay stops at it, even in older releases.
 _MIX_UP_MARKER = "results were mixed up"
+_MIX_UP_STEP = describe(commands.run(0, _MIX_UP_MARKER))
+_ACCEPT_ADVICE = "If the recorded results are still valid, resume it with --accept-arguments."
 _RERUN_ADVICE = (
     "An interrupted step was repeated with another step's arguments, so no order can match. "
-    "Rerun the invocation from before the loop."
+    f"Rerun the invocation from before the loop. {_ACCEPT_ADVICE}"
 )
 
 
@@ -81,6 +84,7 @@ class Start(msgspec.Struct, frozen=True, gc=False):
     needs_retry_permit: bool = False  # this attempt hasn't counted against a rate limit
     is_unique: bool = False
     new_code_delay_ms: int = 0  # 0 if the invocation may not wait for a deploy
+    last_accepted: int = 0  # the last command whose changed arguments an operator has accepted
     attempts_report: bytes | None = None  # None if the server doesn't store step attempts
     changed_keys: tuple[str, ...] = ()  # state that a rerun replays, and others have changed since
     entries_at_suspension: int = 0  # the journal's length at the last suspension, if known
@@ -128,6 +132,7 @@ class Journal:
     _on_command: Callable[[], None] | None = None
     before_new_command: "Callable[[Journal], None] | None" = None
     arguments: "ArgumentComparison | None" = None  # set once a replayed command differs at all
+    _last_accepted = 0  # see ``Start``
     _has_foreign_result = False  # a step finished with arguments that differ from its entry
 
     def __init__(self, version: int, codec: "ArgumentCodec | None" = None) -> None:
@@ -141,6 +146,7 @@ class Journal:
         self.is_ended = False
         self._reader = FrameReader(FRAME_BYTES_MAX)
         self._recorded: deque[Command] = deque()
+        self._unchanged: list[Command] = []  # replayed as recorded; emptied after the replay
         self._entries = 0
         self._known_notifications = 0  # recorded in earlier attempts, and not yet delivered
         self.received_notifications = 0  # including replayed ones and acknowledgements
@@ -181,6 +187,7 @@ class Journal:
             elif kind == _START:
                 self.start = _read_start(payload)
                 self.is_before_wake_up = self.start.entries_at_suspension > 0
+                self._last_accepted = self.start.last_accepted
             elif kind == _INPUT:
                 self._entries += 1
                 self._read_input(payload)
@@ -300,6 +307,12 @@ class Journal:
         recorded = self._recorded.popleft()
         if recorded != (command.kind, payload) and recorded != command:
             self._compare(recorded, command, fingerprint, (self._commands, location, origin))
+        else:
+            self._unchanged += (recorded,)
+        if not self._recorded:
+            del self._unchanged[:]
+            if self.arguments is not None:
+                self._stop_mix_up(self.arguments.conclude())
         self.last_place = location
         if self._commands == self._awaited_command and (callback := self._on_command):
             self._on_command = None
@@ -331,7 +344,9 @@ class Journal:
         if self.arguments is None:
             from perdure.sdk.protocol.arguments import ArgumentComparison  # rarely needed
 
-            self.arguments = ArgumentComparison(self._codec, last_retained)
+            self.arguments = ArgumentComparison(
+                self._codec, last_retained, self._last_accepted, self.notifications, self._unchanged
+            )
         self._stop_mix_up(self.arguments.compare(recorded, command, fingerprint, position))
 
     def _stop_mix_up(self, mix_up: "MixUp | None") -> None:
@@ -345,7 +360,8 @@ class Journal:
         """
         if mix_up is not None and self.mismatch is None:
             self.take_output()  # unsent commands may be based on the wrong results
-            advice = "Restore the old order or, if steps have run since, rerun the invocation."
+            advice = "Restore the old order or, if steps have run since, rerun the invocation. "
+            advice += _ACCEPT_ADVICE
             if self._has_foreign_result:  # restoring the old order would silently use that result
                 self.send(*commands.run(self.next_completion(), _MIX_UP_MARKER))
                 advice = _RERUN_ADVICE
@@ -354,6 +370,15 @@ class Journal:
             )
         if self.mismatch is not None:
             raise self.mismatch
+
+    def _skip_accepted_marker(self) -> None:
+        """Replays the marker of a mix-up if it comes next, and an operator has accepted it.
+
+        This happens while all tasks are waiting, so that every replay assigns the same IDs.
+        """
+        if self._recorded and describe(marker := self._recorded[0]) == _MIX_UP_STEP:
+            self._completions = max(self._completions, commands.read_completion(marker))
+            self.add(marker, self.last_place)
 
     def peek(self) -> Command | None:
         """Returns the next recorded command without consuming it, or None after the last one."""
@@ -364,12 +389,18 @@ class Journal:
 
         ``now`` describes what the handler is doing instead, for the error message.
         """
+        if self._commands < self._last_accepted:
+            self._skip_accepted_marker()
         if self._recorded:
             self._commands += 1
             raise self._mismatch(describe(self._recorded[0]), now, (self._recorded[0], None, "?"))
+        if self.arguments is not None:
+            self.arguments.has_waited = True
 
     def take_notification(self) -> Notification:
         """Removes and returns the next notification. The queue must not be empty."""
+        if self._commands < self._last_accepted:
+            self._skip_accepted_marker()
         if self._known_notifications:
             self._known_notifications -= 1
         if self.notifications_before_suspension:
@@ -468,7 +499,7 @@ class Journal:
         ]
         if self.last_place:
             lines.append(f"  before that  #{self._commands - 1}, {self.last_place}")
-        if recorded == describe(commands.run(0, _MIX_UP_MARKER)):
+        if recorded == _MIX_UP_STEP:
             lines.append(_RERUN_ADVICE)
         else:
             lines.append(
@@ -531,6 +562,7 @@ def _read_start(payload: bytes) -> Start:
         needs_retry_permit=1040 in found,
         is_unique=1031 in found,
         new_code_delay_ms=found.get(1097, 0),
+        last_accepted=found[1090],
         attempts_report=found.get(1032),
         changed_keys=tuple(changed_keys),
         entries_at_suspension=found[1070],

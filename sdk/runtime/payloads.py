@@ -63,8 +63,8 @@ class Payloads:
     def decode_arguments(self, content: bytes) -> bytes | None:
         """Decodes recorded arguments, so that a replay can check them for changes.
 
-        ``content`` is a call's input or the hash of a step's arguments. Returns None if decoding
-        fails. The handler doesn't need these values, so a failure must not pause the invocation.
+        ``content`` is a call's input, the hash of a step's arguments or a result. Returns None if
+        decoding fails, because a failed comparison must not pause the invocation.
         """
         if self.codec is None:
             return content

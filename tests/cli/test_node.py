@@ -242,6 +242,17 @@ def test_pause_and_resume(shop: Shop) -> None:
     assert stumbling in again.err
 
 
+def test_resume_can_accept_arguments(shop: Shop) -> None:
+    id = shop.send("/Greeter/stumble")
+    shop.wait_status(id, "paused")
+    words = ("invocations", "resume", "--accept-arguments")
+    declined = shop.type(*words, "--handler", "stumble", answer="n\n")
+    assert (declined.code, "mixed up?" in declined.err) == (exit_codes.INTERRUPTED, True)
+    accepted = shop.type(*words, id, "--json")
+    assert (accepted.json["succeeded"], "ignored" in accepted.err) == ([id], False)
+    assert shop.type("invocations", "kill", id, "--yes").code == 0
+
+
 def test_invocations_that_finish_after_their_selection_are_not_failures(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:

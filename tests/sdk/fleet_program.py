@@ -101,6 +101,13 @@ class FleetProgram:
         self.entries += [encode_frame(f.type, f.payload) for f in frames if is_command(f.type)]
         return self
 
+    def complete(self, results: str) -> "FleetProgram":
+        """Records a result for each of the first steps."""
+        for completion, result in enumerate(results, 1):
+            payload = wire.number(1, completion) + wire.value(wire.VALUE, f'"{result}"'.encode())
+            self.entries.append(encode_frame(MessageType.RUN_COMPLETION, payload))
+        return self
+
     def replay(self, names: str) -> ReplayResult:
         self.names = names
         return asyncio.run(replay(self.app, Recording("Fleet", "run", 7, self.frames)))

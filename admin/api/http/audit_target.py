@@ -74,6 +74,7 @@ class _Body(msgspec.Struct, rename={"filter_": "filter"}):
 _ADDRESSES = ("uri", "url", "jwks_url")
 _QUERY = frozenset(
     {
+        "accept_arguments",
         "accept_data_loss",
         "by",
         "deployment",

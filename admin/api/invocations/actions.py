@@ -117,6 +117,10 @@ INTERRUPT = parameters.flag(
 FORCE = parameters.flag(
     "force", "Rerun even if a compensation has failed, or reused work may be undone or killed."
 )
+ACCEPT_ARGUMENTS = parameters.flag(
+    "accept_arguments",
+    "Keep the results recorded so far, even if a replay finds that their arguments have moved.",
+)
 MODE = parameters.choice("mode", "The action to perform.", ("cancel", "kill", "purge"), "cancel")
 HOST = parameters.text("host", "The new host. By default, the next attempt chooses one.")
 _DONE, _ACCEPTED = (
@@ -157,7 +161,9 @@ async def act(context: Context, target: InvocationId, verb: str, is_bulk: bool =
     raise _rejection(target, verb, verdict)
 
 
-async def resume(context: Context, target: InvocationId, deployment: str) -> int:
+async def resume(
+    context: Context, target: InvocationId, deployment: str, accepts_arguments: bool = False
+) -> int:
     """Resumes an invocation.
 
     An invocation that is backing off or waiting for compatible code is retried immediately.
@@ -168,7 +174,7 @@ async def resume(context: Context, target: InvocationId, deployment: str) -> int
         BadRequest: The deployment is incompatible with the journal.
     """
     pin = _pin_to_resume_with(context, target, deployment) if deployment != KEEP else None
-    verdict = await _propose(context, target, Resume(target, pin))
+    verdict = await _propose(context, target, Resume(target, pin, accepts_arguments))
     if verdict is OperatorResult.NOT_STARTED:
         raise TooEarly(f"{format_invocation_id(target)} has not started, so it can't be resumed")
     if verdict is not OperatorResult.DONE:
@@ -425,14 +431,14 @@ _add_verb("pause", "Pause an invocation once its current step has been recorded.
     "/invocations/{id}/resume",
     permission=Permission.ACT,
     routing=by_invocation,
-    query=(DEPLOYMENT,),
-    errors=(400, 404, 409, 425, 503),
+    query=(DEPLOYMENT, ACCEPT_ARGUMENTS),
+    errors=(400, 404, 409, 425, 501, 503),
 )
 async def resume_invocation(context: Context, request: Request) -> Response:
     """Resume an invocation. If it is backing off, it is retried immediately."""
     target = parse_invocation(request.parameters["id"])
     deployment = choose(request.get(DEPLOYMENT), KEEP)
-    return empty_response(await resume(context, target, deployment))
+    return empty_response(await resume(context, target, deployment, request.get(ACCEPT_ARGUMENTS)))
 
 
 @ROUTES.add(

@@ -10,7 +10,7 @@ from tests.sdk.fleet_program import (
     FleetProgram,
 )
 
-from perdure import AesGcmCodec
+from perdure import AesGcmCodec, step
 from perdure.embed.check import journals
 from perdure.proto.frames import encode_frame
 from perdure.sdk.protocol import commands
@@ -21,6 +21,10 @@ from perdure.sdk.serving.check.checker import Checker
 from perdure.sdk.serving.replay import Recording, ReplayResult
 
 CODEC = AesGcmCodec({"1": bytes(32)})
+
+
+async def echo(name: str) -> str:
+    return name
 
 
 def is_mix_up(result: ReplayResult) -> bool:
@@ -79,7 +83,7 @@ def test_each_line_is_warned_of_once(
 
 
 def test_one_collision_among_many_changes_is_no_mix_up() -> None:
-    comparison, run = ArgumentComparison(None, 0), commands.run(1, "fetch")
+    comparison, run = ArgumentComparison(None, 0, 0, (), []), commands.run(1, "fetch")
     for number in range(200):
         recorded = run.payload + commands.FINGERPRINT_KEY + take_fingerprint((number, "v1"), {})
         now = take_fingerprint((number, "v2"), {})
@@ -98,3 +102,36 @@ def test_old_value_of_a_constant_is_a_mix_up_only_in_a_new_or_changed_step() -> 
     assert FleetProgram().record("aa").replay("xab").problem is None
     assert FleetProgram().record("ab").replay("xbb").problem is None
     assert is_mix_up(FleetProgram().record("a").replay("xa"))  # the same as inserting an item
+
+
+@pytest.mark.parametrize(
+    ("recorded", "results", "now", "is_stopped"),
+    [
+        pytest.param("abc", "111", "cab", False, id="equal results"),
+        pytest.param("abc", "111", "cabcab", False, id="another round follows"),
+        pytest.param("abab", "1122", "baba", False, id="equal within each round"),
+        pytest.param("abcd", "1212", "cdab", False, id="equal within each pair"),
+        pytest.param("abc", "112", "cab", True, id="one result differs"),
+        pytest.param("abc", "11", "cab", True, id="one is unfinished"),
+        pytest.param("ab", "11", "bc", True, id="shifted"),
+        pytest.param("aab", "111", "bba", True, id="different counts"),
+        pytest.param("aba", "111", "bab", True, id="second round in progress"),
+        pytest.param("abac", "1234", "baca", True, id="duplicates"),
+        pytest.param("abcdaaa", "1234567", "aaaabcd", True, id="duplicates sorted to the front"),
+        pytest.param("ab", "12", "aab", True, id="duplicate inserted"),
+        pytest.param("012345", "123456", "0001111", False, id="collapse in a slow replay"),
+        pytest.param("012345ab", "12345678", "000000ba", True, id="swap after a collapse"),
+    ],
+)
+def test_moves_are_judged_by_their_results(
+    recorded: str, results: str, now: str, is_stopped: bool
+) -> None:
+    result = FleetProgram(step(echo)).record(recorded).complete(results).replay(now)
+    assert (is_mix_up(result), result.problem is not None) == (is_stopped, is_stopped)
+    assert result.differences
+
+
+def test_permutation_is_stopped_if_another_step_is_halfway_through() -> None:
+    reserve, charge = step(name="reserve")(echo), step(name="charge")(echo)
+    program = FleetProgram(lambda name: (charge if name.isupper() else reserve)(name))
+    assert is_mix_up(program.record("aAb").complete("111").replay("bBa"))

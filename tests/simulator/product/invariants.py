@@ -238,8 +238,9 @@ def _retries_are_due(history: History, operation: s.Exhaust) -> Verdicts:
 
 
 @invariant(
-    "If a replay swaps the arguments of two recorded steps, it stops rather than mix up their "
-    "results. A deploy that only changes a constant argument doesn't stop it."
+    "If a replay swaps the arguments of two recorded steps with different results, it stops rather "
+    "than mix them up. A changed constant stops it only if it looks like part of a swap, as when a "
+    "later call of that step passes the old value."
 )
 def results_are_not_mixed_up(history: History) -> Verdicts:
     for event in history.find(Kind.LOOPED):
