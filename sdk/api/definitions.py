@@ -7,10 +7,11 @@ import inspect
 import json
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from copy import copy
 from functools import cached_property, partial
 from hashlib import blake2b
 from types import CodeType
-from typing import Any
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from perdure.proto.definition_stamps import (
     STAMP_FIELD,
@@ -20,42 +21,18 @@ from perdure.proto.definition_stamps import (
     encode_stamp,
 )
 from perdure.sdk.api.encoded_inputs import decode_input
-from perdure.sdk.api.handler_options import HandlerOptions
-from perdure.sdk.api.handlers import Handler, Method
 from perdure.sdk.api.inputs import UnreadableInput, declared_by, read_input
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.protocol import wire
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.trials import Misfit, run_trial
+from perdure.sdk.serialization.signature import read_signature
 from perdure.sdk.serialization.wrappers import as_function
 
-Definition = Handler[..., Any]
+if TYPE_CHECKING:
+    from perdure.sdk.api.handlers import Handler
 
-
-class PreviousDefinition(Handler[..., Any]):
-    """An earlier function of a handler. Only its body and its signature are its own."""
-
-    def __init__(self, current: Definition, function: Callable[..., Any]) -> None:
-        super().__init__(
-            function,
-            service=current.service,
-            name=current.name,
-            kind=current.kind,
-            final=current.final,
-            options=HandlerOptions(),  # a schedule's input needn't match this signature
-            has_self=current.kind is not None,
-        )
-        self.options = current.options
-        self.definition_name = function.__name__
-
-    def _read_input(self, invocation: HandlerAttempt) -> dict[str, Any]:
-        try:
-            return read_input(self, invocation)
-        except UnreadableInput:
-            # The server assumes that every caller uses the latest signature, but some lag behind.
-            with suppress(TerminalError):
-                return self.signature.complete(self.signature.decode(_read_payload(invocation)))
-            raise
+Definition: TypeAlias = "Handler[..., Any]"
 
 
 class Definitions:
@@ -69,7 +46,7 @@ class Definitions:
         known = (current, *current.previous_definitions)
         check_previous(function, [each.function for each in known])
         self._current = current
-        self.all = (*known, PreviousDefinition(current, function))
+        self.all = (*known, _make_previous(current, function))
 
     async def choose(self, attempt: HandlerAttempt) -> Definition:
         """Returns the definition that an attempt must run, and stamps its commands accordingly."""
@@ -116,7 +93,7 @@ class Definitions:
 
         Even that one may be incompatible. The attempt then fails with that definition's error.
         """
-        misfits = dict[Definition, Misfit]()
+        misfits: dict[Definition, Misfit] = {}
         for definition in self.all:
             try:
                 definition._read_input(attempt)
@@ -147,7 +124,7 @@ class Definitions:
 def check_previous(function: Any, known: Sequence[Callable[..., Any]]) -> None:
     """Raises ``TypeError`` unless ``function`` can join a handler's ``known`` functions."""
     handler = known[0].__name__
-    if isinstance(function, Handler | Method) or not callable(function):
+    if hasattr(function, "previous") or not callable(function):
         raise TypeError(
             f"@{handler}.previous takes a plain function, without the handler decorator. A "
             "previous definition uses the handler's current options"
@@ -157,6 +134,29 @@ def check_previous(function: Any, known: Sequence[Callable[..., Any]]) -> None:
             f"{handler} already has a definition named {function.__name__}. Give each previous "
             f"definition its own name, such as {handler}_before_audit"
         )
+
+
+def _make_previous(current: Definition, function: Callable[..., Any]) -> Definition:
+    """Returns a copy of a handler with another body and signature."""
+    previous = copy(current)
+    vars(previous).update(
+        function=function,
+        definition_name=function.__name__,
+        signature=read_signature(function, skips_self=current.kind is not None),
+        is_async=inspect.iscoroutinefunction(function),
+        _read_input=partial(_read_previous_input, previous),
+    )
+    return previous
+
+
+def _read_previous_input(previous: Definition, attempt: HandlerAttempt) -> dict[str, Any]:
+    try:
+        return read_input(previous, attempt)
+    except UnreadableInput:
+        # The server assumes that every caller uses the latest signature, but some lag behind.
+        with suppress(TerminalError):
+            return previous.signature.complete(previous.signature.decode(_read_payload(attempt)))
+        raise
 
 
 def _read_payload(attempt: HandlerAttempt) -> bytes:

@@ -16,8 +16,10 @@ import perdure
 from perdure import App, Attempt, Object, Service, TerminalError, handler, step, sync
 from perdure.cli.debugging.session import Session
 from perdure.cli.debugging.subject import Description, Subject
+from perdure.core.clock import SystemClock
 from perdure.embed.check.fetching import fetch_frames, to_recording
 from perdure.sdk.api import middleware
+from perdure.sdk.protocol.output import ClosedOutput
 from perdure.sdk.serving import loaded_code
 from perdure.sdk.serving.inspection.reporting import inspect_recording
 from perdure.sdk.serving.replay import Recording, ReplayResult, replay
@@ -272,6 +274,28 @@ def test_cancellation_runs_the_old_cleanup(durable: Durable, releases: Releases)
 
 def test_new_invocation_stays_current_after_a_crash(durable: Durable, releases: Releases) -> None:
     assert {run.result for run in durable.crashes(releases.deploy(_NEW, _NEW))} == {0}
+
+
+@pytest.mark.parametrize("turns", range(7))
+def test_attempt_can_be_lost_while_it_chooses(
+    durable: Durable, releases: Releases, turns: int
+) -> None:
+    run = durable.start(releases.deploy(_OLD))
+    buy = releases.deploy(_NEW, _OLD)
+    recording = releases.fetch(run)
+
+    async def interrupt() -> None:
+        ended = asyncio.Event()
+        attempt = releases.app.invoke(buy, recording.version, ClosedOutput(), SystemClock())
+        attempt.on_end = lambda _: ended.set()
+        attempt.feed(recording.frames)
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        attempt.on_connection_lost()
+        await ended.wait()
+        assert (attempt.fault, attempt.loop.tasks, ledger) == (None, {}, [100])
+
+    asyncio.run(interrupt())
 
 
 def test_rerun_from_the_start_uses_the_current_definition(
