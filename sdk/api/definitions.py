@@ -80,7 +80,7 @@ class Definitions:
                 return definition
         return running
 
-    def _find_stamped(self, attempt: HandlerAttempt) -> Definition | None:
+    def _find_stamped(self, attempt: HandlerAttempt) -> "Definition | None":
         """Returns the definition that issued the last command, if this version of the code did."""
         last = attempt.journal.last_recorded
         fields = dict(wire.fields(last.payload)) if last is not None else {}
