@@ -127,6 +127,8 @@ class _Guard:
         completion = journal.next_completion()
         is_new = journal.peek() is None
         journal.add(self._marker(completion, answer))
+        if not answer and journal.peek() is not None:
+            return  # its result was recorded, but may be queued behind any number of signals
         if is_new or journal.take_completion(completion) is None:
             journal.propose(completion, b"true", is_awaited=False)
 
