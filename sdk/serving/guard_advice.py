@@ -81,7 +81,10 @@ class GuardTally:
         elif is_retired:
             verdict = "this call can be deleted"
         else:
-            verdict = f'the old branch can be deleted. Keep `changed("{name}", retired=True)`'
+            verdict = (
+                "the old branch can be deleted. "
+                f'Leave `changed("{name}", retired=True)` in place of each call'
+            )
         text = f'changed("{name}") at {location}: {verdict}.'
         return GuardAdvice(name, location, is_retired, count, not (count or obstacle), text)
 
