@@ -15,7 +15,7 @@ from perdure.proto.check import StoredSchedule, StoredState
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.serving.check import remedies
 from perdure.sdk.serving.check.checker import Checker
-from perdure.sdk.serving.check.problems import ReplayProblem, explain_missing_service
+from perdure.sdk.serving.check.problems import ReplayProblem, explain_missing_handler
 from perdure.sdk.serving.replay import Recording
 
 
@@ -151,8 +151,8 @@ class _Reader:
         service, target = row["service"], f"{row['service']}/{row['handler']}"
         if service not in self._services:
             return False
-        if service not in self._checker.app.services:
-            problem = explain_missing_service(service)
+        if self._checker.app.find(service, row["handler"]) is None:
+            problem = explain_missing_handler(self._checker.app, service, row["handler"])
         elif "deployment" in row and await self._is_removed(row["deployment"]):
             text = "  now          its deployment has been removed, so no worker would receive it"
             problem = ReplayProblem("deployment", text, remedies.move_to_latest(row["id"]))

@@ -81,6 +81,10 @@ def _scan_state(
         if names is None or split_filed_service(names[0])[0] != service:
             continue
         suffix = start[len(first) :] if group == first else b""
-        while rows := store.state.scan_from(group, suffix, _ROWS_PER_SCAN):
+        count = _ROWS_PER_SCAN
+        while rows := store.state.scan_from(group, suffix, count):
             yield from ((group + each, names[1], entry) for each, entry in rows)
-            suffix = rows[-1][0] + b"\0"
+            if len(rows) < count:
+                break
+            # Each scan sorts all of the object's unflushed rows, so a page must need only a few.
+            suffix, count = rows[-1][0] + b"\0", min(count * 8, STATE_PAGE_VALUES_MAX)

@@ -97,11 +97,11 @@ def find_guards(paths: Iterable[Path]) -> Iterator[GuardUse]:
             continue
         nodes = [*ast.walk(ast.parse(source))]
         spellings = {"perdure.changed"} | {
-            alias.asname or alias.name
+            alias.asname or "changed"
             for node in nodes
             if isinstance(node, ast.ImportFrom) and node.module == "perdure"
             for alias in node.names
-            if alias.name == "changed"
+            if alias.name in ("changed", "*")
         }
         for node in nodes:
             if isinstance(node, ast.Call) and ast.unparse(node.func) in spellings:

@@ -94,13 +94,10 @@ async def replay(app: "App", recording: Recording, *, is_isolated: bool = False)
     handler. A mismatch that only affects recorded values is reported as harmless. With
     ``is_isolated``, side effects are blocked and middleware is skipped.
     """
-    if recording.service not in app.services:
-        return ReplayResult(problems.explain_missing_service(recording.service))
     handler = app.find(recording.service, recording.handler)
     if handler is None:
-        text = f"  now          {recording.service}/{recording.handler} doesn't exist"
-        remedy = remedies.keep_handler_name(app.services[recording.service], recording.handler)
-        return ReplayResult(ReplayProblem("handler", text, remedy))
+        missing = problems.explain_missing_handler(app, recording.service, recording.handler)
+        return ReplayResult(missing)
     if not PROTOCOL_MIN <= recording.version <= PROTOCOL_MAX:
         text = f"  recorded     in version {recording.version} of the service protocol"
         return ReplayResult(ReplayProblem("journal", text, remedies.finish_elsewhere()))
@@ -201,7 +198,9 @@ def _find_input_problem(
         return problems.explain_input(handler, reason)
     except TerminalError:
         return None  # the input is invalid, so the invocation would fail with any code
-    except Exception as error:  # bulkhead: the codec is the program's code
+    except Exception as error:  # bulkhead: codecs and validators are the program's code
+        if invocation.payloads.codec is None and not isinstance(error, UndecodablePayload):
+            return problems.explain_input(handler, error)
         text = f"  recorded #0  the input\n  now          it can't be decoded: {name_error(error)}"
         return problems.explain_codec(text)
     # A service that dispatches by key, as Django's tasks do, knows more than its signature says.

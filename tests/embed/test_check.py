@@ -98,8 +98,11 @@ def test_server_is_asked_for_what_is_in_flight(tmp_path: Path) -> None:
             assert "3 of 3 in-flight invocations can continue" in text
             noisy = "print(item); __import__('logging').error(item)"
             swapped = _write(tmp_path, f"{noisy}; await charge(900); await reserve(item)")
+            with swapped.open("a") as file:
+                file.write("with open(f'{__file__}.imports', 'a') as log: log.write('once')\n")
             code, text = await asyncio.to_thread(_check, swapped, *server)
             assert code == 1 and text.startswith("Shop/buy: 3 invocations can't continue")
+            assert Path(f"{swapped}.imports").read_text() == "once" and "@buy.previous" in text
             assert "Traceback" not in text and "will be retried" not in text
             assert (
                 'recorded #1  step "reserve"' in text and f"{swapped.name}:{_LINE} in buy" in text

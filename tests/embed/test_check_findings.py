@@ -178,6 +178,12 @@ def test_isolated_findings_contain_no_values(releases):
         assert findings[0].kind == kind and "secret" not in repr(findings)
 
 
+def test_step_before_a_clock_reading_is_not_taken_for_a_rename(releases):
+    releases.serve(body="await now()")
+    (finding,) = releases.check(body="await audit(); await now()")
+    assert finding.remedy.startswith("If you added audit")
+
+
 def test_strict_check_fails_on_changed_arguments(releases):
     releases.serve()
     (finding,) = releases.check(is_strict=True, body=BODY.replace("900", "450"), signal="other")
@@ -274,6 +280,8 @@ def test_guard_goes_in_two_steps(releases):
     assert releases.advise(body=guarded).guards[0].can_go
     assert not releases.advise(RunningCode.OTHER, body=guarded).guards[0].can_go
     assert not releases.advise(body=retired).guards[0].can_go
+    unreached = releases.advise(body=f'{guarded}\nif not item: changed("other", retired=True)')
+    assert unreached.guards[1].can_go
     (finding,) = releases.check(body=f"await audit()\n{BODY}")
     assert 'changed("audit", retired=True)' in finding.remedy
 

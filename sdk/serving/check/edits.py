@@ -12,6 +12,9 @@ from perdure.sdk.protocol.commands import Command, describe, is_run
 from perdure.sdk.serving.check import remedies
 from perdure.sdk.source_location import is_users
 
+# The SDK records these like steps, along with markers whose names aren't identifiers.
+_BUILT_IN_STEPS = ("now", "saga", "enqueued_at")
+
 
 class Divergence(NamedTuple):
     """The first command at which a replay differs from its journal."""
@@ -38,12 +41,19 @@ def _suggest_for_steps(
     if guard and marker in ("changed", "unchanged"):
         yield (remedies.retire_guard if marker == "changed" else remedies.keep_old_branch)(guard)
         return
+    called = _find_called_steps(handler)
+    old, new = (
+        name if name in called or (name.isidentifier() and name not in _BUILT_IN_STEPS) else ""
+        for name in (old, new)
+    )
     if old == new:
         return
     entries = FrameReader(len(frames)).feed(frames)
     recorded = {_name_step(Command(each.type, each.payload)) for each in entries}
     is_added = bool(new) and new not in recorded
-    if old and old not in _find_called_steps(handler):
+    if old and old not in called:
+        if is_added and new not in called:  # the search may have missed the old step too
+            yield remedies.guard_added_step(handler, new)
         if is_added:
             yield remedies.keep_step_name(old, new)
         yield remedies.guard_removed_step(handler, old)

@@ -5,7 +5,7 @@ one is assembled only from names and source locations, so it may leave the worke
 """
 
 import re
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 import msgspec
 
@@ -17,6 +17,9 @@ from perdure.sdk.runtime.causes import find_fault
 from perdure.sdk.serving.check import remedies
 from perdure.sdk.serving.check.edits import Divergence, suggest_remedy
 from perdure.sdk.source_location import describe_function
+
+if TYPE_CHECKING:  # avoids an import cycle
+    from perdure.sdk.serving.app import App
 
 ProblemKind = Literal[
     "arguments",  # a step's arguments differ
@@ -65,6 +68,8 @@ def explain_mismatch(
     text = "\n".join(line for line in lines if line.startswith(" "))
     if divergence is not None:
         now = "nothing further" if divergence.now is None else _redact(divergence.now)
+        if now == _redact(divergence.recorded):
+            now += " with another key or value"
         redacted = (
             f"  recorded #{divergence.number}  {_redact(divergence.recorded)}\n"
             f"  now          {now}   {divergence.location.strip('?')}".rstrip()
@@ -105,9 +110,13 @@ def explain_input(handler: Handler[..., Any], reason: BaseException | None) -> R
     return ReplayProblem("input", f"{text}: {reason}", remedies.accept_old_input(handler), redacted)
 
 
-def explain_missing_service(service: str) -> ReplayProblem:
-    text = f"  now          {service} doesn't exist, so no worker would serve it"
-    return ReplayProblem("handler", text, remedies.keep_service(service))
+def explain_missing_handler(app: "App", service: str, handler: str) -> ReplayProblem:
+    """Explains that the application lacks a handler, or its whole service."""
+    text = f"  now          {service}/{handler} doesn't exist, so no worker would run it"
+    if service not in app.services:
+        return ReplayProblem("handler", text, remedies.keep_service(service))
+    remedy = remedies.keep_handler_name(app.services[service], handler)
+    return ReplayProblem("handler", text, remedy)
 
 
 def explain_codec(text: str) -> ReplayProblem:

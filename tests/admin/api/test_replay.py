@@ -48,3 +48,8 @@ def test_invocation_that_has_not_started_has_its_input(server: RunningNode) -> N
 def test_unknown_invocation_has_no_replay(server: RunningNode) -> None:
     unknown = "inv_1fmPlbwpWQrD0rnsHzjJVkZOYvlfu94Ctn"
     assert server.admin("GET", f"/perdure/invocations/{unknown}/replay").status == 404
+
+
+@pytest.mark.parametrize("query", ["", "partition=9999", "partition=0&after=xyz"])
+def test_state_scan_rejects_an_invalid_position(server: RunningNode, query: str) -> None:
+    assert server.admin("GET", f"/perdure/state/Probe?{query}").status == 400
