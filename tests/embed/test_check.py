@@ -102,13 +102,14 @@ def test_server_is_asked_for_what_is_in_flight(tmp_path: Path) -> None:
                 file.write("with open(f'{__file__}.imports', 'a') as log: log.write('once')\n")
             code, text = await asyncio.to_thread(_check, swapped, *server)
             assert code == 1 and text.startswith("Shop/buy: 3 invocations can't continue")
-            assert Path(f"{swapped}.imports").read_text() == "once" and "@buy.previous" in text
+            assert "@buy.previous" in text
             assert "Traceback" not in text and "will be retried" not in text
             assert (
                 'recorded #1  step "reserve"' in text and f"{swapped.name}:{_LINE} in buy" in text
             )
 
     asyncio.run(work())
+    assert [each.read_text() for each in tmp_path.glob("*.imports")] == ["once"]
     files = sorted((tmp_path / "journals").rglob("*.v*"))
     assert len(files) == 3
     assert {stat.S_IMODE(file.stat().st_mode) for file in files} == {0o600}
