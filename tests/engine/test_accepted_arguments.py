@@ -1,0 +1,23 @@
+"""An operator's acceptance of changed arguments covers the commands recorded up to that time."""
+
+from tests.engine.engine_harness import EngineHarness
+from tests.engine.entries import run
+
+from perdure.engine.commands.apply_version import ACCEPTED_ARGUMENTS, VERSIONS
+from perdure.engine.commands.command_versions import needed_version
+from perdure.engine.commands.commands import RaiseApplyVersion, Resume
+
+
+def test_acceptance_outlasts_later_commands_and_resumes() -> None:
+    harness = EngineHarness()
+    invocation = harness.invoke()
+    partition = harness.partition_for(invocation)
+    plain, accepting = Resume(invocation), Resume(invocation, accepts_arguments=True)
+    assert (needed_version(plain), needed_version(accepting)) == (1, ACCEPTED_ARGUMENTS)
+    harness.propose(RaiseApplyVersion(ACCEPTED_ARGUMENTS, VERSIONS[ACCEPTED_ARGUMENTS]), partition)
+    harness.effects(invocation, run(1), run(2))
+    harness.propose(accepting, partition)
+    harness.effects(invocation, run(3))
+    harness.pause(invocation)
+    harness.propose(plain, partition)
+    assert harness.started(invocation).progress.last_accepted_command == 2
