@@ -107,7 +107,7 @@ def make_invoke(
     """
     if route is None:
         raise NotFound(f"service {call.service!r} has no handler {call.handler!r}")
-    kind, fields = route.handler.kind, combine(request.headers)
+    kind, fields = route.handler.kind, _read_headers(call, route, request)
     idempotency_key = fields.get("idempotency-key")
     if kind == HandlerKind.WORKFLOW_RUN and not route.reusable_kind:
         idempotency_key = _drop_automatic_key(idempotency_key)
@@ -128,12 +128,6 @@ def make_invoke(
         raise BadRequest(problem)
     if rule is not None:
         _check_coalesced(call, rule, idempotency_key, delay_ms is not None)
-    is_query = not call.is_send or QUERY_HEADER in fields
-    # The sender's declaration is worth storing only if the send may have to wait for new code.
-    if SENDER_HEADER in fields and (
-        is_query or not route.inputs or is_same(fields[SENDER_HEADER], route.inputs[-1].declared)
-    ):
-        del fields[SENDER_HEADER]
     handler_call = HandlerCall(
         service=call.service,
         handler=call.handler,
@@ -143,7 +137,7 @@ def make_invoke(
         idempotency_key=idempotency_key,
         execute_at_ms=0 if delay_ms is None else clock.now_ms() + delay_ms,
         flow=flow,
-        is_query=is_query,
+        is_query=not call.is_send or QUERY_HEADER in fields,
     )
     made = calls.make_invoke(
         route, handler_call, _source(kind, entropy), clock, entropy, rule, choose_partition_key
@@ -153,6 +147,16 @@ def make_invoke(
     if route.call_options is not None or not OPTION_HEADERS.isdisjoint(fields):
         return calls.add_options(made, route, fields, request.body, clock.now_ms())
     return made
+
+
+def _read_headers(call: Call, route: Route, request: HttpRequest) -> dict[str, str]:
+    fields = combine(request.headers)
+    # The sender's declaration is worth storing only if the send may have to wait for new code.
+    if SENDER_HEADER in fields:
+        may_wait = call.is_send and QUERY_HEADER not in fields and route.inputs
+        if not may_wait or is_same(fields[SENDER_HEADER], route.inputs[-1].declared):
+            del fields[SENDER_HEADER]
+    return fields
 
 
 def _check_coalesced(call: Call, rule: CoalescingRule, key: str | None, is_delayed: bool) -> None:

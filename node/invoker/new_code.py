@@ -14,6 +14,7 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.interfaces import SessionPorts
 from perdure.node.invoker.retries import RETRY_DELAY_KEEPS_SLOTS_MS
 from perdure.node.registry.catalogue import Route
+from perdure.node.registry.model import Registry
 from perdure.proto import service_pb2 as pb
 from perdure.proto.input_declarations import SENDER_HEADER, is_same
 
@@ -38,33 +39,40 @@ def offer_delay_ms(
     if ports.has_waiting_client(id) or has_waiting_handler(ports.store, id, spec, progress):
         return 0
     # The worker recognizes its own declaration, so only earlier ones have to be looked up.
-    if route.inputs[1:] and _has_known_sender(ports.store, id, route, spec.created_at_ms):
+    if route.inputs[1:] and _has_older_sender(ports.store, id, route, spec.created_at_ms):
         return 0
     if waited_ms <= RETRY_DELAY_KEEPS_SLOTS_MS:
         return RETRY_DELAY_KEEPS_SLOTS_MS
     # A deploy restarts the backoff, because the attempt that it triggers may reach an old worker.
-    registry = ports.catalogue().registry
-    latest = registry.deployments.get(registry.latest.get(spec.target.service, ""))
-    deployed_ms_ago = now_ms - latest.created_at_ms if latest is not None else waited_ms
+    deployed_ms_ago = now_ms - _deployed_at_ms(ports.catalogue().registry, route)
     delay_ms = min(waited_ms, deployed_ms_ago, _DELAY_MS_MAX, NEW_CODE_WAIT_MS - waited_ms)
     return max(delay_ms, RETRY_DELAY_KEEPS_SLOTS_MS)
 
 
-def _has_known_sender(
+def _deployed_at_ms(registry: Registry, route: Route) -> int:
+    """Returns when the handler last got a new version, or returned to another input declaration."""
+    latest = registry.deployments.get(registry.latest.get(route.service.name, ""))
+    changed_at_ms = route.inputs[-2].until_ms if route.inputs[1:] else 0
+    return max(changed_at_ms, latest.created_at_ms if latest is not None else 0)
+
+
+def _has_older_sender(
     store: PartitionStore, id: InvocationId, route: Route, accepted_at_ms: int
 ) -> bool:
-    """Returns whether the sender's declaration had been registered when the call was accepted.
+    """Returns whether the sender's declaration predates or equals the one that accepted the call.
 
-    Later ones don't count, because an attempt can still reach an old worker during the deploy.
+    Being registered isn't enough: a worker that runs with ``--only`` also registers the new code
+    of services whose own workers haven't been updated yet.
     """
     entry = store.journal.get(id, index_suffix(0))
     if entry is None or _HEADER_BYTES not in entry.payload:
         return False
     headers = pb.InputCommandMessage.FromString(entry.payload).headers
     sent = next((each.value for each in headers if each.key == SENDER_HEADER), "")
+    accepted = route.declared_input(accepted_at_ms)
     for former in route.inputs:
         if is_same(sent, former.declared):
             return True
-        if accepted_at_ms < former.until_ms:
+        if former.declared == accepted:
             break
     return False

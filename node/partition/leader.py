@@ -420,17 +420,7 @@ class Leader:
                 case StartAttempt():
                     self.invoker.start(action.id, action.session, action.counters)
                 case InvocationEnded():
-                    if self.tracer is not None and action.spec is not None:
-                        store = self._processor.store
-                        self.tracer.invocation_ended(
-                            action.id, action.spec, store, action.result, action.outcome
-                        )
-                    if action.is_unheard_failure:
-                        self._log_failure(action)
-                    for waiter in tuple(self.waiters.pop(action.id, {}).values()):
-                        waiter(action.result)
-                    self._undecided.end(action.id, action.result)
-                    self.streams.ended(action.id)
+                    self._on_ended(action)
                 case SetTimer():
                     service = self.expiries if is_expiry(action.key) else self.timers
                     service.add(action.key)
@@ -474,11 +464,17 @@ class Leader:
         if self._is_leading and self._is_accepting:
             self._versions.raise_to(version, self._propose_own)
 
-    def _log_failure(self, ended: InvocationEnded) -> None:
-        if self.failure_log is None or ended.id in self.waiters:
-            return
-        if ended.spec is not None and isinstance(ended.result, Failure):
-            self.failure_log.add(ended.id, ended.spec.target.handler_name(), ended.result)
+    def _on_ended(self, ended: InvocationEnded) -> None:
+        id, spec, result = ended.id, ended.spec, ended.result
+        if self.tracer is not None and spec is not None:
+            self.tracer.invocation_ended(id, spec, self._processor.store, result, ended.outcome)
+        is_unheard = ended.is_unheard_failure and id not in self.waiters
+        if is_unheard and self.failure_log and spec and isinstance(result, Failure):
+            self.failure_log.add(id, spec.target.handler_name(), result)
+        for waiter in tuple(self.waiters.pop(id, {}).values()):
+            waiter(result)
+        self._undecided.end(id, result)
+        self.streams.ended(id)
 
     def _drop_workflow(self, dropped: WorkflowDropped) -> None:
         """Proposes a command that explicitly clears a deleted workflow's state.

@@ -5,6 +5,7 @@ then still be matched to the right parameters if, for example, a second paramete
 invalid input counts as the caller's error only if the signature hasn't changed.
 """
 
+import asyncio
 from collections.abc import Mapping
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any
@@ -14,7 +15,7 @@ from zlib import crc32
 import msgspec
 
 from perdure.proto.frames import MessageType
-from perdure.proto.input_declarations import SENDER_HEADER, is_same
+from perdure.proto.input_declarations import NEEDS_NEW_CODE, SENDER_HEADER, is_same
 from perdure.sdk.api.encoded_inputs import decode_input
 from perdure.sdk.errors import RetryLater, TerminalError, UndecodablePayload
 from perdure.sdk.runtime.payloads import refuse
@@ -53,6 +54,12 @@ class UnreadableInput(RetryLater):
     The invocation is retried rather than failed, because a later deployment may be able to read the
     input.
     """
+
+
+class NeedsNewCode(UnreadableInput):
+    """Ends an attempt whose input or function may be known only to the next version."""
+
+    _code = NEEDS_NEW_CODE
 
 
 def declare_input(signature: Signature) -> str:
@@ -106,14 +113,30 @@ def read_input(handler: "Handler[..., Any]", invocation: "HandlerAttempt") -> di
         sent = invocation.journal.read_all_headers().get(SENDER_HEADER)
         is_foreign = sent and not is_same(sent, declared_by(handler))
         if is_foreign and handler.kind is None and invocation.journal.peek() is None:
-            from perdure.sdk.api.new_code import wait_for_new_code  # rarely needed
-
             name = f"{handler.service_name}/{handler.name}"
             wait_for_new_code(invocation, f"{name} rejects the input: {failure}", failure)
         is_present = declared is None or is_same(declared, declared_by(handler))
         if _has_begun(invocation) or not is_present:
             raise _unreadable(handler, invocation, failure) from failure
         raise
+
+
+def wait_for_new_code(attempt: "HandlerAttempt", problem: str, cause: Exception) -> None:
+    """Ends the attempt if the invocation may wait for new code, and otherwise returns.
+
+    The server decides whether it may wait, and for how long. Nothing is recorded in the journal.
+
+    Raises:
+        NeedsNewCode: The invocation will be retried.
+        CancelledError: It has been cancelled.
+    """
+    if not (delay_ms := attempt.start.new_code_delay_ms):
+        return
+    if attempt.take_cancel():
+        attempt.cancel()
+        raise asyncio.CancelledError
+    message = f"waiting up to an hour for new code, because {problem}"
+    raise NeedsNewCode(delay_ms / 1000, message) from cause
 
 
 def _choose_declaration(

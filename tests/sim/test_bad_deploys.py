@@ -136,7 +136,21 @@ def test_send_fails_after_an_hour_despite_a_crash(caplog: pytest.LogCaptureFixtu
         assert (line["id"], line["handler"], line["code"]) == (sent.id, "Shop/print", 400)
 
 
-def test_known_declarations_and_objects_fail_immediately() -> None:
+def test_send_waits_for_a_newer_version_that_is_registered_but_has_no_workers() -> None:
+    old, new = Release(1), Release(2)
+
+    @simulate(old.app)
+    async def _(node: SingleNode) -> None:
+        for release, version in ((new, "second"), (old, "first")):
+            await node.deploy(release.app, version)
+            await asyncio.sleep(20)
+        assert await status_after(70, node, await node.client().send(new.print, "A3")) == "failing"
+        await node.deploy(new.app, "second")
+        await asyncio.sleep(3)
+        assert new.printed == ["A3"]
+
+
+def test_older_declarations_and_objects_fail_immediately() -> None:
     former, current = Release(2), Release(1)
 
     @simulate(former.app)

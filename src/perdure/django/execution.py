@@ -39,7 +39,7 @@ from perdure.django.tasks_api import (
 )
 from perdure.sdk.api.context import invocation
 from perdure.sdk.api.handlers import Object, handler
-from perdure.sdk.api.new_code import wait_for_new_code
+from perdure.sdk.api.inputs import wait_for_new_code
 from perdure.sdk.api.steps import step
 from perdure.sdk.errors import (
     OriginalError,
