@@ -294,7 +294,9 @@ class StepTable:
         if not (self._new or self._held):
             return
         for step in (*self._new.values(), *self._held.values()):
-            if step.completion > last_completion and not is_awaited(step.result):
+            if step.completion <= last_completion or step.result.was_awaited:
+                continue
+            if not is_awaited(step.result):
                 if step.result.has_handle:
                     raise RuntimeError(
                         f"{step.place} starts step {step.name} without waiting for it before the "

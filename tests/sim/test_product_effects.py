@@ -155,3 +155,8 @@ def test_a_rerun_keeps_only_the_sends_that_a_kill_has_spared(seconds: int, booki
     call = t.Call(1, (t.Gather(2, branches), t.Sleep(6, 3)))
     actions = s.Manage("kill", 1, after=1), s.Rerun(1, from_step=0)
     assert play(call, *actions) == ["book"] * bookings
+
+
+def test_a_step_whose_wait_was_cancelled_is_not_mistaken_for_a_missing_await() -> None:
+    race = t.Wait(3, (t.FanOut(4, work=(t.Check(5),), fan_in="first"), t.Sleep(6)))
+    assert play(t.Call(1, (t.Book(2), race))) == ["book"]
