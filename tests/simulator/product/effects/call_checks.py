@@ -233,8 +233,12 @@ def _find_claims(history: History, place: str, record: Record) -> Iterator[tuple
             reasons = [each.sent for each in history.requests("interrupt", at=[run.place])]
         if call.is_shared and history.was_cut_short(run):
             reasons += [each.sent for each in history.requests("kill", "interrupt", at=lineage)]
-        if mode == "await" and (call.is_shared or record.outcome == "cancelled"):
-            reasons += [run.when("raised", at)] * (run.detail("raised", at) == CANCELLED)
+        has_withdrawn = mode == "await" and run.detail("raised", at) == CANCELLED
+        if has_withdrawn and (call.is_shared or record.outcome == "cancelled"):
+            reasons.append(run.when("raised", at))
+            # If the attempt fails right after a race, only the next one sees the loser's error.
+            for race in history.places.enclosing(at, t.Wait):
+                reasons += [run.when("ended", race), run.when("raised", race)]
         may_be_elsewhere = (
             came > record.created if call.target == "workflow" else came < record.created - SLACK_S
         )
