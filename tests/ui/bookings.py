@@ -70,6 +70,11 @@ async def count(rows: int) -> None:
         await note(f"row {row}")
 
 
+@count.previous
+async def count_in_words(rows: str) -> None:
+    await note(f"{rows} rows")
+
+
 @trips.handler
 async def drift() -> None:
     """Takes another path when it is replayed in another process."""

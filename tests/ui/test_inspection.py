@@ -209,3 +209,10 @@ def test_move_to_new_code_is_shown(visitor: Visitor, running: RunningShop) -> No
     page.reload()
     page.locator(".subject").get_by_text("moved to new code").wait_for()
     page.locator(".facts").get_by_text("resumed by an operator").wait_for()
+
+
+def test_previous_definition_is_named(visitor: Visitor, running: RunningShop) -> None:
+    page = _open(visitor, running.shop.send("Trips/count/send", "many"), "Succeeded after")
+    page.locator(".facts").get_by_text("count_in_words").wait_for()
+    page.get_by_role("button", name=INSPECT).click()
+    page.get_by_text("It ran the previous definition count_in_words").wait_for()

@@ -30,8 +30,10 @@ def find_definition(store: PartitionStore, target: InvocationId, journal_length:
 
 
 def _read_definition(type_code: int, payload: bytes) -> str:
-    message = decode_entry(type_code, payload)
-    for field in UnknownFieldSet(message) if message is not None else ():
+    if (message := decode_entry(type_code, payload)) is None:
+        return ""
+    fields = UnknownFieldSet(message)
+    for field in (fields[at] for at in range(len(fields))):
         if field.field_number == STAMP_FIELD and isinstance(field.data, bytes):
             return decode_stamp(field.data).definition
     return ""
