@@ -151,8 +151,7 @@ def patch(context: CliContext, name: str, **settings: bool | str | None) -> None
 @click.option(
     "--setting",
     type=click.Choice([key.replace("_", "-") for key in _OVERRIDABLE]),
-    metavar="NAME",
-    help="Reset only this setting, such as public or abort-timeout.",
+    help="Reset only this setting.",
 )
 @admin_options
 def reset(context: CliContext, name: str, setting: str | None) -> None:
