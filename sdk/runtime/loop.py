@@ -137,7 +137,6 @@ class DurableFuture(NumberedFuture[T]):
     is_call = False
     callee: str | None = None  # a call's invocation ID, once it is known
     is_shielded = False
-    was_awaited = False  # by an ``asyncio.wait`` that has ended without it
 
     def __init__(
         self, loop: "DurableLoop", completion: int | None, signal: int | str | None = None
@@ -173,10 +172,6 @@ class DurableFuture(NumberedFuture[T]):
         if invocation is not None and self.completion is not None:
             invocation.forget_result(self.completion)
         return True
-
-    def remove_done_callback(self, fn: Callable[..., object], /) -> int:
-        self.was_awaited = True
-        return super().remove_done_callback(fn)
 
     def close(self) -> None:
         """Cancels the future, for compatibility with the coroutine interface.

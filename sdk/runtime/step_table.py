@@ -294,7 +294,7 @@ class StepTable:
         if not (self._new or self._held):
             return
         for step in (*self._new.values(), *self._held.values()):
-            if step.completion <= last_completion or step.result.was_awaited:
+            if step.completion <= last_completion or step.result._has_lost_race:
                 continue
             if not is_awaited(step.result):
                 if step.result.has_handle:
