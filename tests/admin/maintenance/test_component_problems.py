@@ -43,7 +43,7 @@ _WITHOUT = {
     "snapshots": "problems, as snapshot_failure",
 }
 _FOLDERS = {
-    "workers": ("workers", "crash loops", "abandoned steps", "blocked slots"),
+    "workers": ("workers", "crash loops", "reloads", "abandoned steps", "blocked slots"),
     "invoker": ("long journals", "slow queues"),
     "sources": ("sources", "parked"),
     "webhooks": ("hooks", "webhooks", "webhook keys"),
