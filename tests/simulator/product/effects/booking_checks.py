@@ -47,9 +47,17 @@ def failed_refunds_are_visible(history: History) -> Verdicts:
 def refunds_precede_new_bookings(history: History) -> Verdicts:
     """An item isn't booked again while the refund of an earlier booking is outstanding."""
     for old, new in _find_repeats(history):
-        lineage = history.places.lineage(history.sites[old.work.place].handler)
+        if (debtor := _find_debtor(history, old)) is None:
+            continue
+        booker = history.sites[old.work.place].handler
+        due_at = debtor.when("undoing", history.places.saga_of(old.work.place))
+        if new.work.invocation == old.work.invocation and any(
+            each.sent < min(due_at, new.at) for each in history.requests("interrupt", at=[booker])
+        ):
+            continue  # the operator asked for the repetition before any refund was due
+        lineage = history.places.lineage(booker)
         is_manual = any(each.sent < new.at for each in history.requests(*RERUNS, at=lineage))
-        if _find_debtor(history, old) and not (is_manual and _has_failed_refund(history, old)):
+        if not (is_manual and _has_failed_refund(history, old)):
             yield old.refunded < new.at, (old, new)
 
 
