@@ -83,8 +83,7 @@ class _Reader:
         self._services |= find_dropped_services(self._checker.app, program, services, deployments)
 
     async def check_journals(self, on_journal: Callable[[str, Recording], object] | None) -> None:
-        on_skipped = self.coverage.skipped.append
-        async for journal in fetch_journals(self._admin, IN_FLIGHT, on_skipped, self._triage):
+        async for journal in fetch_journals(self._admin, IN_FLIGHT, self._skip, self._triage):
             if on_journal is not None:
                 on_journal(*journal)
             await self._checker.add_recording(*journal)
@@ -151,7 +150,7 @@ class _Reader:
         service, target = row["service"], f"{row['service']}/{row['handler']}"
         if service not in self._services:
             return False
-        if self._checker.app.find(service, row["handler"]) is None:
+        if service not in self._checker.app.services:
             problem = explain_missing_handler(self._checker.app, service, row["handler"])
         elif "deployment" in row and await self._is_removed(row["deployment"]):
             text = "  now          its deployment has been removed, so no worker would receive it"
@@ -161,6 +160,14 @@ class _Reader:
             return self._sample is None or self._seen[target] <= self._sample
         self._checker.add_problem(row["id"], target, problem)
         return False
+
+    def _skip(self, skipped: Skipped) -> None:
+        invocation, service, handler, _ = skipped
+        if self._checker.app.find(service, handler) is None:  # no journal is needed to tell
+            problem = explain_missing_handler(self._checker.app, service, handler)
+            self._checker.add_problem(invocation, f"{service}/{handler}", problem)
+        else:
+            self.coverage.skipped.append(skipped)
 
     async def _is_removed(self, deployment: str) -> bool:
         if deployment not in self._deployments:  # it may be new, or hidden from this caller

@@ -154,6 +154,11 @@ EDITS = [
     ({"result": "Literal['tea']"}, ("result", "def reserve(...) ->"), {"result": "int | str"}),
     ({"name": "order"}, ("handler", '@shop.handler(name="buy")'), {"name": "buy"}),
     ({"services": "Cart"}, ("handler", 'Service("Shop")'), {"services": "shop, Cart"}),
+    (
+        {"body": f"{BODY}\nawait audit()"},
+        ("signal", 'if changed("NAME"):'),
+        {"body": f'{BODY}\nif changed("audit"): await audit()'},
+    ),
     ({"signal": "accepted"}, ("signal", "@buy.previous"), KEPT),
     ({"body": BODY.replace("900", "450")}, ("arguments", "@buy.previous"), KEPT),
 ]
@@ -182,6 +187,14 @@ def test_step_before_a_clock_reading_is_not_taken_for_a_rename(releases):
     releases.serve(body="await now()")
     (finding,) = releases.check(body="await audit(); await now()")
     assert finding.remedy.startswith("If you added audit")
+
+
+def test_remedies_allow_for_existing_guards_and_repeated_steps(releases):
+    releases.serve(body=f'changed("old"); {BODY}; await reserve(item)')
+    (finding,) = releases.check(body=f'await audit(); changed("old"); {BODY}')
+    assert finding.remedy.startswith("If you added audit")
+    (finding,) = releases.check(body='changed("old"); await charge(900); await reserve(item)')
+    assert "If you removed reserve" in finding.remedy
 
 
 def test_strict_check_fails_on_changed_arguments(releases):

@@ -89,8 +89,8 @@ class Checker:
         target = f"{recording.service}/{recording.handler}"
         result = await replay(self.app, recording, is_isolated=self._is_isolated)
         problem, handler = result.problem, self.app.find(recording.service, recording.handler)
-        self.guards.add(result.guards)
         if handler is not None and (problem is None or problem.is_harmless):
+            self.guards.add(result.guards)
             self.definitions[target, result.definition][unit] += 1
             difference = problem or _find_changed_arguments(handler, result)
             signal = _find_dropped_signal(handler, result)
@@ -158,7 +158,7 @@ def _find_dropped_signal(handler: Handler[..., Any], result: ReplayResult) -> Re
         f"  recorded     a wait for {' and '.join(result.wait.dropped)}\n"
         f"  now          the code awaits {' and '.join(result.wait.awaited) or 'no signal'} there"
     )
-    return ReplayProblem("signal", text, remedies.keep_definition(handler))
+    return ReplayProblem("signal", text, remedies.keep_wait(handler))
 
 
 def _record_next_run(schedule: StoredSchedule) -> Recording:

@@ -38,20 +38,19 @@ def _suggest_for_steps(
 ) -> Iterator[str]:
     old, new = _name_step(divergence.recorded), _name_step(divergence.now)
     marker, _, guard = old.partition(" ")
-    if guard and marker in ("changed", "unchanged"):
-        yield (remedies.retire_guard if marker == "changed" else remedies.keep_old_branch)(guard)
-        return
     called = _find_called_steps(handler)
     old, new = (
         name if name in called or (name.isidentifier() and name not in _BUILT_IN_STEPS) else ""
         for name in (old, new)
     )
-    if old == new:
-        return
     entries = FrameReader(len(frames)).feed(frames)
     recorded = {_name_step(Command(each.type, each.payload)) for each in entries}
     is_added = bool(new) and new not in recorded
-    if old and old not in called:
+    if guard and marker in ("changed", "unchanged"):
+        if is_added:
+            yield remedies.guard_added_step(handler, new)
+        yield (remedies.retire_guard if marker == "changed" else remedies.keep_old_branch)(guard)
+    elif old and old != new and old not in called:
         if is_added and new not in called:  # the search may have missed the old step too
             yield remedies.guard_added_step(handler, new)
         if is_added:
@@ -61,8 +60,10 @@ def _suggest_for_steps(
         yield remedies.guard_added_step(handler, new)
         # The step may have come from beyond the end of the journal.
         yield remedies.guard_moved_step(handler, new)
-    else:
+    elif old != new:
         yield remedies.guard_moved_step(handler, old or new)
+        if old:  # the handler may have had several calls of this step
+            yield remedies.guard_removed_step(handler, old)
 
 
 def _name_step(command: Command | None) -> str:

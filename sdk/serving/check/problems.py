@@ -81,7 +81,7 @@ def explain_mismatch(
         redacted = f"{result[0]}\n  now          it doesn't match the return type{location}"
         return ReplayProblem("result", text, remedies.accept_old_result(result[1]), redacted)
     redacted = f"  now          arguments have moved to another step or call{location}"
-    return ReplayProblem("mix-up", text, remedies.keep_definition(handler), redacted)
+    return ReplayProblem("mix-up", text, remedies.keep_order(handler), redacted)
 
 
 def explain_exception(

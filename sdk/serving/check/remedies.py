@@ -28,6 +28,23 @@ def keep_old_values(handler: Handler[..., Any]) -> str:
     return keep_definition(handler, "If you changed these values and later code relies on it, keep")
 
 
+def keep_wait(handler: Handler[..., Any]) -> str:
+    guard = format_remedy(
+        "If you added code before the wait, guard it:",
+        'if changed("NAME"):',
+        "    ...  # the new code",
+    )
+    return f"{guard}\n{keep_definition(handler, 'Otherwise, keep')}"
+
+
+def keep_order(handler: Handler[..., Any]) -> str:
+    accept = format_remedy(
+        "If the recorded results are still valid, accept them once an invocation has stopped:",
+        "perdure invocations resume ID --accept-arguments",
+    )
+    return f"{accept}\n{keep_definition(handler, 'Otherwise, keep')}"
+
+
 def guard_added_step(handler: Handler[..., Any], step: str) -> str:
     return format_remedy(
         f"If you added {step}, guard it:",
