@@ -503,8 +503,9 @@ class Journal:
             lines.append(_RERUN_ADVICE)
         else:
             lines.append(
-                'Restore the old steps, or branch with perdure.changed("..."). If the code is '
-                "unchanged, move whatever differs between replays into a step."
+                "Keep the old body as a previous definition (@your_handler.previous), or branch "
+                'with perdure.changed("..."). If the code is unchanged, move whatever differs '
+                "between replays into a step."
             )
         self.mismatch = JournalMismatch("\n".join(lines))
         if self.divergence is None:

@@ -192,7 +192,8 @@ def test_choice_holds_from_one_wait_to_the_next(durable: Durable, releases: Rele
 def test_non_determinism_is_not_hidden(durable: Durable, releases: Releases) -> None:
     run = durable.start(releases.deploy(f"if ledger: await audit()\n{_OLD}", _OLD))
     durable.advance(days=2)
-    assert "doesn't match the journal" in releases.describe(run)["last_failure"]["message"]
+    message = releases.describe(run)["last_failure"]["message"]
+    assert "doesn't match the journal" in message and "previous definition" in message
     assert releases.check(run).problem is not None
 
 
