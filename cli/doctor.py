@@ -156,6 +156,7 @@ def _examine(
     yield ok("node", "the node is responding", url)
     yield from cluster.check_cluster(document)
     yield from cluster.check_disk_reserve(client, url)
+    yield from cluster.check_coverage(client)
     yield from api_keys.check_api_keys(client, clock)
     client.close()
     read_clock = partial(cluster.read_node_clock, make_tls=partial(trusting, ca_file))

@@ -607,6 +607,12 @@ INSPECTION_REPLAYS_MAX = 2
 INSPECTION_REPLAYS_PER_MINUTE_MAX = 60
 # Memory that a replay may allocate, in addition to what the program's import needs.
 INSPECTION_REPLAY_MEMORY_BYTES_MAX = 2048 * MIB
+# How long the background check may take to import the program, and to replay one journal.
+CHECK_IMPORT_MS = 300_000
+CHECK_REPLAY_MS = 10_000
+# How long `perdure reload` waits for findings, and the longest that one of its requests is held.
+CHECK_WAIT_MS = 10_000
+CHECK_POLL_MS = 1_000
 # Maximum number of invocations that one request can look up by id.
 LOOKUP_INVOCATIONS_MAX = 200
 # A page is cut short at this size, because failures and names can be as large as log records.

@@ -6,15 +6,16 @@ API is first used.
 
 import asyncio
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 import msgspec
 
 from perdure.admin.api.application import AdminApplication
-from perdure.admin.api.deployments import version_retirement
+from perdure.admin.api.deployments import version_checks, version_retirement
 from perdure.admin.api.erasure.node_redaction import follow_missed_erasures
 from perdure.admin.api.http.context import Context
 from perdure.admin.api.http.forwarding import LeaderForwarder
+from perdure.admin.maintenance.checks.scheduling import BackgroundChecks
 from perdure.admin.maintenance.component_problems import count_worker_problems
 from perdure.admin.maintenance.handler_problems import (
     HandlerFindings,
@@ -32,6 +33,7 @@ from perdure.admin.sql.query_service import QueryLimits, QueryService
 from perdure.node.partition.pool_statistics import read_pools
 from perdure.node.registry.versions import count_workers
 from perdure.node.webhooks.statistics import WebhookStatistics
+from perdure.proto.check_exchange import CheckReport
 from perdure.server.listeners import HttpListeners
 
 
@@ -44,6 +46,9 @@ class Administration:
         # The log position that each partition's tables must reach before the node is ready.
         self._target_lsns: dict[int, int] = {}
         config, clock, runtime = node.config, node.machine_clock, node.runtime
+        self._checks: BackgroundChecks = BackgroundChecks(
+            node, lambda id, row: version_checks.read_failure(self.context, id, row)
+        )
         self._maintenance = MaintenanceService(node, self._read_handlers)
         leaders = self._maintenance.access.leaders
         self._query = QueryService(
@@ -57,6 +62,7 @@ class Administration:
         context = self.context = Context(
             **msgspec.structs.asdict(node),
             query=self._query,
+            checks=self._checks,
             cluster=self._maintenance.access,
             forwarder=LeaderForwarder(runtime.gateway, leaders),
             admin_url=lambda: listeners.urls.get(Listener.ADMIN, ""),
@@ -112,6 +118,7 @@ class Administration:
             service_processes=self._count_processes(),
             service_waiting=self._count_waiting(),
             host_waiting={each.host: each.count for each in status.findings.handlers.missing_hosts},
+            checks=status.findings.handlers.checks,
             worker_problems={
                 **count_worker_problems(status.findings.failing),
                 "missing_host": len(status.findings.handlers.missing_hosts),
@@ -121,6 +128,12 @@ class Administration:
         return without_removed(
             statistics, lambda name: catalogue.service(name) is not None, node.rule_store.ruleset
         )
+
+    async def check_worker(
+        self, worker: str, trial: str, authorize: Callable[[str], object]
+    ) -> CheckReport:
+        """Reports on the compatibility check of a worker's code, for that worker's supervisor."""
+        return await version_checks.follow_for_supervisor(self.context, worker, trial, authorize)
 
     def is_leaving(self) -> bool:
         plane = self.context.cluster.control_plane
@@ -156,7 +169,10 @@ class Administration:
         sessions = [session for invoker in invokers for session in invoker.sessions()]
         waits = (wait for invoker in invokers for wait in invoker.missing_hosts())
         return HandlerFindings(
-            self._count_processes(), find_incompatibilities(sessions), find_missing_hosts(waits)
+            self._count_processes(),
+            find_incompatibilities(sessions),
+            find_missing_hosts(waits),
+            checks=self._checks.reports(),
         )
 
     async def aclose(self) -> None:
@@ -164,6 +180,7 @@ class Administration:
         for task in self._tasks:
             task.cancel()
         await asyncio.wait(self._tasks)
+        await self._checks.aclose()
         await self._maintenance.aclose()
         self._query.close()
         if self._node.audit is not None:

@@ -134,6 +134,7 @@ class Node:
 
         self.administration = Administration(self._for_operators(components), self._listeners)
         self._shutdown.add(StopStep.ADMINISTRATION, self.administration.aclose)
+        components.programs.serve_checks(self.administration.check_worker)
         return self.administration
 
     def _for_operators(self, components: CoreComponents) -> "NodeComponents":

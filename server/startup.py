@@ -59,6 +59,7 @@ if TYPE_CHECKING:  # These are imported only by nodes that use them.
     from perdure.cluster.transport.interface import Transport
     from perdure.node.access.audit_log import AuditLog
     from perdure.node.bootstrap.cluster_bootstrap import BootstrapResult
+    from perdure.node.ingress.connect import CheckWorker
     from perdure.node.runtime.snapshot_setup import NodeSnapshots
     from perdure.node.runtime.split_protocol import SplitParticipant
     from perdure.node.tracing.export import Tracing
@@ -137,11 +138,18 @@ class LazyPrograms:
     def __init__(self, make: "Callable[[], ConnectedPrograms]") -> None:
         self._make = make
         self._programs: ConnectedPrograms | None = None
+        self._check_worker: CheckWorker | None = None
 
     def get(self) -> "ConnectedPrograms":
         if self._programs is None:
             self._programs = self._make()
+            self._programs.endpoint.check_worker = self._check_worker
         return self._programs
+
+    def serve_checks(self, check_worker: "CheckWorker") -> None:
+        self._check_worker = check_worker
+        if self._programs is not None:
+            self._programs.endpoint.check_worker = check_worker
 
     def processes(self) -> "list[WorkerInfo]":
         return self._programs.processes.all() if self._programs else []

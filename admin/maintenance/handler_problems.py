@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 import msgspec
 
 from perdure.admin.error_patterns import pattern_of
+from perdure.admin.maintenance.checks.problems import check_problems
 from perdure.admin.maintenance.problem_types import Problem, Severity, list_names
 from perdure.core.ids import format_invocation_id
 from perdure.node.invoker.invocation_session import InvocationSession
@@ -18,6 +19,7 @@ from perdure.node.invoker.session_statistics import (
     is_incompatible,
     lacks_handler,
 )
+from perdure.proto.check_exchange import CheckReport
 
 _MESSAGE_CHARACTERS = 1_000
 _HOSTS_LISTED_MAX = 10
@@ -60,6 +62,7 @@ class HandlerFindings(msgspec.Struct, frozen=True):
     processes: dict[str, int] = {}
     incompatibilities: tuple[Incompatibility, ...] = ()
     missing_hosts: tuple[MissingHost, ...] = ()
+    checks: tuple[CheckReport, ...] = ()
 
 
 def find_incompatibilities(sessions: Iterable[InvocationSession]) -> tuple[Incompatibility, ...]:
@@ -113,6 +116,11 @@ def handler_problems(findings: HandlerFindings, name: str) -> Iterator[Problem]:
             "longer need it, remove it with `perdure deployments remove`",
         )
     yield from _host_problems(findings.missing_hosts, name)
+    stuck = Counter[str]()
+    for each in findings.incompatibilities:
+        stuck[each.handler] += each.count
+    for report in findings.checks:
+        yield from check_problems(report, name, stuck)
     for incompatibility in findings.incompatibilities:
         waits = (
             "1 invocation is waiting"

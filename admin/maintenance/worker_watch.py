@@ -63,6 +63,7 @@ class WorkerWatch:
     ) -> None:
         self.zone = zone
         self.responses: dict[str, StatusResponse] = {}
+        self.on_poll: Callable[[], None] = lambda: None
         self._connected = connected
         self._unresponsive = unresponsive
         self._registry = registry
@@ -113,6 +114,7 @@ class WorkerWatch:
         try:
             while True:
                 await asyncio.sleep(WORKER_STATUS_MS / 1000)
+                self.on_poll()
                 workers = self.workers()
                 for gone in self._requests.keys() - {each.id for each in workers}:
                     self._requests.pop(gone).cancel()

@@ -8,6 +8,7 @@ import sys
 from collections.abc import Iterator
 
 import perdure
+from perdure.admin.maintenance.checks.problems import count_findings
 from perdure.admin.metrics import (
     cluster_metrics,
     maintenance_metrics,
@@ -280,6 +281,15 @@ _WORKERS: tuple[Row[NodeStatistics], ...] = (
         f"Reported for the {_HOSTS_MAX} hosts with the longest queues.",
         lambda n: sorted([*n.host_waiting.items()][:_HOSTS_MAX]),
         "host",
+    ),
+    gauge(
+        "perdure_check_findings",
+        "Invocations, stored values and schedules on this node that the background check has "
+        "flagged. With the severity `error`, they can't continue on the program's current version. "
+        "The other severities are `warning` and `unchecked`.",
+        lambda n: sorted(count_findings(n.checks).items()),
+        "program",
+        "severity",
     ),
 )
 

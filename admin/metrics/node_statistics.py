@@ -16,6 +16,7 @@ from perdure.node.partition.pool_statistics import PoolStatistics
 from perdure.node.runtime.base import RuntimeStatistics
 from perdure.node.snapshots.scheduler import SnapshotStatistics
 from perdure.node.webhooks.statistics import WebhookStatistics
+from perdure.proto.check_exchange import CheckReport
 from perdure.web.connection_pool import ClientStatistics
 
 
@@ -55,3 +56,4 @@ class NodeStatistics(msgspec.Struct, frozen=True, kw_only=True):
     worker_problems: Mapping[str, int] = {}
     # Invocations waiting for a missing host, keyed by host, with the longest queue first.
     host_waiting: Mapping[str, int] = {}
+    checks: tuple[CheckReport, ...] = ()

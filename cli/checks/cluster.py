@@ -7,10 +7,14 @@ from email.utils import parsedate_to_datetime
 from typing import cast
 from urllib.parse import urlsplit
 
+import msgspec
+
 from perdure.cli.admin_client import AdminClient
 from perdure.cli.checks.findings import Finding, Level, ok
 from perdure.cli.disk import read_disk, summarize
+from perdure.cli.errors import AdminApiError
 from perdure.core.clock import Clock
+from perdure.proto.check_exchange import CheckReport, describe_coverage
 
 # The maximum tolerated clock skew between machines. Skew makes timers fire early or late.
 CLOCK_SKEW_MS = 2_000
@@ -65,6 +69,20 @@ def check_disk_reserve(client: AdminClient, url: str) -> Iterator[Finding]:
         yield Finding(Level.WARNING, "disk reserve", summarize(disk), url, advice)
     else:
         yield ok("disk reserve", summarize(disk), url)
+
+
+def check_coverage(client: AdminClient) -> Iterator[Finding]:
+    """Reports the background checks' coverage. Their findings are among the cluster's problems."""
+    try:
+        reports = msgspec.convert(client.get("/perdure/checks")["checks"], list[CheckReport])
+    except AdminApiError:  # an older release, or a key that is limited to some services
+        return
+    for report in reports:
+        what, where = describe_coverage(report), f"version {report.version} of {report.program}"
+        if report.is_running:
+            yield Finding(Level.NOTE, "compatibility", what, where, "wait for the check to finish")
+        elif report.state != "failed":
+            yield ok("compatibility", what, where)
 
 
 def check_clocks(

@@ -17,7 +17,7 @@ from perdure.core.limits import (
     MIB,
 )
 from perdure.core.secret import Secret
-from perdure.node.config.modes import ALL_NODES
+from perdure.node.config.modes import ALL_NODES, SERVERS
 from perdure.node.config.setting_field import setting
 from perdure.node.config.value_types import (
     BOOLEAN,
@@ -74,6 +74,13 @@ class InvokerConfig(msgspec.Struct, frozen=True, kw_only=True):
         ALL_NODES,
         "Pause an invocation when its journal reaches this many entries. Steps that are already "
         "running finish first. Each step, sleep or call adds two or three entries.",
+    )
+    background_check: bool = setting(
+        True,
+        BOOLEAN,
+        SERVERS,
+        "When a version of a program takes over, have one of its workers check in the background "
+        "that unfinished invocations can continue on it.",
     )
     message_bytes_max: int = setting(
         MESSAGE_BYTES_MAX,

@@ -5,7 +5,8 @@ with a ``GET``, upgrading to either the ``perdure-handlers`` protocol or WebSock
 upgrade, the node sends the requests and the worker responds.
 
 While its event loop is blocked, a worker posts heartbeats to the connection's path. A supervisor
-fetches ``/perdure/connect/hash-seed`` before starting a worker.
+fetches ``/perdure/connect/hash-seed`` before starting a worker, and posts to
+``/perdure/connect/check`` on behalf of ``perdure reload``.
 
 A worker runs code on behalf of every caller, so it always needs an API key to connect over TCP.
 This includes loopback ports, because a reverse proxy may expose them.
@@ -27,6 +28,7 @@ from perdure.core.errors import (
     CredentialsMissing,
     DeploymentNotFound,
     MethodNotAllowed,
+    PartitionUnavailable,
     PerdureError,
 )
 from perdure.core.hash_seed import HashSeed
@@ -60,12 +62,15 @@ _PROTOCOL = b"perdure-handlers"
 _JSON = (b"content-type", b"application/json")
 _NO_STORE = (b"cache-control", b"no-store")
 _HASH_SEED = f"{CONNECT}/hash-seed"
+_CHECK = f"{CONNECT}/check?"
 _TEXT_MAX = 255
 _PID_DIGITS_MAX = 10
 _AUDITED_MAX = 10_000
 
 Announce = Callable[[Announcement, Caller], Awaitable[Announced]]
 """Registers a program, or raises PerdureError if it is rejected."""
+CheckWorker = Callable[[str, str, Callable[[str], object]], Awaitable[object]]
+"""Takes a worker, a trial and a function that authorizes a deployment, and returns a report."""
 
 
 class ConnectEndpoint:
@@ -90,6 +95,7 @@ class ConnectEndpoint:
         check_version: Callable[[int, str], None],
         load_hash_seed: Callable[[], Awaitable[HashSeed]],
     ) -> None:
+        self.check_worker: CheckWorker | None = None  # set once the admin API has started
         self._check_version = check_version
         self._load_hash_seed = load_hash_seed
         self._registry = registry
@@ -112,6 +118,8 @@ class ConnectEndpoint:
             self._reject_unauthenticated(exchange, gate)
         elif exchange.method == "POST" and (blocked := _query(exchange).get("blocked")):
             self._on_heartbeat(exchange, gate, blocked)
+        elif exchange.method == "POST" and exchange.target.startswith(_CHECK):
+            self._start(exchange, self._send_check(exchange, gate))
         elif exchange.method == "POST":
             self._start(exchange, self._register(exchange))
         elif exchange.method == "GET" and exchange.target == _HASH_SEED:
@@ -167,12 +175,24 @@ class ConnectEndpoint:
         body = msgspec.json.encode({"seed": await self._load_hash_seed()})
         exchange.respond(200, [_JSON, _NO_STORE], body)
 
+    async def _send_check(self, exchange: Exchange, gate: Authenticator) -> None:
+        require_any_target(exchange.caller, Permission.CONNECT)
+        if self.check_worker is None:
+            raise PartitionUnavailable("the node is still starting")
+        query, authorize = _query(exchange), partial(self._check_access, exchange.caller, gate)
+        report = await self.check_worker(query.get("worker", ""), query.get("trial", ""), authorize)
+        exchange.respond(200, [_JSON], msgspec.json.encode(report))
+
     def _authorize(self, exchange: Exchange, gate: Authenticator) -> Deployment:
         """Returns the deployment named in the URL, or raises if the caller may not serve it."""
         path = urlsplit(exchange.target).path
-        deployment = self._find(unquote(path.removeprefix(CONNECT).strip("/")))
-        check_connect(exchange.caller, deployment.services)
-        Claimant(exchange.caller, gate.has_key).check(deployment)
+        deployment_id = unquote(path.removeprefix(CONNECT).strip("/"))
+        return self._check_access(exchange.caller, gate, deployment_id)
+
+    def _check_access(self, caller: Caller, gate: Authenticator, deployment_id: str) -> Deployment:
+        deployment = self._find(deployment_id)
+        check_connect(caller, deployment.services)
+        Claimant(caller, gate.has_key).check(deployment)
         return deployment
 
     def _on_heartbeat(self, exchange: Exchange, gate: Authenticator, worker_id: str) -> None:

@@ -345,7 +345,7 @@ async def _supervise(options: argparse.Namespace, group: WorkerGroup) -> None:
     stopped, loop = _watch_signals(), asyncio.get_running_loop()
     try:
         # A registered address must keep its code, so only workers that connect can be reloaded.
-        async with accept_reloads(group) if options.connect else nullcontext():
+        async with accept_reloads(group, options.connect) if options.connect else nullcontext():
             ends: list[Awaitable[object]] = [stopped.wait()]
             if _needs_hash_seed(options):
                 fetcher = SeedFetcher(options.connect)

@@ -20,6 +20,7 @@ class Origin(NamedTuple):
     # The state before the import, which the program may change. Known only if perdure imported it.
     directory: str | None = None
     environment: Mapping[str, str] | None = None
+    program: str = ""  # as given on the command line
 
 
 class Source(NamedTuple):

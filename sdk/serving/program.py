@@ -63,7 +63,7 @@ def load_app(program: str) -> App:
             f'{path} declares no services: create one with shop = Service("Shop"), and decorate a '
             "function with @shop.handler"
         )
-    app._origin = Origin(module.__name__, directory, environment)
+    app._origin = Origin(module.__name__, directory, environment, program)
     app._remember_sources()
     return app
 

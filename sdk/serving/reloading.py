@@ -4,7 +4,8 @@ The workers' parent process, the *supervisor*, listens on a Unix socket. Other u
 the socket's directory. The socket is named after the supervisor's working directory and process ID.
 
 The client sends one line with a timeout in seconds, and the supervisor responds with one line of
-JSON. Closing the connection early cancels the reload.
+JSON. Closing the connection early cancels the reload. The line ``check TRIAL`` instead asks for the
+server's report on the workers' code, because only the supervisor has their credentials.
 """
 
 import argparse
@@ -18,21 +19,37 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from hashlib import sha256
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlencode
+
+import msgspec
 
 from perdure.core.limits import HANDLER_READY_MS
+from perdure.core.process_identity import pid_namespace
 from perdure.core.structured_logging import logger
 from perdure.core.worker_group import WorkerFailed, WorkerGroup
+from perdure.proto.check_exchange import CheckReport, worker_reference
+from perdure.sdk.serving.placement import HOSTNAME_VARIABLE
+from perdure.sdk.serving.reload_checks import (
+    OLD_SERVER,
+    FetchReport,
+    require_compatible,
+    show_checks,
+    wait_for_findings,
+)
+from perdure.sdk.serving.server_route import ServerRoute, refusal
 
 log = logger("handlers")
 
+_CHECK = "check "
 _SHARED = 0o077
 _RESPONSE_S = 60.0  # in addition to the timeout of the reload
 
 
 @asynccontextmanager
-async def accept_reloads(group: WorkerGroup) -> AsyncIterator[None]:
+async def accept_reloads(group: WorkerGroup, url: str) -> AsyncIterator[None]:
     """Listens for ``perdure reload`` requests during the ``async with`` block.
 
     Each request replaces the workers in ``group``. If the socket can't be opened, a warning is
@@ -42,7 +59,7 @@ async def accept_reloads(group: WorkerGroup) -> AsyncIterator[None]:
         _directory().mkdir(mode=0o700, exist_ok=True)
         _find_sockets("*")  # checks the directory's permissions, and removes stale sockets
         path = _directory() / f"{_digest_of_cwd()}-{os.getpid()}.sock"
-        server = await asyncio.start_unix_server(partial(_respond, group), path)
+        server = await asyncio.start_unix_server(partial(_respond, group, ServerRoute(url)), path)
     except OSError as error:
         log.warning("handlers.reload.unavailable", reason=error)
         yield
@@ -65,27 +82,31 @@ def reload_supervisors(pid: int | None, timeout_s: float) -> list[dict[str, Any]
     Raises:
         WorkerFailed: A reload failed, or no supervisor has this PID.
     """
-    paths = list[Path]()
-    with suppress(OSError):  # the directory is missing if no supervisor has ever run
-        paths = _find_sockets(f"{_digest_of_cwd()}-*" if pid is None else f"*-{pid}")
-    if pid is not None and not paths:
-        raise WorkerFailed(f"process {pid} is not a `perdure run --connect` started by this user")
-    return [_request(path, timeout_s) for path in paths]
+    return [_request(path, timeout_s) for path in _find_supervisors(pid)]
 
 
-def show_reloads(results: Sequence[dict[str, Any]], *, as_json: bool) -> None:
-    """Prints the combined results of one or more reloads."""
+def list_supervisor_checks(pid: int | None) -> list[FetchReport]:
+    """Returns a source of reports for each supervisor that ``reload_supervisors`` would reload."""
+    return [partial(_request_report, path) for path in _find_supervisors(pid)]
+
+
+def show_reloads(
+    results: Sequence[dict[str, Any]], checks: Sequence[FetchReport] = (), *, as_json: bool
+) -> None:
+    """Prints the combined results of one or more reloads, and waits briefly for findings."""
     started, draining = (
         [pid for result in results for pid in result.get(key, ())]
         for key in ("started", "draining")
     )
     if as_json:
-        print(json.dumps({"started": started, "draining": draining}))
+        reports = msgspec.to_builtins(wait_for_findings(checks))
+        print(json.dumps({"started": started, "draining": draining, "checks": reports}))
         return
     lines = [f"Reloaded. New workers: {', '.join(map(str, started))}."]
     if draining:
         lines.append(f"Exiting once their steps have finished: {', '.join(map(str, draining))}.")
     print(*lines, sep="\n", file=sys.stderr)
+    show_checks(wait_for_findings(checks))
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -105,9 +126,15 @@ def main(arguments: Sequence[str]) -> int:
         metavar="SECONDS",
         help="how long to wait for the new workers to become ready",
     )
+    parser.add_argument(
+        "--check", action="store_true", help="switch only if the new code passes the check"
+    )
     parser.add_argument("--json", action="store_true", help="print JSON to stdout")
     options = parser.parse_args(arguments)
     try:
+        checks = list_supervisor_checks(options.pid)
+        if options.check:
+            require_compatible(checks, options.timeout, as_json=options.json)
         if not (results := reload_supervisors(options.pid, options.timeout)):
             raise WorkerFailed(
                 "no `perdure run --connect` started by this user is running in this directory"
@@ -117,43 +144,96 @@ def main(arguments: Sequence[str]) -> int:
         return 1
     except KeyboardInterrupt:
         return 130
-    show_reloads(results, as_json=options.json)
+    show_reloads(results, checks, as_json=options.json)
     return 0
 
 
 async def _respond(
-    group: WorkerGroup, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    group: WorkerGroup,
+    route: ServerRoute,
+    reader: asyncio.StreamReader,
+    writer: asyncio.StreamWriter,
 ) -> None:
     # A liveness probe sends no line, which raises ValueError. Cancellation is suppressed because
     # Python 3.11 would log it as an error.
     with suppress(OSError, ValueError, asyncio.CancelledError):
-        reloading = asyncio.create_task(group.reload(float(await reader.readline())))
-        closed = asyncio.create_task(reader.read(1))
-        closed.add_done_callback(lambda _: reloading.cancel())
-        try:
-            started, draining = await reloading
-            response: dict[str, object] = {"started": started, "draining": draining}
-        except WorkerFailed as error:
-            response = {"error": str(error)}
-        finally:
-            closed.cancel()
-        writer.write(json.dumps(response).encode() + b"\n")
+        line = (await reader.readline()).decode()
+        response: object
+        if line.startswith(_CHECK):
+            response = await _fetch_report(group, route, line.removeprefix(_CHECK).strip())
+        else:
+            response = await _reload(group, float(line), reader)
+        writer.write(json.dumps(msgspec.to_builtins(response)).encode() + b"\n")
     writer.close()
+
+
+async def _reload(
+    group: WorkerGroup, timeout_s: float, reader: asyncio.StreamReader
+) -> dict[str, object]:
+    reloading = asyncio.create_task(group.reload(timeout_s))
+    closed = asyncio.create_task(reader.read(1))
+    closed.add_done_callback(lambda _: reloading.cancel())
+    try:
+        started, draining = await reloading
+    except WorkerFailed as error:
+        return {"error": str(error)}
+    finally:
+        closed.cancel()
+    return {"started": started, "draining": draining}
+
+
+async def _fetch_report(group: WorkerGroup, route: ServerRoute, trial: str) -> CheckReport:
+    if not group.serving:
+        return CheckReport(state="failed", reason="no worker is running")
+    machine = os.environ.get(HOSTNAME_VARIABLE) or socket.gethostname()
+    worker = worker_reference(machine, pid_namespace(), group.serving[0].child.pid)
+    query = urlencode({"worker": worker, "trial": trial})
+    try:
+        response = await route.post(f"/perdure/connect/check?{query}", b"{}")
+    except OSError:
+        return CheckReport(state="failed", reason=f"{route} didn't respond")
+    if response.status == HTTPStatus.BAD_REQUEST:  # it was taken for a registration
+        return OLD_SERVER
+    if response.status != HTTPStatus.OK:
+        return CheckReport(state="failed", reason=f"of an error: {refusal(response)}")
+    return msgspec.json.decode(response.body, type=CheckReport)
+
+
+def _request_report(path: Path, trial: str, timeout_s: float) -> CheckReport:
+    try:
+        return msgspec.json.decode(_exchange(path, _CHECK + trial, timeout_s), type=CheckReport)
+    except (OSError, msgspec.DecodeError):
+        reason = "`perdure run` didn't respond, or was started with a release before 0.8.0"
+        return CheckReport(state="failed", reason=reason)
 
 
 def _request(path: Path, timeout_s: float) -> dict[str, Any]:
     name = f"`perdure run` (pid {path.stem.partition('-')[2]})"
     try:
-        with socket.socket(socket.AF_UNIX) as connection, connection.makefile("rb") as responses:
-            connection.settimeout(max(timeout_s, 0) + _RESPONSE_S)
-            connection.connect(str(path))
-            connection.sendall(f"{timeout_s}\n".encode())
-            response: dict[str, Any] = json.loads(responses.readline())
+        line = _exchange(path, str(timeout_s), max(timeout_s, 0) + _RESPONSE_S)
+        response: dict[str, Any] = json.loads(line)
     except (OSError, ValueError) as error:
         raise WorkerFailed(f"{name} didn't respond: see its log") from error
     if "error" in response:
         raise WorkerFailed(f"{name} keeps its old workers: {response['error']}")
     return response
+
+
+def _exchange(path: Path, line: str, timeout_s: float) -> bytes:
+    with socket.socket(socket.AF_UNIX) as connection, connection.makefile("rb") as responses:
+        connection.settimeout(timeout_s)
+        connection.connect(str(path))
+        connection.sendall(f"{line}\n".encode())
+        return responses.readline()
+
+
+def _find_supervisors(pid: int | None) -> list[Path]:
+    paths = list[Path]()
+    with suppress(OSError):  # the directory is missing if no supervisor has ever run
+        paths = _find_sockets(f"{_digest_of_cwd()}-*" if pid is None else f"*-{pid}")
+    if pid is not None and not paths:
+        raise WorkerFailed(f"process {pid} is not a `perdure run --connect` started by this user")
+    return paths
 
 
 def _find_sockets(pattern: str) -> list[Path]:

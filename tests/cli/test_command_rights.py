@@ -22,7 +22,7 @@ ID = "inv_1"
 # For each command that asks a node: its arguments, in one or several uses.
 USES = {
     "check": ("{folder}/probed_program.py",),
-    "reload": ("",),
+    "reload": ("", "--check"),
     "erase": ("--label a=b --yes", "--status"),
     "deployments register": ("http://127.0.0.1:1",),
     "deployments list": ("",),
@@ -191,6 +191,8 @@ class AnyResponse(dict[tuple[str, str], tuple[int, object]]):
             return 404, {"message": "it has ended"}
         if method == "GET" and path.startswith("/perdure/streams/"):
             return 204, None
+        if path.startswith("/perdure/checks"):
+            return 200, {"state": "done"}
         if "/pin" in path:
             return 200, {"name": "a", "created_at": ""}
         if path.startswith("/perdure/cluster/split"):

@@ -368,6 +368,7 @@ def test_machine_without_problems(
     admin.documents["GET", "/perdure/cluster"] = (200, to_document(merged_status(cluster(), {})))
     admin.documents["GET", "/perdure/disk"] = (404, {"message": "no such route"})
     admin.documents["GET", "/perdure/keys"] = (404, {"message": "an earlier release"})
+    admin.documents["GET", "/perdure/checks"] = (200, {"checks": []})
     store = f"snapshots.destination=file://{tmp_path}/snapshots"
     command = (*arguments(tmp_path), "--set", store, "--admin-url", admin.url)
     done = terminal.type(*command, "--json")
@@ -391,6 +392,7 @@ def test_node_with_an_address_of_its_own_may_have_other_ports(
     admin.documents["GET", "/perdure/cluster"] = (200, to_document(merged_status(cluster(), {})))
     admin.documents["GET", "/perdure/disk"] = (404, {"message": "no such route"})
     admin.documents["GET", "/perdure/keys"] = (404, {"message": "an earlier release"})
+    admin.documents["GET", "/perdure/checks"] = (200, {"checks": []})
     with socket.create_server(("127.0.0.1", 0)) as closed:
         unused = f"http://127.0.0.1:{closed.getsockname()[1]}"
     with socket.create_server(("127.0.0.1", 0)) as taken:

@@ -85,11 +85,11 @@ def write(folder: Path, version: int = 1, text: str = PROGRAM) -> Path:
 
 @contextmanager
 def supervised(
-    folder: Path, command: str, *options: str, stderr: int | None = None
+    folder: Path, command: str, *options: str, stderr: int | None = None, text: str = PROGRAM
 ) -> Iterator[Supervised]:
-    program = write(folder)
-    own = (str(program), "--processes", "1", *options) if command == "server" else ()
-    server = Server(folder / "data", *own)
+    program = write(folder, text=text)
+    own = (str(program), "--processes", "1", *options) if command != "run" else ()
+    server = Server(folder / "data", *own, command=command if own else "server")
     with ExitStack() as stack:
         server.start(stderr)
         stack.callback(server.kill)

@@ -12,6 +12,7 @@ from perdure.admin.api.http.requests import Request, Response, empty_response, j
 from perdure.admin.api.http.result_cache import SharedResults
 from perdure.admin.api.http.routes import Route, RouteOptions, Success
 from perdure.admin.api.http.totals_history import TotalsHistory
+from perdure.admin.maintenance.checks.scheduling import BackgroundChecks
 from perdure.admin.maintenance.cluster_access import ClusterAccess
 from perdure.admin.maintenance.node_components import NodeComponents
 from perdure.admin.sql.query_service import QueryService
@@ -28,6 +29,7 @@ class Context(NodeComponents, frozen=True, kw_only=True):
 
     query: QueryService
     cluster: ClusterAccess
+    checks: BackgroundChecks
     forwarder: LeaderForwarder
     # Returns the URL of the admin port, once it is listening.
     admin_url: Callable[[], str]

@@ -9,7 +9,8 @@ import socket
 import stat
 import sys
 import threading
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from traceback import walk_stack
 from typing import Any
@@ -17,10 +18,11 @@ from typing import Any
 from perdure.core.child_process import arm_lifeline
 from perdure.core.limits import INSPECTION_REPLAY_MEMORY_BYTES_MAX
 from perdure.sdk.runtime.loop import DurableLoop
+from perdure.sdk.serialization.payloads import PayloadCodec
 from perdure.sdk.serving.app import App
 from perdure.sdk.serving.inspection.description import CannotLoad
 from perdure.sdk.serving.inspection.loading import describe_changes, load_handler
-from perdure.sdk.serving.inspection.messages import LENGTH, Message, Replay, pack
+from perdure.sdk.serving.inspection.messages import LENGTH, CodecSetup, Message, Replay, pack
 from perdure.sdk.serving.inspection.replies import start_replay, timed_out
 from perdure.sdk.source_location import describe_line, is_users
 from perdure.sdk.steps.descriptors import Descriptor, list_descriptors
@@ -30,29 +32,15 @@ _NETWORK_EVENTS = ("socket.connect", "socket.sendmsg", "socket.sendto")
 
 
 def main() -> None:
-    arm_lifeline()
-    with suppress(OSError):  # if memory runs out, Linux should kill this process, not the worker
-        Path("/proc/self/oom_score_adj").write_text("1000")
-    worker = _Worker(socket.socket(fileno=int(sys.argv[1])))
-    program, inherited = worker.receive(), list_descriptors()
-    logging.disable(sys.maxsize)  # the worker has already logged all of this
-    try:
-        handler = load_handler(program)
-    except CannotLoad as error:
-        worker.send(Message.UNLOADABLE, str(error))
-        os._exit(0)
-    logging.disable(sys.maxsize)  # the import may have turned it back on
-    _disconnect(list_descriptors(since=inherited))
-    _limit_memory()
-    worker.send(Message.LOADED, None)
+    worker = connect()
+    program, name = worker.receive()
+    with isolated_import(worker):
+        handler = load_handler(program, name)
     replay: Replay = worker.receive()
-    codec = _WorkersCodec(worker, replay.covers_text) if replay.has_codec else None
-    app = App(
-        handler.service, codec=replay.copy_codec() if replay.copy_codec else codec, inspection="off"
-    )
+    app = App(handler.service, codec=worker.make_codec(replay.codec), inspection="off")
     app.loaded_at_ms = program.loaded_at_ms
     other_threads = {*sys._current_frames()}
-    finished = start_replay(app, replay.request, describe_changes(program, handler))
+    finished = start_replay(app, replay.request, describe_changes(program, handler, replay.code))
     try:
         reply = finished.result(replay.seconds)
     except TimeoutError:
@@ -61,7 +49,31 @@ def main() -> None:
     os._exit(0)  # the program's exit handlers could remove something that the worker still uses
 
 
-class _Worker:
+def connect() -> "WorkerLink":
+    """Ties this process to the worker that started it."""
+    arm_lifeline()
+    with suppress(OSError):  # if memory runs out, Linux should kill this process, not the worker
+        Path("/proc/self/oom_score_adj").write_text("1000")
+    return WorkerLink(socket.socket(fileno=int(sys.argv[1])))
+
+
+@contextmanager
+def isolated_import(worker: "WorkerLink") -> Iterator[None]:
+    """Cuts this process off after the block has imported the program, or exits if it couldn't."""
+    inherited = list_descriptors()
+    logging.disable(sys.maxsize)  # the worker has already logged all of this
+    try:
+        yield
+    except CannotLoad as error:
+        worker.send(Message.UNLOADABLE, str(error))
+        os._exit(0)
+    logging.disable(sys.maxsize)  # the import may have turned it back on
+    _disconnect(list_descriptors(since=inherited))
+    _limit_memory()
+    worker.send(Message.LOADED, None)
+
+
+class WorkerLink:
     """The connection to the worker."""
 
     def __init__(self, connection: socket.socket) -> None:
@@ -86,11 +98,16 @@ class _Worker:
             return response
         raise unpack_error(response)
 
+    def make_codec(self, setup: CodecSetup | None) -> PayloadCodec | None:
+        if setup is None:
+            return None
+        return setup.copy() if setup.copy else _WorkersCodec(self, setup.covers_text)
+
 
 class _WorkersCodec:
     """Calls the codec in the worker, which may have obtained its keys after the import."""
 
-    def __init__(self, worker: _Worker, full_coverage: bool) -> None:
+    def __init__(self, worker: WorkerLink, full_coverage: bool) -> None:
         self._worker = worker
         self.full_coverage = full_coverage
 

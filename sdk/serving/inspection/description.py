@@ -22,7 +22,7 @@ class CannotLoad(Exception):
 
 
 class Program(NamedTuple):
-    """Everything that a new process needs in order to load one of a worker's handlers."""
+    """Everything that a new process needs in order to import a worker's program."""
 
     sys_path: list[str]
     argv: list[str]
@@ -33,15 +33,17 @@ class Program(NamedTuple):
     sources: dict[str, Source]
     loaded_at_ms: int
     main_module: str
-    handler_module: str
+
+
+class HandlerName(NamedTuple):
+    """Identifies a handler in a new process."""
+
+    module: str
     service: str
     handler: str
-    code: bytes  # the handler's marshalled code, or empty if an import hook may have rewritten it
 
 
-def describe_program(app: "App", handler: Handler[..., Any]) -> Program:
-    module = module_of(handler)
-    is_verbatim = type(getattr(sys.modules.get(module), "__loader__", None)) is SourceFileLoader
+def describe_program(app: "App") -> Program:
     return Program(
         sys_path=sys.path,
         argv=sys.argv,
@@ -53,11 +55,22 @@ def describe_program(app: "App", handler: Handler[..., Any]) -> Program:
         sources=loaded_code.sources.copy(),
         loaded_at_ms=app.loaded_at_ms,
         main_module=app._origin.module,
-        handler_module=module,
-        service=handler.service_name,
-        handler=handler.name,
-        code=marshal.dumps(code_of(handler)) if is_verbatim else b"",
     )
+
+
+def name_handler(handler: Handler[..., Any]) -> HandlerName:
+    return HandlerName(module_of(handler), handler.service_name, handler.name)
+
+
+def list_handlers(app: "App") -> list[HandlerName]:
+    services = app.services.values()
+    return [name_handler(each) for service in services for each in service.handlers.values()]
+
+
+def marshal_code(handler: Handler[..., Any]) -> bytes:
+    """Returns a handler's code, or empty bytes if an import hook may have rewritten it."""
+    loader = getattr(sys.modules.get(module_of(handler)), "__loader__", None)
+    return marshal.dumps(code_of(handler)) if type(loader) is SourceFileLoader else b""
 
 
 def module_of(handler: Handler[..., Any]) -> str:

@@ -18,7 +18,13 @@ from perdure.sdk.api.handlers import Handler, Object, Service, ServiceLike, decl
 from perdure.sdk.runtime import guard
 from perdure.sdk.serving import loaded_code
 from perdure.sdk.serving.app import App
-from perdure.sdk.serving.inspection.description import CannotLoad, Program, code_of, module_of
+from perdure.sdk.serving.inspection.description import (
+    CannotLoad,
+    HandlerName,
+    Program,
+    code_of,
+    name_handler,
+)
 from perdure.sdk.serving.inspection.replies import name_failure
 from perdure.sdk.serving.inspection.sources import display_path
 from perdure.sdk.serving.loaded_code import Source
@@ -27,36 +33,42 @@ _MAIN = "__main__"
 _NAMED_FILES_MAX = 3  # in one warning
 
 
-def load_handler(program: Program) -> Handler[..., Any]:
+def load_handler(program: Program, name: HandlerName) -> Handler[..., Any]:
     """Imports the worker's version of a program into this process, and returns the handler.
 
     Raises:
         CannotLoad: The import is unsafe, fails, or doesn't declare the handler.
     """
-    loaded_code.is_inspecting = True
-    sys.path[:], sys.argv[:] = program.sys_path, program.argv
-    sys.meta_path[:0] = [_RememberedFinder(program.sources), *program.finders]
-    try:
-        os.chdir(program.directory or os.getcwd())
-    except OSError:  # a deployment has deleted it
-        os.chdir("/")
-    if program.is_strict:
-        guard.install()
-    try:
-        modules = [*_import_modules(program)]
-    except CannotLoad:
-        raise
-    except BaseException as error:  # bulkhead: the import runs the program's code
-        raise CannotLoad(f"importing the program raised {name_failure(error)}") from error
-    for service in _list_services(modules):
+    for service in _list_services(_import_program(program, [name.module])):
         for handler in service.handlers.values():
-            identity = handler.service_name, handler.name, module_of(handler)
-            if identity == (program.service, program.handler, program.handler_module):
+            if name_handler(handler) == name:
                 return handler
-    raise CannotLoad(f"importing the program doesn't declare {program.service}/{program.handler}")
+    raise CannotLoad(f"importing the program doesn't declare {name.service}/{name.handler}")
 
 
-def describe_changes(program: Program, handler: Handler[..., Any]) -> Iterator[str]:
+def load_services(program: Program, names: Sequence[HandlerName]) -> list[ServiceLike]:
+    """Imports the worker's version of a program, and returns the services that are complete.
+
+    Raises:
+        CannotLoad: The import is unsafe, fails, or declares none of the services.
+    """
+    missing: dict[str, set[HandlerName]] = {}
+    for name in names:
+        missing.setdefault(name.service, set()).add(name)
+    services = []
+    for service in _list_services(_import_program(program, [each.module for each in names])):
+        expected = missing.get(service.service_name)
+        if expected and expected.issubset(map(name_handler, service.handlers.values())):
+            services.append(service)
+            del missing[service.service_name]
+    if not services:
+        raise CannotLoad("importing the program doesn't declare its services")
+    return services
+
+
+def describe_changes(
+    program: Program, handler: Handler[..., Any], original: bytes
+) -> Iterator[str]:
     """Yields warnings about the loaded files that have changed since the worker started."""
     restored, newer = set[str](), set[str]()
     for module in sys.modules.copy().values():
@@ -68,7 +80,7 @@ def describe_changes(program: Program, handler: Handler[..., Any]) -> Iterator[s
                     restored.add(path)
             elif _changed_at_ms(path) > program.loaded_at_ms:
                 newer.add(path)
-    if program.code and (code := code_of(handler)) and marshal.loads(program.code) != code:
+    if original and (code := code_of(handler)) and marshal.loads(original) != code:
         newer.add(code.co_filename)  # it was edited before the worker could remember it
     if newer:
         yield (
@@ -110,15 +122,33 @@ class _RememberedLoader(SourceFileLoader):
         return super().get_code(fullname)
 
 
-def _import_modules(program: Program) -> Iterator[ModuleType]:
+def _import_program(program: Program, modules: list[str]) -> list[ModuleType]:
+    loaded_code.is_inspecting = True
+    sys.path[:], sys.argv[:] = program.sys_path, program.argv
+    sys.meta_path[:0] = [_RememberedFinder(program.sources), *program.finders]
+    try:
+        os.chdir(program.directory or os.getcwd())
+    except OSError:  # a deployment has deleted it
+        os.chdir("/")
+    if program.is_strict:
+        guard.install()
+    try:
+        return [*_import_modules(program, modules)]
+    except CannotLoad:
+        raise
+    except BaseException as error:  # bulkhead: the import runs the program's code
+        raise CannotLoad(f"importing the program raised {name_failure(error)}") from error
+
+
+def _import_modules(program: Program, modules: list[str]) -> Iterator[ModuleType]:
     if program.needs_django:
         import_module("django").setup()
-    for name in dict.fromkeys((program.main_module, program.handler_module)):
+    for name in dict.fromkeys((program.main_module, *modules)):
         if name != _MAIN:
             yield import_module(name)
         elif name in program.sources and (script := _import_script(program.sources[name])):
             yield script
-        elif name == program.handler_module:
+        elif name in modules:
             raise CannotLoad(
                 "the handler is defined interactively, or in a script without an "
                 '`if __name__ == "__main__":` guard'

@@ -1,7 +1,8 @@
-"""The messages between a worker and the process that runs an inspection for it.
+"""The messages between a worker and the process that runs an inspection or a check for it.
 
-The worker sends a ``Program``, and then a ``Replay`` once the program has loaded. The process sends
-``(Message, value)`` tuples. Every message is pickled and prefixed with its length.
+For an inspection, the worker sends a ``Program`` with a ``HandlerName``, and then a ``Replay`` once
+the program has loaded. For a check, it sends a ``CheckSetup``, and then one item at a time. The
+process sends ``(Message, value)`` tuples. Every message is pickled and prefixed with its length.
 """
 
 import enum
@@ -12,16 +13,28 @@ from typing import NamedTuple
 
 from perdure.proto.inspection_exchange import InspectionRequest
 from perdure.sdk.serialization.payloads import PayloadCodec
+from perdure.sdk.serving.inspection.description import HandlerName, Program
 
 LENGTH = struct.Struct("!Q")
+
+
+class CodecSetup(NamedTuple):
+    covers_text: bool
+    copy: Callable[[], PayloadCodec] | None  # without it, the codec runs in the worker
 
 
 class Replay(NamedTuple):
     request: InspectionRequest
     seconds: float  # what the import has left of the time limit
-    has_codec: bool
-    covers_text: bool
-    copy_codec: Callable[[], PayloadCodec] | None  # without it, the codec runs in the worker
+    codec: CodecSetup | None
+    code: bytes  # from ``marshal_code``
+
+
+class CheckSetup(NamedTuple):
+    program: Program
+    handlers: list[HandlerName]
+    codec: CodecSetup | None
+    on_disk: str  # if set, the file or module to load instead of the worker's version
 
 
 class Message(enum.Enum):
@@ -30,7 +43,7 @@ class Message(enum.Enum):
     # These two come with a payload. The worker responds with bytes, or with a packed exception.
     ENCODE = enum.auto()
     DECODE = enum.auto()
-    FINISHED = enum.auto()  # with the ``WorkerReply``
+    FINISHED = enum.auto()  # with the ``WorkerReply``, or an item's finding and CPU time
 
 
 def pack(value: object) -> bytes:

@@ -18,15 +18,20 @@ from perdure.core.executor import start_thread
 from perdure.proto.inspection_exchange import STILL_LOADING, InspectionRequest, WorkerReply
 from perdure.sdk.api.handlers import Handler
 from perdure.sdk.serialization.aes_gcm import AesGcmCodec
-from perdure.sdk.serving.inspection.description import CannotLoad, describe_program
-from perdure.sdk.serving.inspection.messages import LENGTH, Message, Replay, pack
+from perdure.sdk.serving.inspection.description import (
+    CannotLoad,
+    describe_program,
+    marshal_code,
+    name_handler,
+)
+from perdure.sdk.serving.inspection.messages import LENGTH, CodecSetup, Message, Replay, pack
 from perdure.sdk.serving.inspection.replies import failed, timed_out
 from perdure.sdk.steps.process_errors import pack_error
 
 if TYPE_CHECKING:  # avoids an import cycle
     from perdure.sdk.serving.app import App
 
-_MAIN = "from perdure.sdk.serving.inspection.child import main; main()"
+_MAIN = "from perdure.sdk.serving.inspection.{} import main; main()"
 # After the time limit, the process has this long to report where the replay is stuck.
 _LAST_WORDS_S = 1.0
 # How long a process with a slow import waits for the user to try again.
@@ -80,19 +85,22 @@ class ReplayProcesses:
         return None
 
 
-class _Process:
-    """The worker's handle on a process that runs the ``child`` module."""
+class ProcessDied(Exception):
+    """A process has exited instead of responding."""
 
-    def __init__(self, app: "App", handler: Handler[..., Any]) -> None:
-        self.handler = handler
+
+class ReplayProcess:
+    """The worker's handle on a process that runs ``module``, which first receives ``setup``."""
+
+    def __init__(self, app: "App", module: str, setup: object) -> None:
         self._app = app
-        program = pack(describe_program(app, handler))
+        program = pack(setup)
         self._socket, theirs = socket.socketpair()
         flags = ["-P", *["-O"] * sys.flags.optimize]
         try:
             with theirs:
                 self._child = start_child(
-                    [sys.executable, *flags, "-c", _MAIN, str(theirs.fileno())],
+                    [sys.executable, *flags, "-c", _MAIN.format(module), str(theirs.fileno())],
                     pass_fds=[theirs.fileno()],
                     stdout=DEVNULL,
                     stderr=DEVNULL,
@@ -105,19 +113,18 @@ class _Process:
         start_thread("inspection-reaper", self._reap)
         self.loading = asyncio.create_task(self._load(program))
 
-    async def replay(self, request: InspectionRequest, seconds: float) -> WorkerReply:
-        if (problem := self.loading.result()) is not None:
-            raise CannotLoad(problem)
-        codec, covers_text = self._app.payloads.codec, self._app.payloads.covers_text
-        replay = Replay(request, seconds, codec is not None, covers_text, _describe_built_in(codec))
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds + _LAST_WORDS_S):
-                message, value = await self._exchange(pack(replay))
-                while message in (Message.ENCODE, Message.DECODE):
-                    message, value = await self._exchange(pack(self._call_codec(message, value)))
-                reply: WorkerReply = value if message else failed(request.invocation, value)
-                return reply
-        return timed_out(request.invocation, "")
+    async def request(self, work: object) -> Any:
+        """Returns the result of some work, and runs the codec for the process in the meantime.
+
+        Raises:
+            ProcessDied: There is no result.
+        """
+        message, value = await self._exchange(pack(work))
+        while message in (Message.ENCODE, Message.DECODE):
+            message, value = await self._exchange(pack(self._call_codec(message, value)))
+        if message is None:
+            raise ProcessDied(value)
+        return value
 
     def kill(self) -> None:
         self._child.kill()
@@ -154,6 +161,33 @@ class _Process:
             return bytes(self._app.context.copy().run(function, content))
         except Exception as error:  # bulkhead: the replay raises it
             return pack_error(error)
+
+
+class _Process(ReplayProcess):
+    """The process of one inspection."""
+
+    def __init__(self, app: "App", handler: Handler[..., Any]) -> None:
+        super().__init__(app, "child", (describe_program(app), name_handler(handler)))
+        self.handler = handler
+
+    async def replay(self, request: InspectionRequest, seconds: float) -> WorkerReply:
+        if (problem := self.loading.result()) is not None:
+            raise CannotLoad(problem)
+        replay = Replay(request, seconds, describe_codec(self._app), marshal_code(self.handler))
+        try:
+            async with asyncio.timeout(seconds + _LAST_WORDS_S):
+                reply: WorkerReply = await self.request(replay)
+        except ProcessDied as error:
+            return failed(request.invocation, str(error))
+        except TimeoutError:
+            return timed_out(request.invocation, "")
+        return reply
+
+
+def describe_codec(app: "App") -> CodecSetup | None:
+    if (codec := app.payloads.codec) is None:
+        return None
+    return CodecSetup(app.payloads.covers_text, _describe_built_in(codec))
 
 
 def _describe_built_in(codec: object) -> partial[AesGcmCodec] | None:

@@ -11,6 +11,7 @@ import msgspec
 from perdure.core import limits
 from perdure.core.clock import Clock, SystemClock
 from perdure.core.executor import wait_for_answer
+from perdure.proto.check_exchange import CHECK_MEDIA_TYPE
 from perdure.proto.inspection_exchange import (
     INSPECT_PATH,
     MEDIA_TYPE,
@@ -19,6 +20,7 @@ from perdure.proto.inspection_exchange import (
     WorkerReply,
     suggest_debugger,
 )
+from perdure.sdk.serving.inspection.check_route import CheckRoute
 from perdure.sdk.serving.inspection.description import CannotLoad
 from perdure.sdk.serving.inspection.replies import start_replay, timed_out
 from perdure.sdk.steps.django_tests import is_django_test
@@ -62,10 +64,15 @@ class InspectionRoute:
         self._running = set[asyncio.Task[None]]()
         self._recent_starts = deque[float]()
         self._processes: ReplayProcesses | None = None
+        self._checks = CheckRoute(app, clock)
 
     def on_request(self, exchange: Exchange) -> None:
         """Validates an inspection request, and either starts its replay or rejects it."""
-        if (refusal := self._check_sender(exchange)) is not None:
+        refusal = self._check_sender(exchange)
+        if self._is_worker and exchange.header(b"content-type") == CHECK_MEDIA_TYPE:
+            self._checks.on_request(exchange, is_verified=refusal is None)
+            return
+        if refusal is not None:
             _respond(exchange, WorkerReply(refusal=refusal))
             return
         try:
@@ -82,7 +89,8 @@ class InspectionRoute:
         task.add_done_callback(self._running.discard)
 
     async def aclose(self) -> None:
-        """Stops all inspections, and kills their processes."""
+        """Stops all inspections and checks, and kills their processes."""
+        await self._checks.aclose()
         if self._processes is not None:
             self._processes.close()
         for task in self._running:

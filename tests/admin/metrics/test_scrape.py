@@ -61,14 +61,14 @@ DASHBOARD_NAMES = (
 TASKS = "restate_invoker_invocation_tasks_total"
 
 # A single node doesn't have the metrics of a cluster, but for its problems. Those of scopes, hooks,
-# hosts and subscriptions need an entry.
+# hosts, programs and subscriptions need an entry.
 _OF_SEVERAL = (
     *set(cluster_metrics.METRICS) - set(metrics_of(cluster_metrics.PROBLEMS)),
     *maintenance_metrics.METRICS,
     *metrics_of(POOLS),
     *metrics_of(HOOKS),
     *metrics_of(HANDLERS),
-    *(metric for metric in METRICS if "host" in metric.labels),
+    *(metric for metric in METRICS if {"host", "program"} & {*metric.labels}),
     *(metric for metric in source_metrics.METRICS if metric.labels),
 )
 _OF_ONE_NODE = [metric for metric in METRICS if metric not in _OF_SEVERAL]

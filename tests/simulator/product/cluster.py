@@ -33,6 +33,7 @@ from perdure.engine.commands.apply_version import APPLY_VERSION
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.access.store import create_access
 from perdure.node.config.cluster_settings import ClusterConfig
+from perdure.node.config.invoker_settings import InvokerConfig
 from perdure.node.config.model import Config, RetentionConfig
 from perdure.sdk.errors import Unreachable
 from perdure.sdk.serialization.payloads import PayloadCodec
@@ -97,6 +98,7 @@ class Cluster:
         self._sockets = Sockets(random.Random(dice.getrandbits(64)))
         config = Config(
             cluster=ClusterConfig(members=tuple((each.name, each.host) for each in world.machines)),
+            invoker=InvokerConfig(background_check=False),  # it needs real processes
             retention=RetentionConfig(
                 journal_ms=retention_s * 1000, idempotency_ms=retention_s * 1000
             ),

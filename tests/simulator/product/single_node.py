@@ -27,6 +27,7 @@ from perdure.core import entropy
 from perdure.embed import embedded_node
 from perdure.embed.testing.virtual_time import InlineExecutor
 from perdure.engine.tables.partition_store import PartitionStore
+from perdure.node.config.invoker_settings import InvokerConfig
 from perdure.node.config.model import Config, RetentionConfig, WorkerConfig
 from perdure.node.workers.connections import WorkerInfo
 from perdure.sdk.client import async_client
@@ -139,6 +140,7 @@ class SingleNode:
         self._config = Config(
             shutdown_timeout_ms=0,
             worker=WorkerConfig(partition_count=2),
+            invoker=InvokerConfig(background_check=False),  # it needs real processes
             retention=RetentionConfig(
                 journal_ms=retention_s * 1000, idempotency_ms=retention_s * 1000
             ),

@@ -1,0 +1,55 @@
+"""Presents the findings of the background check as problems and metrics."""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from typing import get_args
+
+from perdure.admin.maintenance.problem_types import Problem, Severity
+from perdure.proto import check
+from perdure.proto.check_exchange import CheckReport, describe_coverage
+
+_LISTED_MAX = 10
+_DETAILS = "run `perdure check PROGRAM` for details"
+_REMEDY = "run `perdure check PROGRAM` for the remedy, and deploy it, or roll back"
+
+
+def check_problems(report: CheckReport, name: str, stuck: Counter[str]) -> Iterator[Problem]:
+    """Yields a warning for work that can't continue, and notes for the other findings.
+
+    ``name`` is the name of the reporting node. ``stuck`` counts, by handler, the invocations that
+    have already run into incompatible code, which another problem reports.
+    """
+    subject, coverage = f"version {report.version} of {report.program}", describe_coverage(report)
+    if report.state == "failed":
+        yield Problem(Severity.NOTE, f"{subject} on {name}: {coverage}", _DETAILS)
+    findings = _without_stuck(report.findings, stuck)
+    for finding in findings[:_LISTED_MAX]:
+        facts = ", ".join(" ".join(line.split()) for line in finding.text.splitlines())
+        is_error = finding.severity == "error"
+        yield Problem(
+            Severity.WARNING if is_error else Severity.NOTE,
+            f"{check.summarize(finding)}, with {subject}: {facts}",
+            f"{_REMEDY if is_error else _DETAILS} ({name}: {coverage})",
+        )
+    if more := len(findings[_LISTED_MAX:]):
+        yield Problem(Severity.NOTE, f"further findings for {subject} on {name}: {more}", _DETAILS)
+
+
+def count_findings(reports: Iterable[CheckReport]) -> dict[tuple[str, str], int]:
+    """Counts the flagged items by program and severity."""
+    counts: dict[tuple[str, str], int] = {}
+    for report in reports:
+        for severity in get_args(check.Severity) if report.state != "off" else ():
+            count = sum(each.count for each in report.findings if each.severity == severity)
+            counts[report.program, severity] = counts.get((report.program, severity), 0) + count
+    return counts
+
+
+def _without_stuck(findings: list[check.Finding], stuck: Counter[str]) -> list[check.Finding]:
+    """Omits the errors of handlers for which the check has found nothing new."""
+    errors = [each for each in findings if (each.severity, each.unit) == ("error", "invocation")]
+    flagged = Counter[str]()
+    for each in errors:
+        flagged[each.target] += each.count
+    known = {each.group for each in errors if flagged[each.target] <= stuck[each.target]}
+    return [each for each in findings if each.group not in known]
