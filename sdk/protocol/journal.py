@@ -125,6 +125,7 @@ class Journal:
     # it only repeats what it has done before, even beyond the last recorded command.
     is_before_wake_up = False
     notifications_before_suspension = 0  # these are at the front of the queue
+    commands_left_at_wake_up = 0
     entries_at_last_command = 0
     on_permit: Callable[[], None] | None = None
     stamp = b""  # appended to each command, if the handler has previous definitions
@@ -397,6 +398,14 @@ class Journal:
         if self.arguments is not None:
             self.arguments.has_waited = True
 
+    def check_reached(self, completion: int) -> None:
+        """Raises ``JournalMismatch`` if a result is due before the code has reached its command.
+
+        The result would otherwise be lost, and its step would run again.
+        """
+        if completion in map(commands.read_completion, self._recorded):
+            self.check_complete("the code waits without it")
+
     def take_notification(self) -> Notification:
         """Removes and returns the next notification. The queue must not be empty."""
         if self._commands < self._last_accepted:
@@ -405,8 +414,9 @@ class Journal:
             self._known_notifications -= 1
         if self.notifications_before_suspension:
             self.notifications_before_suspension -= 1
-        else:
+        elif self.is_before_wake_up:
             self.is_before_wake_up = False
+            self.commands_left_at_wake_up = len(self._recorded)
         return self.notifications.popleft()
 
     def has_completion(self, completion: int) -> bool:

@@ -675,6 +675,8 @@ class HandlerAttempt:
         completion, signal = notification.completion, notification.signal
         self.completions_before = self.journal.last_completion
         if completion is not None:
+            if completion > self.completions_before:
+                self.journal.check_reached(completion)
             found = self.steps.complete(completion, notification)
             if completion in self.steps.failed_attempts:
                 self.reporter.forget_failed_attempts(completion)

@@ -46,8 +46,9 @@ class WaitWatcher:
         now = Condition() if has_skipped_wait else self._condition
         old, new = set(before.signals) - {CANCEL_SIGNAL}, now.signals - {CANCEL_SIGNAL}
         is_pending = journal.entries_at_last_command <= journal.start.entries_at_suspension
+        is_early = is_pending and journal.commands_left_at_wake_up > 0
         return WaitComparison(
-            is_same=old == new and now.completions.issuperset(before.completions),
+            is_same=old == new and now.completions.issuperset(before.completions) and not is_early,
             dropped=_describe(old - new) if is_pending else (),
             awaited=_describe(new),
         )
