@@ -90,6 +90,8 @@ def _describe_impact(finding: Finding) -> str:
             return "will keep recorded values that the new code computes differently"
         case "signal":
             return "may miss a signal"
+        case "superseded":
+            return "will go back to older code"
         case "state":
             return "can't be read"
         case "unused state":

@@ -9,6 +9,12 @@ from typing import NamedTuple
 STAMP_FIELD = 1020
 """The protobuf field number, in every type of command."""
 
+SUPERSEDED_FIELD = 1021
+"""Accompanies a stamp with the labels of all older definitions, separated by spaces."""
+
+PREVIOUS_METADATA = "perdure.previous"
+"""The handler metadata that lists the labels of all previous definitions, in the same form."""
+
 VERSION_BYTES = 6
 
 

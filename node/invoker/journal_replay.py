@@ -14,14 +14,22 @@ from perdure.core.limits import (
     INSPECTION_BYTES_PER_ITERATION,
 )
 from perdure.engine.invocations.admission import first_progress
-from perdure.engine.tables.invocations import Inboxed, Paused, Scheduled
+from perdure.engine.tables.futures import Future
+from perdure.engine.tables.invocations import Completed, Inboxed, Paused, Scheduled, Started
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.capabilities import capabilities_of
+from perdure.node.invoker.last_suspension import add_idle_wait
 from perdure.node.invoker.start_message import start_frame
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.registry.manifest import PROTOCOL_VERSION_MAX
+from perdure.node.registry.model import Registry
+from perdure.node.registry.versions import is_program
+from perdure.proto import service_pb2 as pb
+from perdure.proto.definition_stamps import PREVIOUS_METADATA
 from perdure.proto.frames import HEADER_BYTES, encode_header
+
+_TAKEOVER_MS = 2_000  # after a version is registered, older workers may still start invocations
 
 
 class Replay(NamedTuple):
@@ -32,12 +40,17 @@ class Replay(NamedTuple):
 
 
 async def read_replay(
-    store: PartitionStore, catalogue: Catalogue, target: InvocationId, first: int | None = None
+    store: PartitionStore,
+    catalogue: Catalogue,
+    target: InvocationId,
+    first: int | None = None,
+    idle_wait: Future | None = None,
 ) -> Replay:
     """Encodes an invocation's journal, yielding to the event loop periodically if it is long.
 
     If ``first`` is given, returns one page starting at that frame. Frame 0 is the StartMessage, and
-    frame ``n + 1`` is entry ``n``. A page is empty only if there are no more frames.
+    frame ``n + 1`` is entry ``n``. A page is empty only if there are no more frames. ``idle_wait``
+    is what a running attempt is waiting for, if it has nothing else to do.
 
     Raises:
         NotFound: The invocation doesn't exist, or its journal is no longer retained.
@@ -60,7 +73,20 @@ async def read_replay(
     if pin is not None:
         version = pin.protocol_version
     offered = capabilities_of(route.is_perdure_sdk, store.apply_version)
-    parts = [] if first else [start_frame(target, row, version, route, store, offered, (0, 0))]
+    parts = []
+    if not first:
+        extra = _describe_for_check(row, catalogue.registry, idle_wait)
+        start = start_frame(
+            target,
+            row,
+            version,
+            route,
+            store,
+            offered,
+            (0, 0),
+            overrides=extra if offered.suspensions else None,
+        )
+        parts.append(start)
     indexes = range(first - 1 if first else 0, row.progress.journal_length)
     if first is not None:
         capacity = INSPECTION_BYTES_MAX - sum(map(len, parts))
@@ -71,6 +97,27 @@ async def read_replay(
             "much for one response: request it in pages, starting with from=0"
         )
     return Replay(version, b"".join(parts))
+
+
+def _describe_for_check(
+    row: Started | Completed, registry: Registry, idle_wait: Future | None
+) -> pb.StartMessage:
+    """Returns the fields of the Start message that a check needs, but an attempt doesn't."""
+    start, progress, target = pb.StartMessage(), row.progress, row.spec.target
+    if idle_wait is not None:
+        add_idle_wait(start, idle_wait, progress.journal_length)
+    if progress.pin is None:  # without a command, only the time tells which version it began on
+        versions = [
+            each
+            for each in registry.deployments.values()
+            if is_program(each)
+            and target.service in each.services
+            and each.created_at_ms + _TAKEOVER_MS < progress.started_at_ms
+        ]
+        newest = max(versions, key=lambda each: each.created_at_ms, default=None)
+        if newest and (handler := newest.services[target.service].handlers.get(target.handler)):
+            start.superseded_at_start = handler.metadata.get(PREVIOUS_METADATA, "")
+    return start
 
 
 async def _add_entries(

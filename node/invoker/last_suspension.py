@@ -30,6 +30,12 @@ def add_last_suspension(
             return
 
 
+def add_idle_wait(start: pb.StartMessage, awaited: Future, journal_length: int) -> None:
+    """Describes an idle attempt as suspended, which it will be once a deploy stops its worker."""
+    start.entries_at_suspension = journal_length
+    start.awaited_at_suspension = _encode_leaves(awaited)
+
+
 def _encode_leaves(tree: Future) -> bytes:
     completions: list[int] = []
     signals: list[int | str] = []

@@ -80,6 +80,8 @@ class SessionStatistics(msgspec.Struct, frozen=True, kw_only=True):
     # The host that a sticky invocation is waiting for, or an empty string.
     missing_host: str = ""
     awaited_permit: AwaitedPermit | None = None
+    # No step is running, and nothing has arrived since the attempt reported ``awaiting_on``.
+    is_idle: bool = False
 
 
 def statistics_of(session: "InvocationSession") -> SessionStatistics:
@@ -101,6 +103,7 @@ def statistics_of(session: "InvocationSession") -> SessionStatistics:
         server=session.last_server,
         failure=failed.failure if failed is not None else None,
         awaiting_on=attempt.protocol.awaiting_on if attempt is not None else None,
+        is_idle=attempt is not None and attempt.protocol.has_reported_wait,
         is_held_back=is_held_back(session),
         lacks_worker_slot=lacks_worker_slot(session),
         lacks_process=lacks_process(session),

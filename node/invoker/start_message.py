@@ -45,13 +45,14 @@ def start_frame(
     step_report: bytes | None = None,
     reserved_steps: tuple[int, ...] = (),
     new_code_delay_ms: int = 0,
+    overrides: pb.StartMessage | None = None,
 ) -> bytes:
     """Encodes the ``Start`` frame that opens an attempt.
 
     ``retry`` is (failures since the last stored command, milliseconds since the last stored entry).
     ``step_report`` is the last report of running steps, and may be empty. Pass None if the service
     isn't a worker. ``reserved_steps`` are the at-most-once steps that this attempt may start.
-    For ``new_code_delay_ms``, see ``new_code.py``.
+    For ``new_code_delay_ms``, see ``new_code.py``. ``overrides`` has the fields of an export.
     """
     target = row.spec.target
     start = pb.StartMessage(
@@ -84,6 +85,8 @@ def start_frame(
             start.scope = row.spec.flow.scope
             if row.spec.flow.limit_key:
                 start.limit_key = row.spec.flow.limit_key
+    if overrides is not None:
+        start.MergeFrom(overrides)
     return encode_frame(MessageType.START, start.SerializeToString())
 
 

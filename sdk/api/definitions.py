@@ -14,7 +14,9 @@ from types import CodeType
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from perdure.proto.definition_stamps import (
+    PREVIOUS_METADATA,
     STAMP_FIELD,
+    SUPERSEDED_FIELD,
     VERSION_BYTES,
     Stamp,
     decode_stamp,
@@ -33,6 +35,7 @@ if TYPE_CHECKING:
     from perdure.sdk.api.handlers import Handler
 
 Definition: TypeAlias = "Handler[..., Any]"
+_LABEL_BYTES = 3  # commands carry labels, and a collision would only cause a warning
 
 
 class Definitions:
@@ -47,6 +50,8 @@ class Definitions:
         check_previous(function, [each.function for each in known])
         self._current = current
         self.all = (*known, _make_previous(current, function))
+        self.labels = {each: _make_label(each) for each in self.all[1:]}
+        self.metadata = {PREVIOUS_METADATA: self._list_older(current)}
 
     async def choose(self, attempt: HandlerAttempt) -> Definition:
         """Returns the definition that an attempt must run, and stamps its commands accordingly."""
@@ -56,6 +61,7 @@ class Definitions:
             chosen = self._find_stamped(attempt) or await self._find_best(attempt)
         stamp = Stamp(self._version, chosen.definition_name)
         attempt.journal.stamp = wire.data(STAMP_FIELD, encode_stamp(stamp))
+        attempt.journal.stamp += wire.text(SUPERSEDED_FIELD, self._list_older(chosen))
         return chosen
 
     def choose_for_input(self, attempt: HandlerAttempt) -> Definition:
@@ -79,6 +85,9 @@ class Definitions:
                 definition.signature.decode(definition.signature.encode(args, kwargs))
                 return definition
         return running
+
+    def _list_older(self, definition: Definition) -> str:
+        return " ".join(self.labels[each] for each in self.all[self.all.index(definition) + 1 :])
 
     def _find_stamped(self, attempt: HandlerAttempt) -> "Definition | None":
         """Returns the definition that issued the last command, if this version of the code did."""
@@ -189,6 +198,22 @@ def _has_fields(read: object, given: object) -> bool:
     if isinstance(given, list) and isinstance(read, list):
         return all(map(_has_fields, read, given))
     return True
+
+
+def _make_label(definition: Definition) -> str:
+    """Identifies a previous definition across releases.
+
+    Its name may be reused for another body, and its bytecode depends on the Python version, so the
+    label combines its name with the global names and attributes that it uses.
+    """
+    names = set[str]()
+    parts = [getattr(inspect.unwrap(definition.function), "__code__", None)]
+    for part in parts:
+        if isinstance(part, CodeType):
+            names.update(part.co_names)
+            parts += part.co_consts
+    content = b"%a" % [definition.definition_name, *sorted(names)]
+    return blake2b(content, digest_size=_LABEL_BYTES).hexdigest()
 
 
 def _outline(value: object) -> Iterator[object]:

@@ -132,6 +132,8 @@ def _declared(handler: Handler[..., Any]) -> dict[str, str]:
         found[unique.METADATA] = unique.unique_text(handler.options.unique)
     if DeclaredSteps.any_at_most_once:
         found[AT_MOST_ONCE_METADATA] = "true"
+    if handler._definitions is not None:
+        found |= handler._definitions.metadata
     if handler.options.sticky:
         found[_STICKY] = "true"
     found |= option_metadata(handler.options.labels, handler.options.deadline)

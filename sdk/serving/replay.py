@@ -27,6 +27,7 @@ from perdure.sdk.serving.check import problems, remedies
 from perdure.sdk.serving.check.edits import Divergence
 from perdure.sdk.serving.check.isolation import Isolation
 from perdure.sdk.serving.check.problems import ReplayProblem
+from perdure.sdk.serving.check.superseded import is_on_superseded_definition
 from perdure.sdk.serving.manifest import PROTOCOL_MAX, PROTOCOL_MIN
 
 if TYPE_CHECKING:  # avoids an import cycle
@@ -80,6 +81,8 @@ class ReplayResult(msgspec.Struct, frozen=True):
     wait: WaitComparison | None = None
     # The name of the previous definition that the invocation runs on, or "" for the current one.
     definition: str = ""
+    # Whether that definition is older than the one on which the invocation has run so far.
+    is_superseded: bool = False
 
 
 async def check_replay(app: "App", recording: Recording) -> ReplayProblem | None:
@@ -179,6 +182,8 @@ async def _replay(
         guards=invocation.guards.uses() if invocation.guards is not None else (),
         wait=watcher.compare(),
         definition=name_definition(invocation),
+        is_superseded=problem is None
+        and is_on_superseded_definition(invocation, handler, recording.frames),
     )
 
 

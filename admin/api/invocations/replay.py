@@ -44,7 +44,10 @@ async def get_replay(context: Context, request: Request) -> Response:
     """
     target = parse_invocation(request.parameters["id"])
     store = context.gateway.store(partition_key_of(target))
+    session = context.gateway.session_of(target)
+    statistics = session.statistics() if session is not None else None
+    idle_wait = statistics.awaiting_on if statistics is not None and statistics.is_idle else None
     version, frames = await read_replay(
-        store, context.registry.catalogue, target, request.get(FROM)
+        store, context.registry.catalogue, target, request.get(FROM), idle_wait
     )
     return Response(200, [(b"content-type", _MEDIA_TYPE.format(version).encode())], frames)

@@ -93,8 +93,8 @@ class Checker:
             self.guards.add(result.guards)
             self.definitions[target, result.definition][unit] += 1
             difference = problem or _find_changed_arguments(handler, result)
-            signal = _find_dropped_signal(handler, result)
-            problem = (difference or signal) if self._is_strict else (signal or difference)
+            risk = _find_superseded(handler, result) or _find_dropped_signal(handler, result)
+            problem = (difference or risk) if self._is_strict else (risk or difference)
         return self._report(unit, name, target, problem) if problem is not None else None
 
     def _add_state(self, state: StoredState) -> Finding | None:
@@ -149,6 +149,16 @@ def _find_changed_arguments(
         for description in (changed.description, redact_description(changed.description))
     )
     return ReplayProblem("arguments", text, remedies.keep_old_values(handler), redacted)
+
+
+def _find_superseded(handler: Handler[..., Any], result: ReplayResult) -> ReplayProblem | None:
+    if not result.is_superseded:
+        return None
+    text = (
+        f"  recorded     by a definition that had replaced {result.definition}\n"
+        f"  now          {result.definition} fits the journal best"
+    )
+    return ReplayProblem("superseded", text, remedies.keep_definition(handler))
 
 
 def _find_dropped_signal(handler: Handler[..., Any], result: ReplayResult) -> ReplayProblem | None:

@@ -35,6 +35,7 @@ ProblemKind = Literal[
     "result",
     "signal",
     "state",
+    "superseded",  # the best definition is older than the one that wrote the journal
     "task",
     "values",  # a call's input, a state write or the output differs
 ]
@@ -56,7 +57,7 @@ class ReplayProblem(msgspec.Struct, frozen=True):
     @property
     def is_harmless(self) -> bool:
         """Whether the invocation can continue in spite of the problem."""
-        return self.kind in ("arguments", "signal", "values")
+        return self.kind in ("arguments", "signal", "superseded", "values")
 
 
 def explain_mismatch(
