@@ -51,7 +51,7 @@ def test_the_invariants_hold(seeds: range) -> None:
 @pytest.mark.timeout(300)  # by itself, it has to run all the seeds
 def test_every_invariant_has_enough_cases() -> None:
     cases = sum(map(_check, _COVERED_SEEDS), Counter[str]())
-    rare = {name: cases[name] for name in families.INVARIANT_NAMES if cases[name] < _CASES_MIN}
+    rare = {name: cases[name] for name in families.ROTATING_INVARIANTS if cases[name] < _CASES_MIN}
     assert not rare, "the generators rarely reach the preconditions of these invariants"
 
 

@@ -1,6 +1,8 @@
 """Every invariant of the whole-product simulator notices a rule that the product has lost."""
 
 import pytest
+from tests.simulator.product.edits.mutations import MUTATIONS as EDIT_MUTATIONS
+from tests.simulator.product.edits.orders import INVARIANT_NAMES as EDIT_INVARIANTS
 from tests.simulator.product.effects.invariants import INVARIANTS as TREE_INVARIANTS
 from tests.simulator.product.effects.mutations import MUTATIONS as TREE_MUTATIONS
 from tests.simulator.product.families import simulate
@@ -11,10 +13,13 @@ from tests.simulator.product.mutations import MUTATIONS, Mutation
 def test_every_invariant_has_a_mutation() -> None:
     assert {mutation.invariant for mutation in MUTATIONS} == INVARIANTS.keys()
     assert {mutation.invariant for mutation in TREE_MUTATIONS} == TREE_INVARIANTS.keys()
+    assert {mutation.invariant for mutation in EDIT_MUTATIONS} == set(EDIT_INVARIANTS)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("mutation", MUTATIONS + TREE_MUTATIONS, ids=lambda mutation: mutation.rule)
+@pytest.mark.parametrize(
+    "mutation", [*MUTATIONS, *TREE_MUTATIONS, *EDIT_MUTATIONS], ids=lambda mutation: mutation.rule
+)
 def test_mutation_is_noticed(mutation: Mutation) -> None:
     intact = simulate(mutation.scenario)
     assert not intact.violations, intact.ledger.format()

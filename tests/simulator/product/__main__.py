@@ -14,8 +14,8 @@ from tests.simulator.product.cluster import Cluster
 from tests.simulator.product.families import (
     FAMILIES,
     INVARIANT_NAMES,
-    family_of,
     generate,
+    has_seed,
     simulate,
 )
 from tests.simulator.product.shrinker import shrink
@@ -38,18 +38,18 @@ def main() -> int:
     parser.add_argument("--shrink", type=int, metavar="SEED", help="reduce a seed's failures")
     parser.add_argument("--invariant", help="shrink only the violation of this invariant")
     parser.add_argument("--backend", choices=BACKENDS, default="node")
-    parser.add_argument("--family", choices=FAMILIES, help="skip the seeds of the other families")
+    parser.add_argument("--family", choices=FAMILIES, help="run only this family")
     parser.add_argument("--fail-fast", action="store_true", help="stop at the first failing seed")
     arguments = parser.parse_args()
-    backend = BACKENDS[arguments.backend]
+    family, backend = arguments.family, BACKENDS[arguments.backend]
     _tune_collector()
     if arguments.only is not None:
-        return _show(arguments.only, backend)
+        return _show(arguments.only, family, backend)
     if arguments.shrink is not None:
-        return _shrink(arguments.shrink, arguments.invariant, backend)
+        return _shrink(arguments.shrink, family, arguments.invariant, backend)
     seeds = range(arguments.first, arguments.first + arguments.seeds)
-    chosen = [seed for seed in seeds if arguments.family in (None, family_of(seed))]
-    return _survey(chosen, arguments.jobs, backend, arguments.fail_fast)
+    chosen = [seed for seed in seeds if has_seed(family, seed)]
+    return _survey(chosen, family, arguments.jobs, backend, arguments.fail_fast)
 
 
 def _tune_collector() -> None:
@@ -57,8 +57,8 @@ def _tune_collector() -> None:
     gc.set_threshold(_GC_THRESHOLD)
 
 
-def _show(seed: int, backend: BackendFactory) -> int:
-    scenario = generate(seed)
+def _show(seed: int, family: str | None, backend: BackendFactory) -> int:
+    scenario = generate(seed, family)
     report = simulate(scenario, seed, backend)
     print(*scenario.stories, replace(scenario, stories=()), report.ledger.format(), sep="\n\n")
     for name, evidence in report.violations.items():
@@ -66,8 +66,8 @@ def _show(seed: int, backend: BackendFactory) -> int:
     return bool(report.violations)
 
 
-def _shrink(seed: int, only: str | None, backend: BackendFactory) -> int:
-    scenario = generate(seed)
+def _shrink(seed: int, family: str | None, only: str | None, backend: BackendFactory) -> int:
+    scenario = generate(seed, family)
     names = [name for name in simulate(scenario, seed, backend).violations if only in (None, name)]
     for name in names:
         small = shrink(
@@ -85,18 +85,24 @@ def _shrink(seed: int, only: str | None, backend: BackendFactory) -> int:
     return bool(names)
 
 
-def _run_seed(backend: BackendFactory, seed: int) -> tuple[list[str], Counter[str], float]:
+def _run_seed(
+    family: str | None, backend: BackendFactory, seed: int
+) -> tuple[list[str], Counter[str], float]:
     started = time.process_time()
     # The previous seed's garbage is cheapest to collect now, while it is in the processor's cache.
     gc.collect(0 if gc.get_count()[1] < _SEEDS_PER_FULL_COLLECTION else 2)
-    report = simulate(generate(seed), seed, backend)
+    report = simulate(generate(seed, family), seed, backend)
     return [*report.violations], report.cases, time.process_time() - started
 
 
-def _survey(seeds: list[int], jobs: int, backend: BackendFactory, fail_fast: bool) -> int:
+def _survey(
+    seeds: list[int], family: str | None, jobs: int, backend: BackendFactory, fail_fast: bool
+) -> int:
     failing, cases, cpu_s = defaultdict[str, list[int]](list), Counter[str](), 0.0
     with ProcessPoolExecutor(jobs, initializer=_tune_collector) as pool:
-        results = pool.map(partial(_run_seed, backend), seeds, chunksize=1 if fail_fast else 10)
+        results = pool.map(
+            partial(_run_seed, family, backend), seeds, chunksize=1 if fail_fast else 10
+        )
         for done, (seed, (violated, reached, seconds)) in enumerate(
             zip(seeds, results, strict=True), 1
         ):
@@ -117,7 +123,8 @@ def _survey(seeds: list[int], jobs: int, backend: BackendFactory, fail_fast: boo
     for name in (*INVARIANT_NAMES, CRASHED, OUT_OF_TIME):
         failed = failing.get(name, [])
         shown = " ".join(map(str, failed[:_SEEDS_SHOWN]))
-        print(f"{name:36}{cases[name]:9}{len(failed):9}  {shown}")
+        if family is None or cases[name] or failed:
+            print(f"{name:36}{cases[name]:9}{len(failed):9}  {shown}")
     return bool(failing)
 
 

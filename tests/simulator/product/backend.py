@@ -24,6 +24,9 @@ class Backend(Protocol):
     latency_s: float
     """The longest that a message between a handler and the server takes without faults."""
 
+    new_name: str
+    """If set, workers start under this program name and with ``--replace``, as after a rename."""
+
     @property
     def clock(self) -> Clock: ...
 
@@ -46,7 +49,7 @@ class Backend(Protocol):
         """Runs a coroutine on the virtual event loop, and cleans up afterwards."""
         ...
 
-    async def start(self, app: App) -> None:
+    async def start(self, app: App, version: str = ...) -> None:
         """Starts the servers, and workers for the first version of the program."""
 
     async def deploy(self, app: App, version: str) -> None:

@@ -82,6 +82,7 @@ class Cluster:
             and if the cluster isn't upgrading.
     """
 
+    new_name = ""
     latency_s = 0.05
 
     def __init__(
@@ -145,8 +146,8 @@ class Cluster:
 
     # --- Starting, deploying and stopping ---------------------------------------------------------
 
-    async def start(self, app: App) -> None:
-        """Forms the cluster, and waits until workers have registered ``app`` as version 0."""
+    async def start(self, app: App, version: str = "0") -> None:
+        """Forms the cluster, and waits until workers have registered ``app``."""
         old_machine = self._dice.choice(self._machines)
         if self.is_upgrading:
             old_machine.apply_version = APPLY_VERSION - 1
@@ -161,7 +162,7 @@ class Cluster:
         self.faults.clear()  # Leaders may move while the cluster forms.
         if self.is_upgrading:
             self._disruptions.append(_spawn(self._upgrade(old_machine)))
-        await self.deploy(app, "0")
+        await self.deploy(app, version)
 
     async def deploy(self, app: App, version: str) -> None:
         """Replaces the workers. The old ones exit once their running steps have finished."""
@@ -195,7 +196,7 @@ class Cluster:
         dice = random.Random(self._dice.getrandbits(64))
         worker = WorkerProcess(name, self._machines, self._sockets, dice)
         self._all_workers.append(worker)
-        worker.start(*self._deployed)
+        worker.start(*self._deployed, self.new_name)
         return worker
 
     # --- Access -----------------------------------------------------------------------------------

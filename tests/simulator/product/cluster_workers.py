@@ -44,9 +44,10 @@ class WorkerProcess:
         self._loop = cast(ProductLoop, asyncio.get_running_loop())
         self._machines, self._sockets, self._dice = machines, sockets, dice
 
-    def start(self, app: App, version: str) -> None:
+    def start(self, app: App, version: str, new_name: str) -> None:
         self._context = app.context.copy()
-        self._context.run(self._serve, app, Program(name="sim", version=version))
+        program = Program(name=new_name or "sim", version=version, replaces=bool(new_name))
+        self._context.run(self._serve, app, program)
 
     def _serve(self, app: App, program: Program) -> None:
         OWNER.set(self)

@@ -1,7 +1,11 @@
-"""The families of scenarios, which combine options, judge side effects or compare with asyncio."""
+"""The families of scenarios, each with its own generator and its own way to judge a run."""
 
 from tests.simulator.product import generator, invariants, scenario, simulation
 from tests.simulator.product.backend import BackendFactory
+from tests.simulator.product.edits import generator as edit_generator
+from tests.simulator.product.edits import orders
+from tests.simulator.product.edits import simulation as edit_simulation
+from tests.simulator.product.edits import stories as edit_stories
 from tests.simulator.product.effects import generator as tree_generator
 from tests.simulator.product.effects import invariants as tree_invariants
 from tests.simulator.product.effects import simulation as tree_simulation
@@ -11,16 +15,28 @@ from tests.simulator.product.oracle import simulation as oracle_simulation
 from tests.simulator.product.oracle import stories as oracle_stories
 from tests.simulator.product.single_node import SingleNode
 
-AnyScenario = scenario.Scenario | stories.Scenario | oracle_stories.Scenario
+AnyScenario = scenario.Scenario | stories.Scenario | oracle_stories.Scenario | edit_stories.Scenario
 
-FAMILIES = {"options": generator, "effects": tree_generator, "asyncio": oracle_generator}
-INVARIANT_NAMES = (*invariants.INVARIANTS, *tree_invariants.INVARIANTS, oracle_simulation.AGREES)
+FAMILIES = {
+    "options": generator,
+    "effects": tree_generator,
+    "asyncio": oracle_generator,
+    "edits": edit_generator,
+}
+ROTATING_INVARIANTS = (
+    *invariants.INVARIANTS,
+    *tree_invariants.INVARIANTS,
+    oracle_simulation.AGREES,
+)
+INVARIANT_NAMES = (*ROTATING_INVARIANTS, *orders.INVARIANT_NAMES)
 
+# These families share one range of seeds. Any other family has a scenario for every seed.
 _ROTATION = ("options", "effects", "options", "effects", "asyncio", "effects")
 _SIMULATIONS = {
     scenario.Scenario: simulation,
     stories.Scenario: tree_simulation,
     oracle_stories.Scenario: oracle_simulation,
+    edit_stories.Scenario: edit_simulation,
 }
 
 
@@ -28,9 +44,13 @@ def family_of(seed: int) -> str:
     return _ROTATION[seed % len(_ROTATION)]
 
 
-def generate(seed: int) -> AnyScenario:
-    """Returns the scenario of a seed."""
-    return FAMILIES[family_of(seed)].generate(seed)
+def has_seed(family: str | None, seed: int) -> bool:
+    return family not in _ROTATION or family == family_of(seed)
+
+
+def generate(seed: int, family: str | None = None) -> AnyScenario:
+    """Returns the scenario of a seed, by default in the family whose turn it is."""
+    return FAMILIES[family or family_of(seed)].generate(seed)
 
 
 def simulate(

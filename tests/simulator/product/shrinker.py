@@ -6,6 +6,7 @@ from typing import Any, TypeVar
 
 import msgspec
 from tests.simulator.product import scenario as s
+from tests.simulator.product.edits import statements
 from tests.simulator.product.effects.tree import Block
 
 S = TypeVar("S", bound=s.Value)
@@ -34,7 +35,7 @@ def _simplify(value: Any) -> Iterator[Any]:
         for index in range(len(value)):
             yield value[:index] + value[index + 1 :]
         for index, item in enumerate(value):
-            if isinstance(item, s.Timeout | s.Compensated | Block):
+            if isinstance(item, s.Timeout | s.Compensated | Block | statements.Block):
                 yield value[:index] + item.body + value[index + 1 :]
             for simpler in _simplify(item):
                 yield (*value[:index], simpler, *value[index + 1 :])

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from typing import NamedTuple
 
 from tests.simulator.product.backend import BackendFactory
+from tests.simulator.product.edits.world import World as EditWorld
 from tests.simulator.product.effects.world import World as TreeWorld
 from tests.simulator.product.history import History
 from tests.simulator.product.invariants import HOLD_IN_ALL_VERSIONS, INVARIANTS, Verdicts
@@ -31,7 +32,7 @@ class Report(NamedTuple):
 
     violations: dict[str, list[str]]
     cases: Counter[str]
-    ledger: Ledger | TreeWorld
+    ledger: Ledger | TreeWorld | EditWorld
 
     def add(self, name: str, verdicts: Verdicts) -> None:
         for holds, evidence in verdicts:

@@ -89,7 +89,9 @@ class _Worker:
         self._endpoint = Endpoint(app, backend.clock)
         self._endpoint._attempts = _OrderedSet()
         self.is_connected = asyncio.Event()
-        program = connecting.Program(name="program", version=version)
+        program = connecting.Program(
+            name=backend.new_name or "program", version=version, replaces=bool(backend.new_name)
+        )
         connector = connecting.Connector(
             app, self._endpoint, program, "http://node", lambda *_: None
         )
@@ -131,6 +133,7 @@ class SingleNode:
     has_faults = is_on_old_version = False
     fault_count = 0
     latency_s = 0.015
+    new_name = ""
 
     def __init__(self, dice: random.Random, retention_s: int) -> None:
         self.clock = _VirtualLoop()
@@ -178,9 +181,9 @@ class SingleNode:
         ):
             yield
 
-    async def start(self, app: App) -> None:
+    async def start(self, app: App, version: str = _FIRST_VERSION) -> None:
         await self._boot()
-        await self._start_worker(app, _FIRST_VERSION)
+        await self._start_worker(app, version)
 
     async def _boot(self) -> None:
         process = HostProcess(
@@ -221,6 +224,7 @@ class SingleNode:
         await self._start_worker(app, self._workers[-1].version)
 
     def client(self, codec: PayloadCodec | None = None) -> Client:
+        assert self._listeners, "before the node starts, a client would use the real network"
         http = HttpClient(make_client_codec, entropy.SystemEntropy(), in_process=self._listeners)
         ingress, admin = (f"http://{_host_of(each)}" for each in (Listener.INGRESS, Listener.ADMIN))
         return Client(ingress, admin_url=admin, codec=codec, http=http)

@@ -1,0 +1,74 @@
+"""Random releases while invocations wait, and the shrunk scenarios that have found bugs."""
+
+from collections import Counter
+from functools import cache
+
+import pytest
+from tests.simulator.product.edits.generator import generate
+from tests.simulator.product.edits.orders import INVARIANT_NAMES, REMEDIED
+from tests.simulator.product.edits.simulation import simulate
+from tests.simulator.product.edits.statements import Charge, Note, Receive
+from tests.simulator.product.edits.stories import (
+    Insert,
+    Move,
+    Release,
+    Rename,
+    Scenario,
+    Setup,
+    Story,
+)
+from tests.simulator.product.simulation import Report
+from tests.simulator.seeds import batches, chosen, repeatable
+
+pytestmark = pytest.mark.slow
+
+_COVERED_SEEDS = range(80)
+
+
+def _play(scenario: Scenario, seed: int = 0) -> Report:
+    report = simulate(scenario, seed)
+    assert not report.violations, report.ledger.format()
+    return report
+
+
+@cache
+def _check(seed: int) -> Counter[str]:
+    with repeatable(seed):
+        return _play(generate(seed), seed).cases
+
+
+@pytest.mark.parametrize("seeds", batches(chosen(share=2), 20), ids=str)
+def test_the_invariants_hold(seeds: range) -> None:
+    for seed in seeds:
+        _check(seed)
+
+
+def test_every_invariant_has_cases() -> None:
+    assert sum(map(_check, _COVERED_SEEDS), Counter[str]()).keys() == set(INVARIANT_NAMES)
+
+
+def test_a_wait_that_moves_before_a_recorded_step_does_not_repeat_it() -> None:
+    body = (Charge(1), Receive(2), Receive(3, "packed"))
+    release = Release((Move(2),), caution="if needed", after=1)
+    report = _play(Scenario(body, (Story(signals=("paid",)),), (release,)))
+    assert report.cases[REMEDIED], "the check must reject the edit"
+
+
+@pytest.mark.parametrize("effect", [Charge(1), Note(1)], ids=repr)
+def test_a_signal_does_not_change_the_choice_of_definition(effect: Charge | Note) -> None:
+    release = Release((Move(2), Insert(Charge(3), index=2)))
+    report = _play(Scenario((effect, Receive(2)), actions=(release,), setup=Setup("object")))
+    assert [*report.ledger.effects] == ["0:1"]
+
+
+def test_the_check_sees_the_wait_of_an_invocation_that_is_not_yet_suspended() -> None:
+    release = Release((Rename(1, "packed"),), caution="if needed")
+    _play(Scenario((Receive(1),), actions=(release,), setup=Setup(suspends_late=True)))
+
+
+def test_an_invocation_without_commands_does_not_go_back_to_older_code() -> None:
+    releases = (
+        Release((Insert(Charge(2), index=1),)),
+        Release((Insert(Charge(3)),), caution="if needed", after=1),
+    )
+    _play(Scenario((Receive(1),), (Story(at=1),), releases))
