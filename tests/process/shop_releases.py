@@ -190,6 +190,14 @@ class Shop:
             self._advance(orders[0])
         self._wait_until_idle()
 
+    def background_check_passes(self) -> None:
+        """Waits for the server's own check of the latest release, which must find nothing."""
+        (report,) = wait_for(
+            lambda: self._server.admin("GET", "perdure/checks")["checks"],
+            lambda reports: [each["state"] for each in reports] == ["done"],
+        )
+        assert report["checked"] > 0 and report["findings"] == []
+
     def _build(self) -> Path:
         """Copies the working copy to a new directory, like the build of a container image."""
         folder = Path(mkdtemp(prefix="build-", dir=self._folder))

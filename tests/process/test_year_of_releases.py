@@ -222,6 +222,7 @@ def release_a_mistake_and_roll_back(shop: Shop) -> None:
 def rename_the_file(shop: Shop) -> None:
     shop.file = "store.py"
     shop.release("October", "--replace")
+    shop.background_check_passes()
 
 
 def delete_the_old_code(shop: Shop) -> None:
