@@ -92,7 +92,7 @@ class _Guard:
         else:
             self.use.took_old_branch = True
             if not self._was_true:
-                self._old_branch = self._old_branch or OldBranch(attempt.loop)
+                self._old_branch = self._old_branch or OldBranch(attempt.loop, self.use.name)
                 self._old_branch.enter(attempt.loop)
         return answer
 

@@ -109,6 +109,30 @@ def test_sync_loop_switches_only_between_iterations(durable, asking):
     assert (run.result, ledger) == (None, ["early", "late"])
 
 
+@pytest.mark.parametrize("wrap", [lambda function: function, in_task])
+@pytest.mark.parametrize("nights_before", [0, 3])
+def test_step_that_moves_out_of_a_loop_is_not_repeated(durable, wrap, nights_before):
+    async def night():
+        if not is_new():
+            await do("night")
+        await door()
+
+    async def body():
+        for _ in range(3):
+            for _ in range(3):
+                await wrap(night)()
+            if release["has_guard"] and changed("pay-later"):
+                await do("stay")
+
+    run = start(durable, body)
+    for _ in range(nights_before):
+        run.signal("door")
+    deploy(durable)
+    run.signal("door", times=9 - nights_before)
+    assert run.result is None
+    assert ledger == ["night"] * (nights_before + 3) + ["stay"] * (2 - nights_before // 3)
+
+
 def test_guard_in_a_loop_condition_switches(durable):
     async def body():
         while not is_new():
