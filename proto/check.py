@@ -88,6 +88,8 @@ def _describe_impact(finding: Finding) -> str:
     match finding.kind:
         case "arguments" | "values":
             return "will keep recorded values that the new code computes differently"
+        case "error class":
+            return "may handle an error differently"
         case "signal":
             return "may miss a signal"
         case "superseded":

@@ -155,8 +155,11 @@ class StepFailed(TerminalError):
         Args:
             classes: Exception classes, or tuples or unions of them, as for ``isinstance``.
         """
+        from perdure.sdk.moved_classes import has_moved  # few programs need it
+
+        recorded = self._original.classes
         return any(
-            identify_class(kind) in self._original.classes
+            identify_class(kind) in recorded or any(has_moved(each, kind) for each in recorded)
             if isinstance(kind, type)
             else self.caused_by(*(kind if isinstance(kind, tuple) else kind.__args__))
             for kind in classes

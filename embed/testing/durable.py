@@ -65,7 +65,7 @@ _GARBAGE_MAX = 50_000  # allocations between garbage collections, enough for sev
 _COMMAND_FIELDS = (11, 12)  # the completion ID and the name
 _NOTIFICATION_FIELDS = (1, 2, 3)  # the completion ID, or a signal's index or name
 _JSON = {"content-type": "application/json"}
-_LOGGED_FINDINGS = ("arguments", "signal")  # these don't fail a test
+_LOGGED_FINDINGS = ("arguments", "error class", "signal")  # these don't fail a test
 
 
 class Durable:

@@ -10,12 +10,15 @@ from copy import copy
 from typing import TYPE_CHECKING, Any, assert_never, get_args
 from urllib.parse import unquote
 
+from msgspec.structs import replace
+
 from perdure.proto.check import Finding, Item, Severity, StoredJournal, StoredSchedule, StoredState
 from perdure.proto.frames import MessageType, encode_frame
 from perdure.sdk.api.encoded_inputs import SCHEDULE_HEADER
 from perdure.sdk.api.handlers import Handler
 from perdure.sdk.protocol import wire
 from perdure.sdk.serving.check import remedies, stored_state
+from perdure.sdk.serving.check.error_classes import ErrorClassCheck
 from perdure.sdk.serving.check.problems import ReplayProblem, redact_description
 from perdure.sdk.serving.guard_advice import GuardTally
 from perdure.sdk.serving.manifest import PROTOCOL_MAX
@@ -46,6 +49,7 @@ class Checker:
         self.examples = dict[str, Recording]()  # the journal of each finding's example
         self._is_strict = is_strict
         self._is_isolated = is_isolated
+        self._error_classes = ErrorClassCheck()
         self._groups = dict[str, Finding]()
         self._states = dict[str, stored_state.StateCheck]()
 
@@ -93,8 +97,13 @@ class Checker:
             self.guards.add(result.guards)
             self.definitions[target, result.definition][unit] += 1
             difference = problem or _find_changed_arguments(handler, result)
-            risk = _find_superseded(handler, result) or _find_dropped_signal(handler, result)
+            risk = _find_superseded(handler, result) or self._error_classes.find_problem(recording)
+            risk = risk or _find_dropped_signal(handler, result)
             problem = (difference or risk) if self._is_strict else (risk or difference)
+        elif problem is not None and problem.kind in ("mismatch", "exception"):
+            cause = self._error_classes.find_problem(recording)
+            if cause is not None:
+                problem = replace(problem, remedy=f"{cause.remedy}\n{problem.remedy}")
         return self._report(unit, name, target, problem) if problem is not None else None
 
     def _add_state(self, state: StoredState) -> Finding | None:

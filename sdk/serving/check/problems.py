@@ -26,6 +26,7 @@ ProblemKind = Literal[
     "blocked",  # an isolated replay needed a side effect or middleware
     "codec",
     "deployment",  # it has been removed
+    "error class",  # a step's recorded exception has been renamed
     "exception",
     "handler",  # it doesn't exist
     "input",
@@ -57,7 +58,7 @@ class ReplayProblem(msgspec.Struct, frozen=True):
     @property
     def is_harmless(self) -> bool:
         """Whether the invocation can continue in spite of the problem."""
-        return self.kind in ("arguments", "signal", "superseded", "values")
+        return self.kind in ("arguments", "error class", "signal", "superseded", "values")
 
 
 def explain_mismatch(

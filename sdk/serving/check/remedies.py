@@ -76,6 +76,11 @@ def keep_step_name(old: str, new: str) -> str:
     return format_remedy(advice, f'@step(name="{old}")')
 
 
+def keep_class_name(module: str, name: str) -> str:
+    advice = f"If you renamed or moved {name}, keep its recorded name in the body of the class:"
+    return format_remedy(advice, f'__module__, __qualname__ = "{module}", "{name}"')
+
+
 def retire_guard(name: str) -> str:
     advice = "If you removed the guard and kept its new branch, put this line in its place:"
     return format_remedy(advice, f'changed("{name}", retired=True)')
