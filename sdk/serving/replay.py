@@ -233,7 +233,8 @@ def _find_problem(
     codec = invocation.payloads.codec
     message = decode_text(fields.get(2, b"").decode(), codec)
     if fields[1] == MISMATCH:
-        divergence = Divergence(*journal.divergence) if journal.divergence else None
+        guards = tuple(each.name for each in invocation.guards.uses()) if invocation.guards else ()
+        divergence = Divergence(*journal.divergence, guards) if journal.divergence else None
         return problems.explain_mismatch(handler, message, divergence, recording.frames)
     error = invocation.fault
     if isinstance(error, UndecodablePayload):

@@ -197,6 +197,17 @@ def test_remedies_allow_for_existing_guards_and_repeated_steps(releases):
     assert "If you removed reserve" in finding.remedy
 
 
+def test_remedy_does_not_reuse_the_name_of_a_guard(releases):
+    guarded = f'changed("move-reserve"); {BODY}'
+    releases.serve(body=f'{guarded}; changed("move-reserve-2")')
+    (finding,) = releases.check(
+        body='changed("move-reserve"); changed("remove-reserve"); '
+        "await charge(900); await reserve(item)"
+    )
+    assert 'changed("move-reserve-3")' in finding.remedy
+    assert 'changed("remove-reserve-2")' in finding.remedy
+
+
 def test_strict_check_fails_on_changed_arguments(releases):
     releases.serve()
     (finding,) = releases.check(is_strict=True, body=BODY.replace("900", "450"), signal="other")

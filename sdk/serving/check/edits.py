@@ -24,6 +24,7 @@ class Divergence(NamedTuple):
     recorded: Command
     now: Command | None  # None if the code issues no further command
     location: str
+    guards: tuple[str, ...]  # the names of the guards that the replay has reached
 
 
 def suggest_remedy(handler: Handler[..., Any], divergence: Divergence, frames: bytes) -> str:
@@ -45,25 +46,26 @@ def _suggest_for_steps(
     )
     entries = FrameReader(len(frames)).feed(frames)
     recorded = {_name_step(Command(each.type, each.payload)) for each in entries}
+    taken = {*divergence.guards, *(name.partition(" ")[2] for name in recorded)}
     is_added = bool(new) and new not in recorded
     if guard and marker in ("changed", "unchanged"):
         if is_added:
-            yield remedies.guard_added_step(handler, new)
+            yield remedies.guard_added_step(handler, new, taken)
         yield (remedies.retire_guard if marker == "changed" else remedies.keep_old_branch)(guard)
     elif old and old != new and old not in called:
         if is_added and new not in called:  # the search may have missed the old step too
-            yield remedies.guard_added_step(handler, new)
+            yield remedies.guard_added_step(handler, new, taken)
         if is_added:
             yield remedies.keep_step_name(old, new)
-        yield remedies.guard_removed_step(handler, old)
+        yield remedies.guard_removed_step(handler, old, taken)
     elif is_added:
-        yield remedies.guard_added_step(handler, new)
+        yield remedies.guard_added_step(handler, new, taken)
         # The step may have come from beyond the end of the journal.
-        yield remedies.guard_moved_step(handler, new)
+        yield remedies.guard_moved_step(handler, new, taken)
     elif old != new:
-        yield remedies.guard_moved_step(handler, old or new)
+        yield remedies.guard_moved_step(handler, old or new, taken)
         if old:  # the handler may have had several calls of this step
-            yield remedies.guard_removed_step(handler, old)
+            yield remedies.guard_removed_step(handler, old, taken)
 
 
 def _name_step(command: Command | None) -> str:

@@ -45,28 +45,31 @@ def keep_order(handler: Handler[..., Any]) -> str:
     return f"{accept}\n{keep_definition(handler, 'Otherwise, keep')}"
 
 
-def guard_added_step(handler: Handler[..., Any], step: str) -> str:
+def guard_added_step(handler: Handler[..., Any], step: str, taken: set[str]) -> str:
+    name = _name_guard("add", step, taken)
     return format_remedy(
         f"If you added {step}, guard it:",
-        f'if changed("add-{_to_slug(step)}"):',
+        f'if changed("{name}"):',
         f"    {_call(handler, step)}",
     )
 
 
-def guard_removed_step(handler: Handler[..., Any], step: str) -> str:
+def guard_removed_step(handler: Handler[..., Any], step: str, taken: set[str]) -> str:
+    name = _name_guard("remove", step, taken)
     return format_remedy(
         f"If you removed {step}, keep it for the invocations that have run it:",
-        f'if not changed("remove-{_to_slug(step)}"):',
+        f'if not changed("{name}"):',
         f"    {_call(handler, step)}",
     )
 
 
-def guard_moved_step(handler: Handler[..., Any], step: str) -> str:
+def guard_moved_step(handler: Handler[..., Any], step: str, taken: set[str]) -> str:
+    name = _name_guard("move", step, taken)
     return format_remedy(
         f"If you moved {step}, guard both places with one name:",
-        f'if not changed("move-{_to_slug(step)}"):',
+        f'if not changed("{name}"):',
         f"    {_call(handler, step)}  # where it was",
-        f'if changed("move-{_to_slug(step)}"):',
+        f'if changed("{name}"):',
         f"    {_call(handler, step)}  # where it is now",
     )
 
@@ -163,6 +166,13 @@ def check_manually() -> str:
 def format_remedy(advice: str, *code: str) -> str:
     """Returns a sentence, followed by indented lines of code."""
     return "\n    ".join([advice, *code])
+
+
+def _name_guard(verb: str, step: str, taken: set[str]) -> str:
+    """Returns an unused name, since a guard would inherit the answer of an earlier namesake."""
+    name = f"{verb}-{_to_slug(step)}"
+    names = [name, *(f"{name}-{number}" for number in range(2, len(taken) + 2))]
+    return next(each for each in names if each not in taken)
 
 
 def _call(handler: Handler[..., Any], step: str) -> str:
