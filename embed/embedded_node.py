@@ -4,6 +4,7 @@ It is the same node that a server runs, with the same data directory. Calls foll
 code path over in-process connections, so the ingress, invoker and SDK need no special cases.
 """
 
+import asyncio
 from functools import partial
 from itertools import count
 from socket import socket
@@ -136,6 +137,10 @@ class EmbeddedNode:
         return HttpClient(
             make_codec, SystemEntropy(), in_process={HOST: self._listeners.servers[name]}
         )
+
+    async def suspend_idle(self) -> None:
+        """Suspends waiting handlers, which stores their waits for the next version of the code."""
+        await asyncio.gather(*(each.leader.invoker.suspend_idle() for each in self.node.partitions))
 
     async def stop(self) -> None:
         """Stops the node. In-flight invocations resume the next time it starts."""

@@ -173,6 +173,7 @@ class Embedded(Client):
             self._watcher.cancel()
         if self._is_running:
             self._is_running = False
+            await self._engine.suspend_idle()
             await self._engine.stop()
             await self._endpoint.aclose(0)
         await self._close_step_thread()

@@ -253,9 +253,21 @@ class Invoker:
         for attempt in attempts.values():
             if attempt is not None:
                 attempt.wind_down()
+        await self._wait_until_finished()
+
+    async def suspend_idle(self) -> None:
+        """Asks waiting handlers to suspend, and waits briefly until they have."""
+        for session in self.sessions():
+            if session.attempt is not None and session.attempt.can_suspend:
+                self._finishing.add(session)
+                session.attempt.suspend()
+        await self._wait_until_finished()
+
+    async def _wait_until_finished(self) -> None:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(STEPS_END_MS / 1000):
                 while self._finishing:
+                    self._is_finished.clear()
                     await self._is_finished.wait()
 
     def abort(

@@ -25,6 +25,7 @@ from tests.support.sample_shop import (
     user,
 )
 
+import perdure
 from perdure import (
     App,
     Client,
@@ -69,6 +70,33 @@ def test_accepted_call_keeps_its_meaning_if_the_handler_gets_an_argument(tmp_pat
             return await engine.using(idempotency_key="1").call(remind_in, {})
 
     assert asyncio.run(main()) == "ada en"
+
+
+@pytest.mark.slow
+def test_waiting_handler_has_passed_a_guard_that_a_restart_adds(tmp_path: Path) -> None:
+    before, now = (Service("Holds", elsewhere=True) for _ in range(2))
+
+    @before.handler
+    async def hold() -> bool:
+        return await perdure.signal("collected", bool)
+
+    @now.handler(name="hold")
+    async def guarded_hold() -> bool:
+        is_new = perdure.changed("notify")
+        await perdure.signal("collected", bool)
+        return is_new
+
+    async def main() -> bool:
+        async with Embedded(tmp_path, before, admin="127.0.0.1:0") as engine:
+            id = (await engine.send(hold)).id
+            url = f"{engine.admin_url}/perdure/invocations/{id}"
+            await until(lambda: asyncio.to_thread(_get, url), lambda row: "collected" in str(row))
+        async with Embedded(tmp_path, now) as engine:
+            invocation = engine.invocation(guarded_hold, id)
+            await invocation.signal("collected", True)
+            return await invocation.result()
+
+    assert asyncio.run(main()) is False
 
 
 @pytest.mark.slow
