@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 
 from perdure.core.ids import InvocationId, format_invocation_id
+from perdure.engine.tables.futures import Future
 from perdure.engine.tables.invocations import Inboxed, Scheduled, split_filed_service
 from perdure.engine.tables.keys import (
     after_prefix,
@@ -25,11 +26,15 @@ _ROWS_PER_SCAN = 32  # each row can be several megabytes
 
 
 async def read_journal(
-    store: PartitionStore, catalogue: Catalogue, id: InvocationId, failure: str = ""
+    store: PartitionStore,
+    catalogue: Catalogue,
+    id: InvocationId,
+    failure: str = "",
+    idle_wait: Future | None = None,
 ) -> StoredJournal:
     """Reads an invocation's whole journal. Raises the same errors as ``read_replay``."""
     row = store.invocations.get(id)
-    version, frames = await read_replay(store, catalogue, id)
+    version, frames = await read_replay(store, catalogue, id, idle_wait=idle_wait)
     assert row is not None  # or there would be no journal
     target, has_begun = row.spec.target, not isinstance(row, Scheduled | Inboxed)
     name = format_invocation_id(id)

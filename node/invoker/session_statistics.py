@@ -175,3 +175,9 @@ def label_text(store: PartitionStore, id: InvocationId) -> str:
     """Formats an invocation's labels for logging."""
     row = store.invocations.get(id)
     return format_labels(row.spec.labels) if row is not None else ""
+
+
+def find_idle_wait(session: "InvocationSession | None") -> Future | None:
+    """Returns what a running attempt is waiting for, if it has nothing else to do."""
+    statistics = session.statistics() if session is not None else None
+    return statistics.awaiting_on if statistics is not None and statistics.is_idle else None

@@ -8,6 +8,7 @@ from perdure.admin.api.http.routes import Success
 from perdure.core.ids import partition_key_of
 from perdure.node.access.permissions import Permission
 from perdure.node.invoker.journal_replay import read_replay
+from perdure.node.invoker.session_statistics import find_idle_wait
 from perdure.node.registry.manifest import PROTOCOL_VERSION_MAX
 
 _MEDIA_TYPE = "application/vnd.restate.invocation.v{}"
@@ -44,9 +45,7 @@ async def get_replay(context: Context, request: Request) -> Response:
     """
     target = parse_invocation(request.parameters["id"])
     store = context.gateway.store(partition_key_of(target))
-    session = context.gateway.session_of(target)
-    statistics = session.statistics() if session is not None else None
-    idle_wait = statistics.awaiting_on if statistics is not None and statistics.is_idle else None
+    idle_wait = find_idle_wait(context.gateway.session_of(target))
     version, frames = await read_replay(
         store, context.registry.catalogue, target, request.get(FROM), idle_wait
     )

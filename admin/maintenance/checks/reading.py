@@ -37,6 +37,7 @@ from perdure.engine.tables.keys import object_group, split_timer_key, state_suff
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.schedules import schedule_key
 from perdure.node.invoker.check_items import read_journal, read_schedules, read_state
+from perdure.node.invoker.session_statistics import find_idle_wait
 from perdure.node.registry.versions import Succession, succession_of
 from perdure.proto.check import Item, StoredJournal
 from perdure.proto.check_exchange import service_of
@@ -122,8 +123,9 @@ class WorkReader:
         )
         command_count = row.progress.command_count if isinstance(row, Started) else 1
         is_current = partial(self._is_unresolved, id, row.spec.accepted_lsn, command_count)
+        idle_wait = find_idle_wait(self._gateway.session_of(id))
         try:
-            item = await read_journal(store, self._registry.catalogue, id, failure)
+            item = await read_journal(store, self._registry.catalogue, id, failure, idle_wait)
         except NotFound:
             return None
         except Unprocessable:

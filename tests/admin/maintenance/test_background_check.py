@@ -50,7 +50,7 @@ def program(broken: str = "") -> App:
         await charge()
         await perdure.signal("first", str)
         await (audit if broken == "rare" else charge)()
-        await perdure.signal("second", str)
+        await perdure.signal("other" if broken == "signal" else "second", str)
 
     class Cart(Object, elsewhere=True):
         note = state(0 if broken == "state" else "")
@@ -211,6 +211,17 @@ def test_invocation_that_has_woken_is_reported_only_once(node: Node) -> None:
         assert await node.flagged() == {"Shop/rare": 1}
         [problem] = (await node.admin("GET", "/perdure/cluster"))[1]["problems"]
         assert "waiting for compatible code" in problem["what"]
+
+
+def test_wait_on_an_old_worker_is_checked_before_it_suspends(node: Node) -> None:
+    @node.play
+    async def _() -> None:
+        [id] = await node.send("Shop/rare")
+        await node.signal(id)
+        await asyncio.sleep(1)
+        await node._start_worker(program("signal"), "signal")
+        await asyncio.sleep(30)
+        assert await node.flagged() == {"Shop/rare": 1}
 
 
 def test_progress_on_old_workers_is_checked_when_they_leave(node: Node) -> None:
