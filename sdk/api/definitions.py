@@ -91,9 +91,7 @@ class Definitions:
 
     def _find_stamped(self, attempt: HandlerAttempt) -> "Definition | None":
         """Returns the definition that issued the last command, if this version of the code did."""
-        last = attempt.journal.last_recorded
-        fields = dict(wire.fields(last.payload)) if last is not None else {}
-        stamp = decode_stamp(fields.get(STAMP_FIELD, b""))
+        stamp = decode_stamp(_read_last_command(attempt).get(STAMP_FIELD, b""))
         found = (each for each in self.all if stamp == (self._version, each.definition_name))
         return next(found, None)
 
@@ -102,17 +100,24 @@ class Definitions:
 
         Even that one may be incompatible. The attempt then fails with that definition's error.
         """
-        misfits: dict[Definition, Misfit] = {}
+        superseded = _read_last_command(attempt).get(SUPERSEDED_FIELD, b"").decode().split()
+        best, old_branches = self._current, set[str]()
+        least: Misfit | None = None
         for definition in self.all:
+            # If an edit has moved a guard into the invocation's past, its False is mistaken. An
+            # older definition that has the same guard, but doesn't answer False, reveals this.
+            doubtful = old_branches and old_branches.intersection(_outline(_code_of(definition)))
+            if least is not None and not any(least) and not doubtful:
+                continue
             try:
                 definition._read_input(attempt)
             except (TerminalError, UnreadableInput):
                 continue
-            misfit = await run_trial(attempt, partial(self._replay, definition))
-            if not any(misfit):
-                return definition
-            misfits[definition] = misfit
-        return min(misfits, key=misfits.__getitem__, default=self._current)
+            misfit, taken = await run_trial(attempt, partial(self._replay, definition))
+            misfit = misfit._replace(is_superseded=self.labels.get(definition) in superseded)
+            if least is None or misfit < least or (misfit == least and doubtful - taken):
+                best, least, old_branches = definition, misfit, taken
+        return best
 
     async def _replay(self, definition: Definition, trial: HandlerAttempt) -> bytes:
         trial.definition = definition
@@ -125,7 +130,7 @@ class Definitions:
         for source in sorted(self.sources):
             digest.update(source)
         for definition in self.all:  # not every function has a source file
-            code = getattr(inspect.unwrap(definition.function), "__code__", None)
+            code = _code_of(definition)
             digest.update(b"%a" % [definition.definition_name, *_outline(code)])
         return digest.digest()
 
@@ -200,6 +205,15 @@ def _has_fields(read: object, given: object) -> bool:
     return True
 
 
+def _read_last_command(attempt: HandlerAttempt) -> dict[int, Any]:
+    last = attempt.journal.last_recorded
+    return dict(wire.fields(last.payload)) if last is not None else {}
+
+
+def _code_of(definition: Definition) -> object:
+    return getattr(inspect.unwrap(definition.function), "__code__", None)
+
+
 def _make_label(definition: Definition) -> str:
     """Identifies a previous definition across releases.
 
@@ -207,7 +221,7 @@ def _make_label(definition: Definition) -> str:
     label combines its name with the global names and attributes that it uses.
     """
     names = set[str]()
-    parts = [getattr(inspect.unwrap(definition.function), "__code__", None)]
+    parts = [_code_of(definition)]
     for part in parts:
         if isinstance(part, CodeType):
             names.update(part.co_names)

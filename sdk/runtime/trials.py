@@ -32,12 +32,16 @@ class Misfit(NamedTuple):
     unreached_commands: int
     waits_elsewhere: bool
     changed_values: int  # arguments, state and results
+    is_superseded: bool  # the invocation has already run on a newer definition
     unread_signals: int  # they reveal a wait that has been removed
     has_failed: bool
 
 
-async def run_trial(attempt: HandlerAttempt, main: Main) -> Misfit:
-    """Replays the journal with ``main``. Await this before the attempt's first command."""
+async def run_trial(attempt: HandlerAttempt, main: Main) -> tuple[Misfit, set[str]]:
+    """Replays the journal with ``main``. Await this before the attempt's first command.
+
+    Also returns the names of the guards that answered False.
+    """
     outer = attempt.loop.outer
     assert outer is not None, "a trial needs an event loop to run on"
     # `create_future` would renumber the handler's own futures, and so reorder sets of them.
@@ -60,14 +64,17 @@ async def run_trial(attempt: HandlerAttempt, main: Main) -> Misfit:
     wait = watcher.compare()
     # Without a command, the invocation may be new, and a stray signal mustn't move it to old code.
     unread = trial.signals._early.values() if attempt.journal.commands_to_replay else ()
-    return Misfit(
+    misfit = Misfit(
         has_mismatch=trial.has_mismatch,
         unreached_commands=trial.journal.commands_to_replay,
         waits_elsewhere=wait is not None and not wait.is_same,
         changed_values=trial.journal.count_changed_values(),
+        is_superseded=False,
         unread_signals=sum(map(len, unread)),
         has_failed=not isinstance(trial.fault, RetryLater | PauseForPeople | None),
     )
+    guards = trial.guards.uses() if trial.guards is not None else ()
+    return misfit, {each.name for each in guards if each.took_old_branch}
 
 
 def is_in_trial() -> bool:

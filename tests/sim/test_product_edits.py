@@ -7,11 +7,12 @@ import pytest
 from tests.simulator.product.edits.generator import generate
 from tests.simulator.product.edits.orders import INVARIANT_NAMES, REMEDIED
 from tests.simulator.product.edits.simulation import simulate
-from tests.simulator.product.edits.statements import Charge, Note, Receive
+from tests.simulator.product.edits.statements import Charge, Note, Receive, Sleep
 from tests.simulator.product.edits.stories import (
     Insert,
     Move,
     Release,
+    Remove,
     Rename,
     Scenario,
     Setup,
@@ -72,3 +73,18 @@ def test_an_invocation_without_commands_does_not_go_back_to_older_code() -> None
         Release((Insert(Charge(3)),), caution="if needed", after=1),
     )
     _play(Scenario((Receive(1),), (Story(at=1),), releases))
+
+
+def test_an_unread_signal_does_not_send_an_invocation_back_to_older_code() -> None:
+    body = (Receive(1), Charge(2), Receive(3, "approved"), Receive(4))
+    releases = (Release((Remove(3),), after=1), Release((Move(2),), after=1))
+    _play(Scenario(body, (Story(signals=("approved", "paid")),), releases))
+
+
+@pytest.mark.parametrize("wait", [Receive(1), Sleep(1)], ids=repr)
+def test_a_previous_definition_lets_a_wait_move_past_a_guard(wait: Receive | Sleep) -> None:
+    releases = (
+        Release((Insert(Charge(2), index=1),), "inline"),
+        Release((Move(1, index=1),), after=1),
+    )
+    _play(Scenario((wait,), (Story(at=1),), releases))

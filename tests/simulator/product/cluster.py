@@ -154,9 +154,7 @@ class Cluster:
         await create_access(self._world.registers)
         await self._world.start()
         await self._until(self._is_formed, "the cluster has formed")
-        status, key = await self.admin("POST", "/perdure/keys", {"name": "sim", "role": "service"})
-        assert status == 201, key
-        os.environ["PERDURE_AUTH_TOKEN"] = key["key"]
+        await self._issue_key("sim", "service")
         self._watcher = _spawn(self._watch())
         await self.heal()
         self.faults.clear()  # Leaders may move while the cluster forms.
@@ -164,9 +162,17 @@ class Cluster:
             self._disruptions.append(_spawn(self._upgrade(old_machine)))
         await self.deploy(app, version)
 
+    async def _issue_key(self, name: str, role: str) -> None:
+        """Creates the key for workers that start from now on."""
+        status, key = await self.admin("POST", "/perdure/keys", {"name": name, "role": role})
+        assert status == 201, key
+        os.environ["PERDURE_AUTH_TOKEN"] = key["key"]
+
     async def deploy(self, app: App, version: str) -> None:
         """Replaces the workers. The old ones exit once their running steps have finished."""
         async with self._worker_lock:
+            if self.new_name:  # `--replace` needs the permission to deploy
+                await self._issue_key(f"deployer-{len(self._all_workers)}", "deployer")
             self._deployed = app, version
             old_workers = self._workers
             self._workers = [self._start_worker() for _ in range(self._worker_count)]

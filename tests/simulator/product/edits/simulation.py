@@ -139,7 +139,7 @@ class _Player:
                 return
             for order in self._orders:
                 if order.id in rows and rows[order.id]["status"] != "pending":
-                    for name in names:
+                    for name in names * (1 + round(idle_s / 4)):  # nested loops need many
                         await self._signal(order, name)
             if seen != (seen := (len(world.effects), len(rows))):
                 progressed_at = world.now()
