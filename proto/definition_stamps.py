@@ -10,10 +10,13 @@ STAMP_FIELD = 1020
 """The protobuf field number, in every type of command."""
 
 SUPERSEDED_FIELD = 1021
-"""Accompanies a stamp with the labels of all older definitions, separated by spaces."""
+"""Accompanies a stamp with the labels of all older definitions, one per line."""
 
 PREVIOUS_METADATA = "perdure.previous"
 """The handler metadata that lists the labels of all previous definitions, in the same form."""
+
+GUARDS_METADATA = "perdure.guards"
+"""The handler metadata that lists the names of the current definition's guards, one per line."""
 
 VERSION_BYTES = 6
 

@@ -21,15 +21,13 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.capabilities import capabilities_of
 from perdure.node.invoker.last_suspension import add_idle_wait
 from perdure.node.invoker.start_message import start_frame
+from perdure.node.invoker.starting_version import list_declared_at_start
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.registry.manifest import PROTOCOL_VERSION_MAX
 from perdure.node.registry.model import Registry
-from perdure.node.registry.versions import is_program
 from perdure.proto import service_pb2 as pb
-from perdure.proto.definition_stamps import PREVIOUS_METADATA
+from perdure.proto.definition_stamps import GUARDS_METADATA, PREVIOUS_METADATA
 from perdure.proto.frames import HEADER_BYTES, encode_header
-
-_TAKEOVER_MS = 2_000  # after a version is registered, older workers may still start invocations
 
 
 class Replay(NamedTuple):
@@ -103,20 +101,12 @@ def _describe_for_check(
     row: Started | Completed, registry: Registry, idle_wait: Future | None
 ) -> pb.StartMessage:
     """Returns the fields of the Start message that a check needs, but an attempt doesn't."""
-    start, progress, target = pb.StartMessage(), row.progress, row.spec.target
+    start = pb.StartMessage(
+        superseded_at_start=list_declared_at_start(registry, row, PREVIOUS_METADATA),
+        guards_at_start=list_declared_at_start(registry, row, GUARDS_METADATA),
+    )
     if idle_wait is not None:
-        add_idle_wait(start, idle_wait, progress.journal_length)
-    if progress.pin is None:  # without a command, only the time tells which version it began on
-        versions = [
-            each
-            for each in registry.deployments.values()
-            if is_program(each)
-            and target.service in each.services
-            and each.created_at_ms + _TAKEOVER_MS < progress.started_at_ms
-        ]
-        newest = max(versions, key=lambda each: each.created_at_ms, default=None)
-        if newest and (handler := newest.services[target.service].handlers.get(target.handler)):
-            start.superseded_at_start = handler.metadata.get(PREVIOUS_METADATA, "")
+        add_idle_wait(start, idle_wait, row.progress.journal_length)
     return start
 
 

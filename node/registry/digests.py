@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from perdure.node.registry import input_history
 from perdure.node.registry.model import Handler, Options, Service
+from perdure.proto.definition_stamps import GUARDS_METADATA
 from perdure.proto.step_marks import AT_MOST_ONCE_METADATA
 
 _DIGITS = 16
@@ -47,6 +48,7 @@ def _digest(service: Service) -> str:
 def _normalize(handler: Handler) -> Handler:
     metadata = dict(handler.metadata)
     metadata.pop(input_history.METADATA, None)  # its checksum covers the sample values
+    metadata.pop(GUARDS_METADATA, None)  # older workers omit it for the same code
     metadata.pop(AT_MOST_ONCE_METADATA, None)  # it depends on what a worker has imported so far
     return replace(
         handler,

@@ -23,6 +23,7 @@ from perdure.proto.definition_stamps import (
     encode_stamp,
 )
 from perdure.sdk.api.encoded_inputs import decode_input
+from perdure.sdk.api.guard_names import find_guard_names, walk_code
 from perdure.sdk.api.inputs import UnreadableInput, declared_by, read_input
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.protocol import wire
@@ -87,7 +88,7 @@ class Definitions:
         return running
 
     def _list_older(self, definition: Definition) -> str:
-        return " ".join(self.labels[each] for each in self.all[self.all.index(definition) + 1 :])
+        return "\n".join(self.labels[each] for each in self.all[self.all.index(definition) + 1 :])
 
     def _find_stamped(self, attempt: HandlerAttempt) -> "Definition | None":
         """Returns the definition that issued the last command, if this version of the code did."""
@@ -106,7 +107,7 @@ class Definitions:
         for definition in self.all:
             # If an edit has moved a guard into the invocation's past, its False is mistaken. An
             # older definition that has the same guard, but doesn't answer False, reveals this.
-            doubtful = old_branches and old_branches.intersection(_outline(_code_of(definition)))
+            doubtful = old_branches and old_branches & self._guard_names[definition]
             if least is not None and not any(least) and not doubtful:
                 continue
             try:
@@ -122,6 +123,10 @@ class Definitions:
     async def _replay(self, definition: Definition, trial: HandlerAttempt) -> bytes:
         trial.definition = definition
         return await self._current._run(trial)
+
+    @cached_property
+    def _guard_names(self) -> dict[Definition, set[str]]:
+        return {each: find_guard_names(each.function) for each in self.all}
 
     @cached_property
     def _version(self) -> bytes:
@@ -220,12 +225,7 @@ def _make_label(definition: Definition) -> str:
     Its name may be reused for another body, and its bytecode depends on the Python version, so the
     label combines its name with the global names and attributes that it uses.
     """
-    names = set[str]()
-    parts = [_code_of(definition)]
-    for part in parts:
-        if isinstance(part, CodeType):
-            names.update(part.co_names)
-            parts += part.co_consts
+    names = {name for code in walk_code(_code_of(definition)) for name in code.co_names}
     content = b"%a" % [definition.definition_name, *sorted(names)]
     return blake2b(content, digest_size=_LABEL_BYTES).hexdigest()
 

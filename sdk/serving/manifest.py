@@ -1,6 +1,7 @@
 """Builds the discovery document, which describes a program's services to the server."""
 
 from collections.abc import Iterable
+from inspect import unwrap
 from typing import Any
 
 import msgspec
@@ -134,6 +135,10 @@ def _declared(handler: Handler[..., Any]) -> dict[str, str]:
         found[AT_MOST_ONCE_METADATA] = "true"
     if handler._definitions is not None:
         found |= handler._definitions.metadata
+    if {"changed", "perdure"} & getattr(unwrap(handler.function), "__globals__", {}).keys():
+        from perdure.sdk.api.guard_names import describe_guards  # many programs don't need it
+
+        found |= describe_guards(handler.function)
     if handler.options.sticky:
         found[_STICKY] = "true"
     found |= option_metadata(handler.options.labels, handler.options.deadline)

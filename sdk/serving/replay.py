@@ -26,8 +26,8 @@ from perdure.sdk.serialization.payloads import decode_text
 from perdure.sdk.serving.check import problems, remedies
 from perdure.sdk.serving.check.edits import Divergence
 from perdure.sdk.serving.check.isolation import Isolation
+from perdure.sdk.serving.check.older_code import find_older_code
 from perdure.sdk.serving.check.problems import ReplayProblem
-from perdure.sdk.serving.check.superseded import is_on_superseded_definition
 from perdure.sdk.serving.manifest import PROTOCOL_MAX, PROTOCOL_MIN
 
 if TYPE_CHECKING:  # avoids an import cycle
@@ -81,8 +81,8 @@ class ReplayResult(msgspec.Struct, frozen=True):
     wait: WaitComparison | None = None
     # The name of the previous definition that the invocation runs on, or "" for the current one.
     definition: str = ""
-    # Whether that definition is older than the one on which the invocation has run so far.
-    is_superseded: bool = False
+    # Describes a definition or branch that the replay chose, although the invocation is newer.
+    older_code: str = ""
 
 
 async def check_replay(app: "App", recording: Recording) -> ReplayProblem | None:
@@ -182,8 +182,7 @@ async def _replay(
         guards=invocation.guards.uses() if invocation.guards is not None else (),
         wait=watcher.compare(),
         definition=name_definition(invocation),
-        is_superseded=problem is None
-        and is_on_superseded_definition(invocation, handler, recording.frames),
+        older_code="" if problem else find_older_code(invocation, handler, recording.frames),
     )
 
 

@@ -7,7 +7,7 @@ import pytest
 from tests.simulator.product.edits.generator import generate
 from tests.simulator.product.edits.orders import INVARIANT_NAMES, REMEDIED
 from tests.simulator.product.edits.simulation import simulate
-from tests.simulator.product.edits.statements import Charge, Note, Receive, Sleep
+from tests.simulator.product.edits.statements import Charge, GuardStyle, Note, Receive, Sleep
 from tests.simulator.product.edits.stories import (
     Insert,
     Move,
@@ -81,10 +81,11 @@ def test_an_unread_signal_does_not_send_an_invocation_back_to_older_code() -> No
     _play(Scenario(body, (Story(signals=("approved", "paid")),), releases))
 
 
+@pytest.mark.parametrize("style", ["inline", "helper"])
 @pytest.mark.parametrize("wait", [Receive(1), Sleep(1)], ids=repr)
-def test_a_previous_definition_lets_a_wait_move_past_a_guard(wait: Receive | Sleep) -> None:
+def test_moving_a_wait_past_a_guard_skips_nothing(wait: Receive | Sleep, style: GuardStyle) -> None:
     releases = (
-        Release((Insert(Charge(2), index=1),), "inline"),
-        Release((Move(1, index=1),), after=1),
+        Release((Insert(Charge(2), index=1),), style),
+        Release((Move(1, index=1),), caution="if needed", after=1),
     )
     _play(Scenario((wait,), (Story(at=1),), releases))

@@ -161,13 +161,9 @@ def _find_changed_arguments(
 
 
 def _find_superseded(handler: Handler[..., Any], result: ReplayResult) -> ReplayProblem | None:
-    if not result.is_superseded:
+    if not result.older_code:
         return None
-    text = (
-        f"  recorded     by a definition that had replaced {result.definition}\n"
-        f"  now          {result.definition} fits the journal best"
-    )
-    return ReplayProblem("superseded", text, remedies.keep_definition(handler))
+    return ReplayProblem("superseded", result.older_code, remedies.keep_definition(handler))
 
 
 def _find_dropped_signal(handler: Handler[..., Any], result: ReplayResult) -> ReplayProblem | None:

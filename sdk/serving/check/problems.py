@@ -36,7 +36,7 @@ ProblemKind = Literal[
     "result",
     "signal",
     "state",
-    "superseded",  # the best definition is older than the one that wrote the journal
+    "superseded",  # the chosen definition or guard's branch is older than the invocation
     "task",
     "values",  # a call's input, a state write or the output differs
 ]
