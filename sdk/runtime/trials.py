@@ -63,14 +63,14 @@ async def run_trial(attempt: HandlerAttempt, main: Main) -> tuple[Misfit, set[st
     attempt.check_open()
     wait = watcher.compare()
     # Without a command, the invocation may be new, and a stray signal mustn't move it to old code.
-    unread = trial.signals._early.values() if attempt.journal.commands_to_replay else ()
+    unread = watcher.count_unread_signals() if attempt.journal.commands_to_replay else 0
     misfit = Misfit(
         has_mismatch=trial.has_mismatch,
         unreached_commands=trial.journal.commands_to_replay,
         waits_elsewhere=wait is not None and not wait.is_same,
         changed_values=trial.journal.count_changed_values(),
         is_superseded=False,
-        unread_signals=sum(map(len, unread)),
+        unread_signals=unread,
         has_failed=not isinstance(trial.fault, RetryLater | PauseForPeople | None),
     )
     guards = trial.guards.uses() if trial.guards is not None else ()

@@ -34,6 +34,7 @@ class WaitWatcher:
     def __init__(self, attempt: HandlerAttempt) -> None:
         self._attempt = attempt
         self._condition = Condition()
+        self._unread_at_suspension = 0
         attempt.on_idle.append(self._capture)
 
     def compare(self) -> WaitComparison | None:
@@ -53,11 +54,22 @@ class WaitWatcher:
             awaited=_describe(new),
         )
 
+    def count_unread_signals(self) -> int:
+        """Counts the signals that the replay has left unread, but the invocation may have read."""
+        journal = self._attempt.journal
+        if journal.entries_at_last_command <= self._attempt.start.entries_at_suspension:
+            return self._unread_at_suspension  # later signals say nothing about the code so far
+        return self._count_unread()
+
+    def _count_unread(self) -> int:
+        return sum(map(len, self._attempt.signals._early.values()))
+
     def _capture(self) -> None:
         journal = self._attempt.journal
         if journal.is_before_wake_up and not journal.notifications_before_suspension:
             self._condition = Condition()
             self._condition.absorb(self._attempt.find_condition())
+            self._unread_at_suspension = self._count_unread()
 
 
 def _describe(signals: Iterable[int | str]) -> tuple[str, ...]:

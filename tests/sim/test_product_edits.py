@@ -9,11 +9,13 @@ from tests.simulator.product.edits.orders import INVARIANT_NAMES, REMEDIED
 from tests.simulator.product.edits.simulation import simulate
 from tests.simulator.product.edits.statements import Charge, GuardStyle, Note, Receive, Sleep
 from tests.simulator.product.edits.stories import (
+    CleanUp,
     Insert,
     Move,
     Release,
     Remove,
     Rename,
+    RollBack,
     Scenario,
     Setup,
     Story,
@@ -79,6 +81,15 @@ def test_an_unread_signal_does_not_send_an_invocation_back_to_older_code() -> No
     body = (Receive(1), Charge(2), Receive(3, "approved"), Receive(4))
     releases = (Release((Remove(3),), after=1), Release((Move(2),), after=1))
     _play(Scenario(body, (Story(signals=("approved", "paid")),), releases))
+
+
+def test_a_signal_after_the_deploy_does_not_change_the_choice_of_definition() -> None:
+    actions = (
+        Release((Insert(Charge(5), index=4), Remove(3)), caution="racing"),
+        CleanUp(after=2),
+        RollBack(caution="if needed", after=1),
+    )
+    _play(Scenario((Charge(1), Sleep(2), Receive(3), Charge(4)), (Story(at=4),), actions))
 
 
 @pytest.mark.parametrize("style", ["inline", "helper"])
