@@ -7,12 +7,15 @@ must not lose or repeat anything silently.
 
 import asyncio
 import random
+from collections.abc import Callable
 
 from tests.cluster.flaky_registers import FlakyRegisters
 from tests.simulator.cluster.cluster_monitor import Monitor
 
 from perdure.cluster.control.membership import PARTITIONS_PREFIX
 from perdure.cluster.metadata.register_store import CasOutcome, Versioned
+from perdure.core.errors import MetadataUnavailable
+from perdure.core.limits import METADATA_CALL_MS, METADATA_TRY_MS
 
 
 class WatchedRegisters(FlakyRegisters):
@@ -28,6 +31,7 @@ class WatchedRegisters(FlakyRegisters):
         self.lost_chance = 0.0
         self.broken_promises = 0
         self.is_unreliable = False
+        self.is_reachable: Callable[[], bool] = lambda: True  # called within a process
         self._monitor = monitor
         self._before: dict[str, Versioned | None] = {}
 
@@ -41,6 +45,16 @@ class WatchedRegisters(FlakyRegisters):
             self.broken_promises += 1
             return self._before[key]
         return found
+
+    async def _delay(self) -> None:
+        """Retries until the registers are reachable, as the real client does."""
+        waited_ms = 0
+        while not self.is_reachable():
+            if waited_ms >= METADATA_CALL_MS:
+                raise MetadataUnavailable("no majority is reachable")
+            await asyncio.sleep(METADATA_TRY_MS / 2000)
+            waited_ms += METADATA_TRY_MS // 2
+        await super()._delay()
 
     def _write(self, key: str, expected: int | None, value: bytes) -> CasOutcome:
         before = self.values.get(key)

@@ -2,7 +2,8 @@
 
 Several processes share the seeds. For each failure it prints the command that repeats the seed.
 ``--only SEED`` runs one and prints its plan. ``--shrink SEED`` searches for the fewest faults and
-requests with which the seed still fails in the same way.
+requests with which the seed still fails in the same way. With ``--permanent``, each seed ends with
+a fault that isn't repaired, and the command prints the longest pause for each kind of fault.
 """
 
 import argparse
@@ -11,14 +12,23 @@ import logging
 import multiprocessing
 import os
 import re
+import statistics
 import sys
 import time
 import traceback
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 
-from tests.simulator.cluster.cluster_seed import Setting, plan_of, run_seed, setting_of
+from tests.simulator.cluster.cluster_seed import (
+    Setting,
+    permanent_setting_of,
+    plan_of,
+    run_seed,
+    setting_of,
+)
+from tests.simulator.cluster.permanent_faults import KINDS
 from tests.simulator.cluster.simulated_cluster import Omissions
 
 from perdure.core.structured_logging import configure
@@ -26,6 +36,8 @@ from perdure.core.structured_logging import configure
 _CHUNK = 10
 _PROGRESS_SECONDS = 30.0
 _SCHEDULES = 4
+
+Draw = Callable[[int], Setting]
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +55,15 @@ class Failure:
 
 
 @dataclass(frozen=True, slots=True)
+class Pause:
+    """The longest call of a seed with a permanent fault."""
+
+    kind: str
+    seconds: float
+    seed: int
+
+
+@dataclass(frozen=True, slots=True)
 class Done:
     """Results of a group of seeds."""
 
@@ -50,6 +71,7 @@ class Done:
     virtual_seconds: float
     happened: Counter[str]
     failures: list[Failure]
+    pauses: list[Pause]
 
 
 def main(arguments: list[str]) -> int:
@@ -57,11 +79,15 @@ def main(arguments: list[str]) -> int:
     options = _parse(arguments)
     logging.disable(logging.CRITICAL)
     gc.set_threshold(50_000, 20, 50)
+    draw: Draw = setting_of
+    if options.permanent is not None:
+        draw = partial(permanent_setting_of, kinds=options.permanent or KINDS)
     if options.only is not None:
-        return _run_one(options.only, Omissions(), schedule=0)
+        return _run_one(draw(options.only), Omissions(), schedule=0)
     if options.shrink is not None:
-        return _shrink(options.shrink)
-    return _run(range(options.first, options.first + options.seeds), options.jobs, options.minutes)
+        return _shrink(draw(options.shrink))
+    seeds = range(options.first, options.first + options.seeds)
+    return _run(draw, seeds, options.jobs, options.minutes)
 
 
 def _parse(arguments: list[str]) -> argparse.Namespace:
@@ -74,53 +100,59 @@ def _parse(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument("--minutes", type=float, default=1e9, help="start no seeds after this time")
     parser.add_argument("--only", type=int, help="run one and print its plan")
     parser.add_argument("--shrink", type=int, help="reduce the failure of one seed")
+    parser.add_argument("--permanent", nargs="*", choices=KINDS, help="default: all kinds")
     return parser.parse_args(arguments)
 
 
 # --- Many -----------------------------------------------------------------------------------------
 
 
-def _run(seeds: range, jobs: int, minutes: float) -> int:
+def _run(draw: Draw, seeds: range, jobs: int, minutes: float) -> int:
     began = output = time.monotonic()
     result, virtual, happened, failures = 0, 0.0, Counter[str](), list[Failure]()
-    for done in _portions(seeds, jobs, began + 60 * minutes):
+    pauses: list[Pause] = []
+    for done in _portions(draw, seeds, jobs, began + 60 * minutes):
         result += done.seeds
         virtual += done.virtual_seconds
         happened += done.happened
         failures += done.failures
+        pauses += done.pauses
         for failure in done.failures:
-            _print(f"FAILED  {failure.what}\n{failure.trace}", *_how_to_repeat(failure.seed))
+            _print(f"FAILED  {failure.what}\n{failure.trace}", *_how_to_repeat(draw(failure.seed)))
         if time.monotonic() - output > _PROGRESS_SECONDS:
             output = time.monotonic()
             _print(_progress(result, len(seeds), virtual, len(failures), output - began))
     _print(_progress(result, len(seeds), virtual, len(failures), time.monotonic() - began))
     _print("what happened: " + ", ".join(f"{what} {n}" for what, n in sorted(happened.items())))
+    _print(*_summarize_pauses(pauses))
     if failures:
         _print(f"failed: {sorted(failure.seed for failure in failures)}")
     return 1 if failures else 0
 
 
-def _portions(seeds: range, jobs: int, until: float) -> Iterator[Done]:
+def _portions(draw: Draw, seeds: range, jobs: int, until: float) -> Iterator[Done]:
     chunks = [seeds[start : start + _CHUNK] for start in range(0, len(seeds), _CHUNK)]
     if jobs == 1:
         for chunk in chunks:
             if time.monotonic() > until:
                 return
-            yield _run_seeds(chunk)
+            yield _run_seeds(draw, chunk)
         return
     with multiprocessing.get_context("fork").Pool(jobs, gc.freeze, maxtasksperchild=50) as pool:
-        for done in pool.imap_unordered(_run_seeds, chunks):
+        for done in pool.imap_unordered(partial(_run_seeds, draw), chunks):
             yield done
             if time.monotonic() > until:
                 pool.terminate()
                 return
 
 
-def _run_seeds(seeds: range) -> Done:
+def _run_seeds(draw: Draw, seeds: range) -> Done:
     virtual, happened, failures = 0.0, Counter[str](), list[Failure]()
+    pauses: list[Pause] = []
     for seed in seeds:
+        setting = draw(seed)
         try:
-            result = run_seed(setting_of(seed))
+            result = run_seed(setting)
         except KeyboardInterrupt:
             raise
         except BaseException as failure:
@@ -128,7 +160,20 @@ def _run_seeds(seeds: range) -> Done:
         else:
             virtual += result.seconds
             happened += result.happened
-    return Done(len(seeds), virtual, happened, failures)
+            if setting.permanent_fault:
+                pauses.append(Pause(setting.permanent_fault, result.pause_seconds, seed))
+    return Done(len(seeds), virtual, happened, failures, pauses)
+
+
+def _summarize_pauses(pauses: list[Pause]) -> Iterator[str]:
+    for kind in KINDS:
+        if of_kind := [pause for pause in pauses if pause.kind == kind]:
+            longest = max(of_kind, key=lambda pause: pause.seconds)
+            median = statistics.median(pause.seconds for pause in of_kind)
+            yield (
+                f"{kind:17} longest pause {longest.seconds:4.1f} s (seed {longest.seed}), "
+                f"median {median:.1f} s, {len(of_kind)} seeds passed"
+            )
 
 
 def _failure(seed: int, failure: BaseException) -> Failure:
@@ -139,8 +184,11 @@ def _failure(seed: int, failure: BaseException) -> Failure:
     return Failure(seed, f"{type(failure).__name__}: {failure}"[:300], trace)
 
 
-def _how_to_repeat(seed: int) -> tuple[str, str]:
+def _how_to_repeat(setting: Setting) -> tuple[str, str]:
     command = f"PYTHONHASHSEED=0 {sys.executable} -m tests.simulator.cluster.cluster_run"
+    if setting.permanent_fault:
+        command += f" --permanent {setting.permanent_fault}"
+    seed = setting.seed
     return f"repeat: {command} --only {seed}", f"shrink: {command} --shrink {seed}"
 
 
@@ -160,11 +208,10 @@ def _print(*lines: str) -> None:
 # --- One ------------------------------------------------------------------------------------------
 
 
-def _run_one(seed: int, omissions: Omissions, schedule: int) -> int:
-    setting = setting_of(seed)
+def _run_one(setting: Setting, omissions: Omissions, schedule: int) -> int:
     logging.disable(logging.NOTSET)
     configure(os.environ.get("SIM_LOG", "ERROR"), "compact")
-    _print(f"seed {seed}: {setting.shape}; kinds {', '.join(sorted(set(setting.kinds)))}")
+    _print(f"seed {setting.seed}: {setting.shape}; kinds {', '.join(sorted(set(setting.kinds)))}")
     _print(f"limits {'drawn' if setting.has_drawn_limits else 'as they are'}")
     for number, fault in enumerate(plan_of(setting)):
         if number not in omissions.faults:
@@ -180,11 +227,10 @@ def _run_one(seed: int, omissions: Omissions, schedule: int) -> int:
     return 0
 
 
-def _shrink(seed: int) -> int:
-    setting = setting_of(seed)
+def _shrink(setting: Setting) -> int:
     found = _fails(setting, Omissions(), range(1))
     if found is None:
-        _print(f"seed {seed} doesn't fail")
+        _print(f"seed {setting.seed} doesn't fail")
         return 0
     failure, schedule = found
     _print(failure.what)
@@ -193,7 +239,7 @@ def _shrink(seed: int) -> int:
         omissions, schedule = _leave_out(setting, omissions, schedule, failure, kind, count)
     kept = [number for number in range(setting.faults) if number not in omissions.faults]
     _print(f"faults that are needed: {kept}; on schedule {schedule}")
-    return _run_one(setting.seed, omissions, schedule)
+    return _run_one(setting, omissions, schedule)
 
 
 def _leave_out(

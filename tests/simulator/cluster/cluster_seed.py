@@ -7,19 +7,24 @@ schedule (tests/simulator/cluster/cluster_run.py).
 
 import random
 from collections import Counter
+from collections.abc import Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass
+from functools import partial
 
 from tests.simulator.cluster.cluster_faults import DARK, PLAIN, ROUGH, STALE, Fault, draw_plan
+from tests.simulator.cluster.permanent_faults import KINDS, ZONE_KINDS
 from tests.simulator.cluster.simulated_cluster import (
     FIVE,
     SPREAD,
     THREE,
+    THREE_ZONES,
     NoProgress,
     Omissions,
     Shape,
     SimulatedCluster,
 )
+from tests.simulator.cluster.simulated_liveness import DegradedCluster
 from tests.simulator.environment import limit_overrides
 from tests.simulator.environment.loop import SimLoop, run
 from tests.simulator.node.simulated_node import Violation
@@ -29,6 +34,9 @@ from perdure.core.errors import PerdureError
 from perdure.core.invariant import InvariantViolation
 
 _SHAPES = (*(THREE,) * 16, *(FIVE,) * 2, *(SPREAD,) * 2)
+_ZONED_SHAPES = (*(Shape(zones="abc"),) * 3, *(THREE_ZONES,) * 2, Shape(nodes=6, zones="abcabc"))
+# With three nodes, several broken links usually just isolate one of them.
+_LARGER_SHAPES = (THREE, THREE, FIVE, FIVE, SPREAD, THREE_ZONES)
 _FAULTS_COUNT = 8
 _REGISTER_TEST_FAULTS = ("kill", "power", "stop", "isolate", "rolling", "freeze")
 
@@ -48,6 +56,7 @@ class Setting:
     faults: int = _FAULTS_COUNT
     held_share: float = 0.0
     relayed_share: float = 0.0
+    permanent_fault: str = ""  # the kind of fault that follows the temporary ones, if any
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +66,7 @@ class SeedResult:
     happened: Counter[str]
     seconds: float
     requests: int
+    pause_seconds: float  # the longest call during the permanent fault
 
 
 def setting_of(seed: int) -> Setting:
@@ -73,6 +83,25 @@ def setting_of(seed: int) -> Setting:
         kinds=kinds,
         has_drawn_limits=dice.random() < 0.3,
         held_share=0.3 if dice.random() > 0.5 else 0.0,
+    )
+
+
+def permanent_setting_of(seed: int, kinds: Sequence[str] = KINDS) -> Setting:
+    """Draws the parameters of a seed with a permanent fault. The ``kinds`` take turns."""
+    dice = random.Random(f"permanent setting {seed}")
+    kind = kinds[seed % len(kinds)]
+    shapes: tuple[Shape, ...] = _SHAPES
+    if kind in ZONE_KINDS:
+        shapes = _ZONED_SHAPES
+    elif kind in ("several", "several-flapping", "failed-node"):
+        shapes = _LARGER_SHAPES
+    return Setting(
+        seed=seed,
+        shape=dice.choice(shapes),
+        kinds=PLAIN,
+        has_drawn_limits=False,
+        faults=dice.choice((0, 0, 0, 2)),
+        permanent_fault=kind,
     )
 
 
@@ -117,7 +146,9 @@ def run_seed(setting: Setting, omissions: Omissions | None = None, schedule: int
     found: list[SeedResult] = []
 
     async def main(loop: SimLoop) -> None:
-        world = SimulatedCluster(
+        kind = setting.permanent_fault
+        make_world = partial(DegradedCluster, kind=kind) if kind else SimulatedCluster
+        world = make_world(
             loop, setting.seed, setting.shape, setting.kinds, setting.faults, omissions
         )
         world.held_share = setting.held_share
@@ -125,7 +156,8 @@ def run_seed(setting: Setting, omissions: Omissions | None = None, schedule: int
         try:
             await world.run()
         finally:
-            found.append(SeedResult(world.happened, loop.time(), len(world.work.requests)))
+            requests = len(world.work.requests)
+            found.append(SeedResult(world.happened, loop.time(), requests, world.pause_seconds))
 
     dice = random.Random(f"knobs {setting.seed}")
     limits = limit_overrides.drawn(dice) if setting.has_drawn_limits else nullcontext()

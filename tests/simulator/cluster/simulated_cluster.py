@@ -125,6 +125,7 @@ class SimulatedCluster:
         self.registers = WatchedRegisters(random.Random(self.dice.getrandbits(64)), self.monitor)
         self.machines = [Machine(self, number + 1) for number in range(shape.nodes)]
         self.happened = Counter[str]()
+        self.pause_seconds = 0.0  # the longest call, in simulations that time their calls
 
     def make_monitor(self) -> Monitor:
         """Returns the monitor that checks this cluster."""

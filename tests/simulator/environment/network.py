@@ -46,6 +46,7 @@ class SimNetwork:
         self.frames_delivered = 0
         self.resets = 0
         self._cuts: set[tuple[str, str]] = set()
+        self._rejected: set[tuple[str, str]] = set()
         self._dialing: list[asyncio.Future[None]] = []
 
     def host_network(self, host: str) -> "SimHostNetwork":
@@ -55,6 +56,16 @@ class SimNetwork:
     def cut(self, source: str, target: str) -> None:
         """Delays everything from ``source`` to ``target`` until the cut is healed."""
         self._cuts.add((source, target))
+
+    def restore(self, source: str, target: str) -> None:
+        """Ends one cut. Delayed frames arrive in order."""
+        self._cuts.discard((source, target))
+        self._resume_connections()
+
+    def reject(self, source: str, target: str) -> None:
+        """Resets the hosts' connections, and refuses new ones from ``source`` until ``heal``."""
+        self._rejected.add((source, target))
+        self.reset(source, target)
 
     def isolate(self, host: str) -> None:
         """Cuts both directions between a host and all others."""
@@ -68,6 +79,7 @@ class SimNetwork:
     def heal(self) -> None:
         """Ends all cuts; delayed frames arrive in order."""
         self._cuts.clear()
+        self._rejected.clear()
         self._resume_connections()
 
     def _resume_connections(self) -> None:
@@ -83,6 +95,13 @@ class SimNetwork:
 
     def is_cut(self, source: str, target: str) -> bool:
         return not self._cuts.isdisjoint({(source, target), (source, "*"), ("*", target)})
+
+    def is_rejected(self, source: str, target: str) -> bool:
+        return (source, target) in self._rejected
+
+    def can_connect(self, source: str, target: str) -> bool:
+        is_cut = self.is_cut(source, target) or self.is_cut(target, source)
+        return not is_cut and not self.is_rejected(source, target)
 
     def reset(self, one: str, other: str) -> None:
         """Breaks all connections between two hosts."""
@@ -158,6 +177,8 @@ class SimConnection:
     async def open(self) -> "SimStream":
         await self._round_trip()
         listening = self.network.listeners.get(self.listener)
+        if self.network.is_rejected(self.dialer, self.listener):
+            listening = None
         if self.is_over or self._dialer_network.is_dead or listening is None:
             is_port_closed = listening is None and self.listener not in self.network.unpowered
             raise ConnectionBroken(
