@@ -171,9 +171,9 @@ kubernetes: install  ## Test docs/kubernetes.md on a real cluster under load; ne
 sim: install  ## Run the power-loss simulations with SEEDS seeds (SEED=n for a single one).
 	SIM_SEEDS=$(SEEDS) $(PYTEST_UNLIMITED) tests/sim
 
-sim-cluster: install  ## Simulate SEEDS whole clusters in JOBS processes, starting at seed FROM.
+sim-cluster: install  ## Simulate SEEDS whole clusters in JOBS processes, starting at seed FROM (PERMANENT=1 leaves links broken).
 	PYTHONHASHSEED=0 $(BIN)/python -m tests.simulator.cluster.cluster_run --seeds $(SEEDS) \
-		--from $(or $(FROM),0) $(if $(JOBS),--jobs $(JOBS))
+		--from $(or $(FROM),0) $(if $(JOBS),--jobs $(JOBS)) $(if $(PERMANENT),--permanent)
 
 histories: install  ## Run and replay SEEDS random programs on the SDK's event loop, starting at seed FROM.
 	$(BIN)/python -m tests.sdk.random_program --seeds $(SEEDS) --from $(or $(FROM),0)
