@@ -117,7 +117,11 @@ async def play(folder: Path, fault: str, layout: str, seed: int, seconds: float)
         context = FaultContext(run, seconds, folder)
         faults_started = time.monotonic()
         await run.load(lambda _: _FAULTS[fault](context))
-        waiting_times = run.history.waiting_times(faults_started)
+        longest_seconds = max(run.history.waiting_times(faults_started), default=0.0)
+        run.expect(
+            longest_seconds <= context.wait_seconds_max,
+            f"a call took {longest_seconds:.1f} s, although every node could reach a majority",
+        )
         await run.verify()
     finally:
         run.close()
@@ -135,7 +139,7 @@ async def play(folder: Path, fault: str, layout: str, seed: int, seconds: float)
         run.statistics.programs,
         run.statistics.invocations,
         run.compared,
-        max(waiting_times, default=0.0),
+        longest_seconds,
         time.monotonic() - started,
     )
 

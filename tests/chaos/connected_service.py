@@ -36,12 +36,18 @@ _failed: set[tuple[str, int]] = set()
 """Flaky steps that have failed in this process."""
 
 runner = Service("Runner", retry=_RETRY, inactivity_timeout=timedelta(milliseconds=150))
+proxy = Service("Proxy", retry=_RETRY)
 sleeper = Service("Sleeper", retry=_RETRY)
 
 
 @runner.handler(name="run")
 async def run_runner(program: Document) -> Document:
     return await Execution(program).run()
+
+
+@proxy.handler
+async def forward(call: Document) -> int:
+    return await getattr(Number(call["key"]), call["handler"])(call["request"])
 
 
 @sleeper.handler

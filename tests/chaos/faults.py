@@ -5,16 +5,18 @@ duration, victim and severity.
 """
 
 import asyncio
+import math
 import random
 import shutil
 import sys
 import time
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 
 from tests.chaos.cluster_view import tail
 from tests.chaos.run import ChaosRun
-from tests.namespaces.links import both_ways, one_way
+from tests.namespaces.links import Link, both_ways, one_way
 from tests.namespaces.machine import Container, remove
 from tests.namespaces.switch import GATEWAY
 from tests.process.driver import pause
@@ -25,6 +27,10 @@ Fault = Callable[["FaultContext"], Awaitable[None]]
 
 _CALM_SECONDS = (1.0, 3.0)
 CUT_SECONDS = (6.0, 14.0)
+# The promised ten seconds, plus the time that a busy machine needs to work off the backlog.
+_PROGRESS_SECONDS = 15.0
+# A broken link outlasts that limit, so that its repair can't rescue a call.
+_BROKEN_SECONDS = 25.0
 _FREEZE_SECONDS = 30.0
 _REPLACE_SECONDS = 240.0
 _LOSS = 0.2
@@ -44,7 +50,7 @@ class FaultContext:
         self.dice = random.Random(f"{run.options.seed}/fault")
         self.folder = folder
         self.times = 0
-        self.longest = 0.0
+        self.wait_seconds_max = math.inf  # the limit for any operation on a number
         self._ends = time.monotonic() + seconds
         self._never = asyncio.Event()
 
@@ -64,6 +70,18 @@ class FaultContext:
         """Waits for a fixed or a random time."""
         seconds = lower if upper is None else self.dice.uniform(lower, upper)
         await pause(self._never, seconds)
+
+    async def break_links(self, links: list[Link], *, flaps: bool = False) -> None:
+        """Breaks links that the cluster can do without. Calls must keep completing on time."""
+        self.wait_seconds_max = _PROGRESS_SECONDS
+        ends = time.monotonic() + _BROKEN_SECONDS
+        self.machine.network.cut(links)
+        while flaps and time.monotonic() < ends:
+            await self.wait(1.0, 7.0)
+            self.machine.network.heal()
+            await self.wait(0.3, 3.0)
+            self.machine.network.cut(links)
+        await self.wait(ends - time.monotonic())
 
     def others(self, node: Container) -> list[Container]:
         return [other for other in self.run.nodes if other is not node]
@@ -102,6 +120,16 @@ async def one_way_cut(context: FaultContext) -> None:
             ways = one_way(others, [node.name])
         context.machine.network.cut(ways)
         await context.wait(*CUT_SECONDS)
+
+
+async def broken_link(context: FaultContext, *, flaps: bool = False) -> None:
+    """Breaks one link of the node that leads most, alternately in one direction and in both."""
+    while await context.next_round():
+        node = await context.run.find_busiest()
+        links = both_ways([node.name], [context.dice.choice(context.others(node)).name])
+        if context.times % 2:
+            links = [context.dice.choice(links)]
+        await context.break_links(links, flaps=flaps)
 
 
 async def loss(context: FaultContext) -> None:
@@ -279,6 +307,8 @@ async def replace_disk(run: ChaosRun, node: Container) -> None:
 FAULTS: dict[str, Fault] = {
     "partition": partition,
     "one-way": one_way_cut,
+    "broken-link": broken_link,
+    "flapping-link": partial(broken_link, flaps=True),
     "loss": loss,
     "delay": delay,
     "freeze": freeze,

@@ -2,13 +2,11 @@
 
 import random
 import time
-from collections.abc import Coroutine
 from itertools import count
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from tests.chaos.history import Client
-from tests.chaos.numbers import ANSWER_SECONDS
-from tests.process.calls import NoResponse, Response, post_json, request
+from tests.process.calls import NoResponse, request
 from tests.process.driver import pause
 
 if TYPE_CHECKING:
@@ -48,25 +46,17 @@ class InvocationClients:
                 await pause(self._run.is_stopping, dice.uniform(0, _PAUSE_SECONDS))
 
     async def _start(self, seconds: float) -> str:
-        headers = {"idempotency-key": f"invocation-{next(self._numbers)}"}
-
-        def send() -> Coroutine[Any, Any, Response]:
-            port = self._run.ingress_port
-            return self._run.limited(
-                lambda: post_json(port, "/Sleeper/sleep/send", seconds, headers), ANSWER_SECONDS
-            )
-
-        response = await self._run.request_until_done(send)
+        key = f"invocation-{next(self._numbers)}"
+        response = await self._run.post("/Sleeper/sleep/send", seconds, key)
         self._run.expect(response.status in (200, 202), f"a send gave {response}")
         id: str = response.json()["invocationId"]
         return id
 
     async def _read(self, id: str, verb: str) -> int | None:
         """Returns the stage of an invocation as some node sees it, or None without a response."""
-        port = self._run.ingress_port
         try:
-            response = await self._run.limited(
-                lambda: request(port, "GET", f"/restate/invocation/{id}/{verb}"), ANSWER_SECONDS
+            response = await self._run.balancer.send_to_any(
+                lambda port: request(port, "GET", f"/restate/invocation/{id}/{verb}")
             )
         except NoResponse:
             return None

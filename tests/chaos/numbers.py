@@ -1,7 +1,8 @@
 """Clients that use numbers through all nodes: by calls, and by reading the state of the object.
 
 Most repeat a request under an idempotency key until they get a response. Some send it once: without
-a response, it may have taken effect or not.
+a response, it may have taken effect or not. Half of the calls go through a handler, which usually
+runs in another partition than the number.
 """
 
 import random
@@ -10,7 +11,7 @@ from itertools import count
 from typing import TYPE_CHECKING
 
 from tests.chaos.history import Client
-from tests.process.calls import NoResponse, Response, post_json, request
+from tests.process.calls import NoResponse, post_json, request
 from tests.process.driver import pause
 
 if TYPE_CHECKING:
@@ -20,8 +21,7 @@ _KEYS = 6
 _VALUES = 4
 _ONCE_SHARE = 0.05
 _PAUSE_SECONDS = 0.12
-# Numbers respond in milliseconds. After this time, the client tries the next node.
-ANSWER_SECONDS = 3.0
+_FORWARDED_SHARE = 0.5
 _ARGUMENTS = {
     "read": (),
     "write": ("value",),
@@ -51,17 +51,16 @@ class NumberClients:
                 if output is not None:  # without a response, a read says nothing
                     client.add(f"n{key}", "read", (), output, started)
             else:
-                repeats = dice.random() >= _ONCE_SHARE
-                output = await self._call(f"n{key}", name, values, repeats=repeats)
+                output = await self._call(f"n{key}", name, values, dice)
                 client.add(f"n{key}", name, values, output, started)
             await pause(self._run.is_stopping, dice.uniform(0, _PAUSE_SECONDS))
 
     async def _read_state(self, key: str) -> tuple[int] | None:
         """Reads the object's state from the admin API of any node."""
-        port = self._run.admin_port()
+        admin_ports = self._run.admin_ports
         try:
-            response = await self._run.limited(
-                lambda: request(port, "GET", f"/perdure/state/Number/{key}"), ANSWER_SECONDS
+            response = await self._run.balancer.send_to_any(
+                lambda port: request(admin_ports[port], "GET", f"/perdure/state/Number/{key}")
             )
         except NoResponse:
             return None
@@ -72,33 +71,26 @@ class NumberClients:
         return (int(values.get("value", 0)),)
 
     async def _call(
-        self, key: str, name: str, values: tuple[int, ...], *, repeats: bool
+        self, key: str, name: str, values: tuple[int, ...], dice: random.Random
     ) -> tuple[int] | None:
         """Returns the result, or None if it is unknown whether the call took effect."""
         path = f"/Number/{key}/{name}"
-        document = dict(zip(_ARGUMENTS[name], values, strict=True))
-        response: Response | None
-        if repeats:
-            key_of_request = f"number-{next(self._numbers)}"
-            response = await self._run.request_until_done(
-                lambda: self._send(path, document, key_of_request)
-            )
+        document: dict[str, object] = dict(zip(_ARGUMENTS[name], values, strict=True))
+        if dice.random() < _FORWARDED_SHARE:
+            path, document = "/Proxy/forward", {"key": key, "handler": name, "request": document}
+        if dice.random() >= _ONCE_SHARE:
+            response = await self._run.post(path, document, f"number-{next(self._numbers)}")
         else:
             try:
-                response = await self._send(path, document, None)
+                response = await self._run.balancer.send_to_any(
+                    lambda port: post_json(port, path, document)
+                )
             except NoResponse:
                 return None
         if response.status != 200:
             self._run.expect(response.status == 503, f"{name}{values} of {key} gave {response}")
             return None
         return (int(response.json()),)
-
-    async def _send(self, path: str, document: dict[str, int], key: str | None) -> Response:
-        headers = {"idempotency-key": key} if key is not None else {}
-        port = self._run.ingress_port
-        return await self._run.limited(
-            lambda: post_json(port, path, document, headers), ANSWER_SECONDS
-        )
 
 
 Draw = tuple[str, tuple[int, ...]]

@@ -2,8 +2,8 @@
 fault.
 
 The clients and their checks are those of the crash tests (``tests/process/driver.py``). Others use
-numbers, streams and invocations, and their history must be linearizable. Requests go to the
-published ports of the nodes in turn, from outside their network, whether the nodes are up or not.
+numbers, streams and invocations, and their history must be linearizable. Requests go through a load
+balancer to the published ports of the nodes, from outside their network.
 
 The nodes call the services at an address, or the process with the services connects to the nodes.
 A run with zones has one node per letter of its layout, such as ``abcabc``.
@@ -16,6 +16,7 @@ from dataclasses import replace
 from itertools import count
 from pathlib import Path
 
+from tests.chaos.balancer import Balancer, Send
 from tests.chaos.cluster_view import ADMIN, INGRESS, ClusterView, tail
 from tests.chaos.history import History
 from tests.chaos.invocations import InvocationClients
@@ -26,7 +27,8 @@ from tests.namespaces.links import between_zones
 from tests.namespaces.machine import IMAGES, Container, Machine
 from tests.process.calls import NoResponse, Response, post_json, request
 from tests.process.driver import CrashRun, RunOptions
-from tests.process.programs import CELL
+from tests.process.programs import CELL, Json
+from tests.support.polling import until
 from tests.support.server_process import ServerProcess
 from tools.repository import ROOT
 
@@ -71,6 +73,8 @@ class ChaosRun(CrashRun, ClusterView):
             hosts.writelines(f"{node.address} {_NODES}\n" for node in self.nodes)
         self.is_connected = is_connected
         self.removed: set[str] = set()
+        self.admin_ports = {node.ports[INGRESS]: node.ports[ADMIN] for node in self.nodes}
+        self.balancer = Balancer(list(self.admin_ports))
         self.history = History()
         self.folder = folder
         self.compared = 0  # log segments that were compared
@@ -78,10 +82,12 @@ class ChaosRun(CrashRun, ClusterView):
 
     # --- What the crash run asks for ------------------------------------------------------------
 
-    @property
-    def ingress_port(self) -> int:
-        """The port of another node for each request."""
-        return self.nodes[next(self._turns) % len(self.nodes)].ports[INGRESS]
+    async def post(self, path: str, document: Json, key: str | None = None) -> Response:
+        headers = {"idempotency-key": key} if key is not None else {}
+        return await self.send_until_done(lambda port: post_json(port, path, document, headers))
+
+    async def get(self, path: str) -> Response:
+        return await self.send_until_done(lambda port: request(port, "GET", path))
 
     def check_alive(self) -> None:
         for node in self.nodes:
@@ -119,9 +125,12 @@ class ChaosRun(CrashRun, ClusterView):
         super().close()
 
     async def request_until_done(self, attempt: Callable[[], Awaitable[Response]]) -> Response:
-        """Like the crash run's method, but a node that doesn't respond in time is replaced by
-        the next one."""
+        """Repeats an operator's request, which bypasses the load balancer and has a timeout."""
         return await super().request_until_done(lambda: self.limited(attempt))
+
+    async def send_until_done(self, send: Send) -> Response:
+        """Repeats a client's request through the load balancer until its response is final."""
+        return await super().request_until_done(lambda: self.balancer.send(send))
 
     async def limited(
         self, attempt: Callable[[], Awaitable[Response]], seconds: float = _ANSWER_SECONDS
@@ -154,6 +163,7 @@ class ChaosRun(CrashRun, ClusterView):
         """Runs clients and a fault, until all requests are done."""
         done = asyncio.Event()
         async with asyncio.TaskGroup() as group:
+            group.create_task(self.balancer.check_readiness(done))
             group.create_task(self.resolve_awakeables(done))
             clients = [group.create_task(self.client(n)) for n in range(self.options.clients)]
             for kind, client_count in (
@@ -165,6 +175,11 @@ class ChaosRun(CrashRun, ClusterView):
             await fault(self)
             self.machine.network.heal()
             await self.wait_healed()
+            await until(
+                lambda: all(node.ports[INGRESS] in self.balancer.ready for node in self._present()),
+                what="every node is ready again",
+                timeout=_FORMED_SECONDS,
+            )
             self.is_stopping.set()
             async with asyncio.timeout(self.options.finish_seconds):
                 await asyncio.gather(*clients)

@@ -12,6 +12,7 @@ import restate
 from tests.process.interpreter import POLICY, cell, flow, runner, serve_with
 
 number = restate.VirtualObject("Number", invocation_retry_policy=POLICY)
+proxy = restate.Service("Proxy", invocation_retry_policy=POLICY)
 sleeper = restate.Service("Sleeper", invocation_retry_policy=POLICY)
 
 
@@ -44,10 +45,18 @@ async def add(ctx: restate.ObjectContext, request: dict[str, Any]) -> int:
     return total
 
 
+@proxy.handler("forward")
+async def forward(ctx: restate.Context, call: dict[str, Any]) -> int:
+    target = {"read": read, "write": write, "swap": swap, "add": add}[call["handler"]]
+    return await ctx.object_call(target, call["key"], call["request"])
+
+
 @sleeper.handler("sleep")
 async def sleep(ctx: restate.Context, seconds: float) -> None:
     await ctx.sleep(timedelta(seconds=seconds))
 
 
 if __name__ == "__main__":
-    serve_with([runner, cell, flow, number, sleeper], "0.0.0.0", requests_per_connection=1_000_000)
+    serve_with(
+        [runner, cell, flow, number, proxy, sleeper], "0.0.0.0", requests_per_connection=1_000_000
+    )

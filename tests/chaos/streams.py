@@ -3,11 +3,9 @@
 import random
 import time
 from collections import Counter, defaultdict
-from collections.abc import Coroutine
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from tests.chaos.history import Client
-from tests.chaos.numbers import ANSWER_SECONDS
 from tests.process.calls import NoResponse, Response, request
 from tests.process.driver import pause
 
@@ -18,6 +16,7 @@ _STREAMS = 4
 # After so many messages another stream takes the place of one, so that histories are short.
 _MESSAGES = 30
 _PAUSE_SECONDS = 0.15
+_LONG_POLL_SECONDS = 3.0  # The stream may never get another message.
 _JSON = {"content-type": "application/json"}
 
 
@@ -75,12 +74,16 @@ class StreamClients:
         """Reads what follows a place, and returns the next one. A long poll waits for more."""
         started = time.monotonic_ns()
         path = f"/perdure/streams/{name}?offset={place.offset}"
-        port = self._run.ingress_port
-        try:
-            response = await self._run.limited(
-                lambda: request(port, "GET", path + ("&live=long-poll" if waits else "")),
-                ANSWER_SECONDS,
+
+        async def send(port: int) -> Response:
+            if not waits:
+                return await request(port, "GET", path)
+            return await self._run.limited(
+                lambda: request(port, "GET", f"{path}&live=long-poll"), _LONG_POLL_SECONDS
             )
+
+        try:
+            response = await self._run.balancer.send_to_any(send)
         except NoResponse:
             return place
         if response.status != 200:
@@ -94,12 +97,7 @@ class StreamClients:
     async def _request_until_done(
         self, method: str, name: str, headers: dict[str, str], body: bytes = b""
     ) -> None:
-        def send() -> Coroutine[Any, Any, Response]:
-            port = self._run.ingress_port
-            return self._run.limited(
-                lambda: request(port, method, f"/perdure/streams/{name}", body, headers),
-                ANSWER_SECONDS,
-            )
-
-        response = await self._run.request_until_done(send)
+        response = await self._run.send_until_done(
+            lambda port: request(port, method, f"/perdure/streams/{name}", body, headers)
+        )
         self._run.expect(response.status in (200, 201, 204), f"{method} {name} gave {response}")

@@ -19,7 +19,8 @@ from tests.support.child_process import ProcessFailed
 from tests.support.polling import until
 
 _TWO_ZONES = ("abab",)
-LAYOUTS = ("abc", "abcabc", *_TWO_ZONES)
+_THREE_ZONES = ("abc", "abcabc")
+LAYOUTS = (*_THREE_ZONES, *_TWO_ZONES)
 """The zone of each node."""
 _PLACED_SECONDS = 240.0
 
@@ -39,6 +40,15 @@ async def cut_zone(context: FaultContext) -> None:
     while zone := await _next_zone(context):
         _cut_off(context, zone)
         await _stay_away(context, zone)
+
+
+async def zone_link(context: FaultContext) -> None:
+    """Disconnects two of three zones from each other. Both still reach the third."""
+    zones = context.run.zones
+    while zone := await _next_zone(context):
+        other_zone = zones[context.dice.choice(_others(context.run, zone)).name]
+        others = [name for name in zones if zones[name] == other_zone]
+        await context.break_links(both_ways([node.name for node in zone], others))
 
 
 async def wipe_zone(context: FaultContext) -> None:
@@ -197,6 +207,7 @@ def _kill(context: FaultContext, zone: list[Container]) -> None:
 ZONE_FAULTS: dict[str, tuple[Fault, tuple[str, ...]]] = {
     "kill-zone": (kill_zone, LAYOUTS),
     "cut-zone": (cut_zone, LAYOUTS),
+    "zone-link": (zone_link, _THREE_ZONES),
     "wipe-zone": (wipe_zone, LAYOUTS),
     "abandon-zone": (abandon_zone, _TWO_ZONES),
 }
