@@ -350,6 +350,9 @@ DELIVERY_MS_MAX = 500
 RELAY_ARRIVAL_MS_MAX = 100
 RELAY_PAUSE_MS_MAX = 200
 RELAY_DELIVERY_MS_MAX = 200
+# The same limits for a further node, which relays such a connection around a broken link.
+DETOUR_PAUSE_MS_MAX = 150
+DETOUR_DELIVERY_MS_MAX = 100
 
 # --- Controller ---------------------------------------------------------------------------------
 # The interval between controller rounds.
@@ -820,6 +823,7 @@ assert FABRIC_NEW_MEMBER_GRACE_MS < FABRIC_REJECTED_ACTIVE_MS < FABRIC_REJECTED_
 assert FENCE_FRESH_MS <= FD_TICK_MS * (FD_RESET_TICKS - 3)
 assert FENCE_FRESH_MS + DELIVERY_MS_MAX <= FD_TICK_MS * (FD_DEAD_TICKS - 3)
 assert RELAY_ARRIVAL_MS_MAX + RELAY_PAUSE_MS_MAX + RELAY_DELIVERY_MS_MAX <= DELIVERY_MS_MAX
+assert DETOUR_PAUSE_MS_MAX + DETOUR_DELIVERY_MS_MAX <= FD_TICK_MS  # the safety margin
 assert 2 * CONTROLLER_TICK_MS < NOMINATION_VALID_MS < NOMINATION_GRACE_MS
 assert FD_TICK_MS * FD_DEAD_TICKS * 3 <= NOMINATION_GRACE_MS < CLAIM_TIMEOUT_MS
 assert CUT_OFF_PAUSE_MS < CUT_OFF_RESIGN_MS

@@ -15,13 +15,20 @@ from perdure.core.limits import RELAY_DELIVERY_MS_MAX, RELAY_PAUSE_MS_MAX
 from perdure.web.delivery_deadline import DeliveryDeadline
 from perdure.web.socket_options import configure, socket_of
 
-_CHECKS = 4  # The number of checks per ``RELAY_PAUSE_MS_MAX``.
+_CHECKS = 4  # The number of checks per ``pause_ms_max``.
 
 
 class Relay:
     """Forwards bytes in both directions between workers and other nodes of the cluster."""
 
-    def __init__(self, clock: Clock) -> None:
+    def __init__(
+        self,
+        clock: Clock,
+        pause_ms_max: int = RELAY_PAUSE_MS_MAX,
+        delivery_ms_max: int = RELAY_DELIVERY_MS_MAX,
+    ) -> None:
+        self._pause_ms_max = pause_ms_max
+        self._delivery_ms_max = delivery_ms_max
         self._clock = clock
         self._pairs: dict[_ServiceEnd, int] = {}  # The node number of each pair.
         self._running_at = 0.0  # when this process was last seen running
@@ -34,7 +41,7 @@ class Relay:
 
         ``number`` identifies the node, and ``data`` contains any bytes already received from it.
         """
-        near = _ServiceEnd(service, self._clock, self._pairs.pop)
+        near = _ServiceEnd(service, self._clock, self._delivery_ms_max, self._pairs.pop)
         far = _NodeEnd(node, self._was_paused)
         near.other, far.other = far, near
         if service.is_closing() or node.is_closing():
@@ -57,12 +64,12 @@ class Relay:
                 pair.abort()
 
     def _was_paused(self) -> bool:
-        return (self._clock.monotonic() - self._running_at) * 1000 > RELAY_PAUSE_MS_MAX
+        return (self._clock.monotonic() - self._running_at) * 1000 > self._pause_ms_max
 
     def _poll(self) -> None:
         """Aborts connections whose data may have gone stale while this process was paused.
 
-        A gap of more than ``RELAY_PAUSE_MS_MAX`` since the previous call counts as a pause. Only
+        A gap of more than ``pause_ms_max`` since the previous call counts as a pause. Only
         connections with unread data from the other node are affected.
         """
         if self._was_paused():
@@ -78,7 +85,7 @@ class Relay:
             self._arm()
 
     def _arm(self) -> None:
-        delay = RELAY_PAUSE_MS_MAX / 1000 / _CHECKS
+        delay = self._pause_ms_max / 1000 / _CHECKS
         self._timer = asyncio.get_running_loop().call_later(delay, self._on_timer)
 
 
@@ -125,11 +132,15 @@ class _ServiceEnd(_End):
     """The relay's connection to the worker. It is aborted if data isn't acknowledged in time."""
 
     def __init__(
-        self, transport: asyncio.Transport, clock: Clock, on_end: "Callable[[_ServiceEnd], object]"
+        self,
+        transport: asyncio.Transport,
+        clock: Clock,
+        delivery_ms_max: int,
+        on_end: "Callable[[_ServiceEnd], object]",
     ) -> None:
         super().__init__(transport)
         self._on_end = on_end
-        self._deadline = DeliveryDeadline(transport, RELAY_DELIVERY_MS_MAX, self.abort, clock)
+        self._deadline = DeliveryDeadline(transport, delivery_ms_max, self.abort, clock)
 
     def write(self, data: bytes) -> None:
         super().write(data)

@@ -159,6 +159,9 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     conflicts: int = 0
     # Rejected connections between this node and its peers, in either direction.
     refusals: tuple[Rejection, ...] = ()
+    # The running nodes that this node reaches only through others, or not at all.
+    relayed: frozenset[NodeId] = frozenset()
+    unreachable: frozenset[NodeId] = frozenset()
     # The number of takeovers that this node lost to a faster node.
     claims_lost: int = 0
     # The number of writes rejected because they came from a second writer of a log segment.
@@ -180,6 +183,11 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     def own(self) -> NodeStatus | None:
         """The node that produced this status, or None if it has been removed from the cluster."""
         return next((node for node in self.nodes if node.node == self.seen_by), None)
+
+    @property
+    def broken_links(self) -> frozenset[NodeId]:
+        """The running nodes that this node can't reach directly, except for rejected peers."""
+        return self.relayed | (self.unreachable - {each.node for each in self.refusals})
 
     def is_up(self, node: NodeStatus) -> bool:
         """Returns whether a node is up. The reporting node counts as up even when isolated."""
@@ -294,6 +302,7 @@ def clustered_status(
         )
         for node, report in reports.items()
     )
+    transport = plane.transport.statistics()
     return ClusterStatus(
         cluster=seen.cluster,
         seen_by=plane.membership.me.node,
@@ -302,7 +311,9 @@ def clustered_status(
         partitions=partitions,
         is_isolated=detector.is_isolated,
         conflicts=detector.conflicts,
-        refusals=plane.transport.statistics().refusals,
+        refusals=transport.refusals,
+        relayed=frozenset(n for n in transport.relayed if detector.state(n) is not NodeState.DEAD),
+        unreachable=frozenset(detector.unreachable()),
         claims_lost=plane.leaderships.claims_lost,
         clocks_apart_ms=clocks.apart_ms,
         removed={node: value.name for node, value in seen.nodes.items() if value.is_removed},

@@ -15,6 +15,7 @@ from perdure.admin.maintenance.cluster_status import ClusterStatus, NodeStatus
 from perdure.admin.maintenance.component_problems import part_problems
 from perdure.admin.maintenance.connection_problems import certificate_problems, connection_problems
 from perdure.admin.maintenance.handler_problems import handler_problems
+from perdure.admin.maintenance.link_problems import link_problems
 from perdure.admin.maintenance.node_problems import CLOCK_ADVICE, format_seconds, node_problems
 from perdure.admin.maintenance.node_shortage import (
     AUTO_VOTERS,
@@ -71,6 +72,7 @@ def detect_problems(status: ClusterStatus) -> list[Problem]:
     # The rest are visible only to this node, so other nodes have to query it.
     name = status.name_of(status.seen_by)
     own = [*_of_this_node(status, name), *_of_access(status, name), *connection_problems(status)]
+    own += link_problems(status)
     own += [*replica_problems(status), *_of_metadata(status), *_of_comparisons(status)]
     own += [*_of_access_files(status), *certificate_problems(status), *_of_snapshots(status)]
     own += handler_problems(status.findings.handlers, name)
@@ -251,12 +253,16 @@ def _of_idle_nodes(status: ClusterStatus) -> Iterator[Problem]:
 def _of_metadata(status: ClusterStatus) -> Iterator[Problem]:
     metadata, name = status.findings.metadata, status.name_of(status.seen_by)
     alarm = next((member.alarm for member in metadata.members if member.alarm is not None), None)
+    # If every voter's node is up, there is nothing to start. The members of etcd aren't nodes.
+    are_running = bool(_voters(status)) and not _missing_voters(status)
     if metadata.failure is not None:
+        remedy = "start the members that `perdure metadata status` shows as down"
+        if are_running:
+            remedy = "all voters are running, so check their logs and the network between them"
         yield Problem(
             Severity.CRITICAL,
             f"the metadata can't be read on {name}: {metadata.failure}",
-            "existing leaders keep working, but failover is not possible: start the members that "
-            "`perdure metadata status` shows as down",
+            f"existing leaders keep working, but failover is not possible: {remedy}",
             caused_by=_missing_voters(status),
         )
     elif alarm is not None:
@@ -269,13 +275,16 @@ def _of_metadata(status: ClusterStatus) -> Iterator[Problem]:
             else "see etcd's log and `etcdctl alarm list`",
         )
     elif not _missing_voters(status):
+        remedy = (
+            "its node is running, so check its log and the network" if are_running else "start it"
+        )
         for member in metadata.members:
             if member.failure is not None:
                 yield Problem(
                     Severity.WARNING,
                     f"{member.name}, one of {len(metadata.members)} metadata members, is not "
                     f"responding to {name}: {member.failure}",
-                    "start it: without a majority of the members, failover is not possible. See "
+                    f"{remedy}: without a majority of the members, failover is not possible. See "
                     "`perdure metadata status`",
                     caused_by=(member.name,),
                 )

@@ -42,6 +42,13 @@ def _domains_down(status: ClusterStatus) -> Series:
         yield (domain.level, domain.name), not domain.nodes & up
 
 
+def _broken_links(status: ClusterStatus) -> Series:
+    broken = status.broken_links
+    for node in status.nodes:
+        if node.node != status.seen_by:
+            yield node.value.name, node.node in broken
+
+
 def _domain_risks(status: ClusterStatus) -> Series:
     up = up_nodes(status)
     for domain in find_domains(status):
@@ -141,6 +148,12 @@ CLUSTER: tuple[Row[ClusterStatistics], ...] = (
         "perdure_fabric_sessions",
         "Nodes that this node is connected to. Should equal `perdure_fabric_members`.",
         lambda c: c.transport.sessions_out,
+    ),
+    gauge(
+        "perdure_fabric_link_is_broken",
+        "1 if the node `peer` is running, but this node can't reach it directly.",
+        lambda c: _broken_links(c.status),
+        "peer",
     ),
     gauge(
         "perdure_fabric_sessions_in",

@@ -215,7 +215,7 @@ class PartitionLeaderships:
         match message:
             case Nominated(partition, epoch):
                 self._notify(partition, lambda core: core.on_nominated(self._now(), epoch))
-            case HandOver(partition, to, epoch):
+            case HandOver(partition, to, epoch) if self._can_offer_to(to):
                 self._notify(partition, lambda core: core.on_hand_over(self._now(), to, epoch))
             case Offered(partition, epoch):
                 self._notify(partition, lambda core: core.on_offer(epoch))
@@ -264,7 +264,7 @@ class PartitionLeaderships:
         for partition, epoch in self.led():
             slot = self._slots[partition]
             to = successor(partition)
-            if to is None:
+            if to is None or not self._can_offer_to(to):
                 self._perform(slot, slot.core.on_log_stopped("this node stops"))
             else:
                 self._perform(slot, slot.core.on_hand_over(self._now(), to, epoch))
@@ -278,6 +278,10 @@ class PartitionLeaderships:
         await cancel_and_wait(*tasks)
 
     # --- Effects ----------------------------------------------------------------------------------
+
+    def _can_offer_to(self, node: NodeId) -> bool:
+        """Returns whether an offer can reach a node, which may be alive behind a broken link."""
+        return node == self._detector.me.node or self._transport.session(node) is not None
 
     def _now(self) -> int:
         return round(self._clock.monotonic() * 1000)

@@ -31,6 +31,9 @@ from perdure.core.limits import (
 FD_PEERS_PER_TICK = 2
 # Once a second, a heartbeat also reports the replicas that its sender runs.
 FD_REPORT_TICKS = 4
+# A live node is unreachable after eight seconds without a session, which allows for a dial that
+# times out and the backoff after it.
+FD_UNREACHABLE_TICKS = 32
 
 
 class AnnouncedState(IntEnum):
@@ -163,6 +166,8 @@ class _Peer(msgspec.Struct):
     suspect_ticks_left: int = 0
     is_disconnected: bool = False
     is_port_closed: bool = False
+    has_session: bool = False
+    ticks_without_session: int = 0  # counted only while the node isn't dead
     has_heartbeat: bool = False
     has_reported: bool = False
     report: Report = Report()
@@ -262,6 +267,14 @@ class FailureDetector:
             nodes.append(self.me.node)
         return sorted(nodes)
 
+    def unreachable(self) -> list[NodeId]:
+        """Returns the nodes whose heartbeats arrive, but to which no session can be opened."""
+        return sorted(
+            node
+            for node, peer in self._peers.items()
+            if peer.ticks_without_session >= FD_UNREACHABLE_TICKS
+        )
+
     def report_of(self, node: NodeId) -> Report:
         """Returns a node's latest status report, or an empty report if none has arrived."""
         return self._find(node).report
@@ -305,6 +318,8 @@ class FailureDetector:
             peer.silent_ticks += 1
             peer.suspect_ticks_left = max(0, peer.suspect_ticks_left - 1)
             self._update_state(node, peer, effects)
+            lacks_session = not peer.has_session and peer.state is not NodeState.DEAD
+            peer.ticks_without_session = peer.ticks_without_session + 1 if lacks_session else 0
         beats = self._beats()
         for to in self._choose_recipients(draw):
             effects.append(SendGossip(to, Gossip(beats, self._due_report(to))))
@@ -331,6 +346,7 @@ class FailureDetector:
         peer = self._peers.get(node)
         if peer is None:
             return []
+        peer.has_session = is_up
         peer.is_disconnected = not is_up
         peer.is_port_closed = peer.is_port_closed and not is_up
         effects: list[Effect] = []

@@ -56,6 +56,7 @@ class Purpose(IntEnum):
     SESSION = 1
     STREAM = 2
     SINGLE_REQUEST = 3  # a one-off session that doesn't replace the dialler's regular one
+    RELAY = 4  # a connection to another member, which the listener relays
 
 
 class Hello(Message, frozen=True, tag=16):
@@ -96,6 +97,12 @@ class HandshakeRefused(Message, frozen=True, tag=19):
     code: str
     reason: str
     proof: bytes
+
+
+class RelayTo(Message, frozen=True, tag=22):
+    """Follows the handshake with a relay, and names the node that gets all further frames."""
+
+    node: NodeId
 
 
 class Failed(Message, frozen=True, tag=20):

@@ -79,6 +79,8 @@ class Ping(Message, frozen=True, tag=4):
 
     # Announces that the sender accepts compressed frames for the rest of the session.
     accepts_deflated: bool = False
+    # The sender, and the nodes to which it can relay. Empty if they haven't changed.
+    neighbours: tuple[NodeId, ...] = ()
 
 
 class Deflated(Message, frozen=True, tag=7):

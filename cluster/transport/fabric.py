@@ -1,12 +1,14 @@
 """The fabric: a full mesh of sessions between a cluster's nodes.
 
 It dials every member, accepts incoming sessions and routes messages to handlers. The same code runs
-over gRPC and over the simulated network.
+over gRPC and over the simulated network. A session whose direct link is broken is relayed by other
+members, so the mesh stays complete for as long as the nodes are connected at all.
 """
 
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, asynccontextmanager
+from functools import partial
 from typing import Any, TypeVar
 
 from msgspec.structs import asdict
@@ -15,7 +17,9 @@ from perdure.cluster.protocol.handshake import ClusterIdentity, Purpose, Rejecte
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import GUEST, Message, Peer, Request
 from perdure.cluster.protocol.peer_admission import Admission
+from perdure.cluster.protocol.routes import DIRECT, LinkHistory, ReachedNode, Route, choose_detour
 from perdure.cluster.transport.compression import Compressor
+from perdure.cluster.transport.frame_relay import FrameRelay
 from perdure.cluster.transport.handshake import Handshaker
 from perdure.cluster.transport.interface import (
     Counters,
@@ -26,10 +30,12 @@ from perdure.cluster.transport.interface import (
     StreamHandler,
     TransportStatistics,
 )
+from perdure.cluster.transport.link_probe import wait_until_stable
 from perdure.cluster.transport.network import ConnectionBroken, FrameStream, Network
+from perdure.cluster.transport.route_race import RouteRace
 from perdure.cluster.transport.session import Handlers, Session
 from perdure.cluster.transport.streaming import StreamServer, receive_stream
-from perdure.cluster.transport.tunnels import ExpectedPipes, PipeExpected, Take
+from perdure.cluster.transport.tunnels import ExpectedPipes, PipeExpected, RelayPipe, Take
 from perdure.core import limits
 from perdure.core.entropy import Entropy
 from perdure.core.errors import NotAuthenticated, PerdureError, Unreachable
@@ -76,6 +82,8 @@ class _Member:
         self.previous_closed = previous_closed
         self.task: asyncio.Task[None] | None = None
         self.session: Session | None = None
+        self.route = DIRECT  # of the session
+        self.history = LinkHistory()
         self.dial_now = asyncio.Event()  # set to skip the backoff once the node is known to be up
         self.closed = asyncio.Event()
 
@@ -115,11 +123,14 @@ class Fabric:
         self._compressor = Compressor() if compresses else None
         self._zones: dict[NodeId, str] = {}
         self._pipes = ExpectedPipes(entropy)
+        self._relay = FrameRelay(network, self._find_neighbour)
         self._members: dict[NodeId, _Member] = {}
         self._inbound: dict[NodeId, Session] = {}
+        self._accepted_count = 0
+        self._inbound_numbers: dict[NodeId, int] = {}  # that count, for each node's last session
         self._short_sessions: set[Session] = set()  # for a single request, in both directions
         self._closing: dict[NodeId, asyncio.Event] = {}
-        self._streams: dict[FrameStream, Peer] = {}  # streams that this node serves
+        self._streams: dict[FrameStream, Peer] = {}  # streams that this node serves or relays
         self._requested: dict[FrameStream, Session] = {}  # streams that this node reads
         self._pending_handshakes: dict[FrameStream, None] = {}  # oldest first
         self._tasks = TaskSet()
@@ -212,7 +223,7 @@ class Fabric:
         if member is None or session is None:
             raise _no_session(to)
         try:
-            stream, peer = await self._handshaker.dial(member.address, to, Purpose.STREAM)
+            stream, peer = await self._dial(to, member.route, Purpose.STREAM)
         except (ConnectionBroken, RejectedByPeer, PerdureError) as failure:
             raise Unreachable(f"can't open a stream to node {to}: {failure}") from failure
         if peer != session.peer or not session.is_open:
@@ -233,8 +244,17 @@ class Fabric:
         expected = await self.request(to, request, limits.FABRIC_CONNECT_MS / 1000)
         if (member := self._members.get(to)) is None:
             raise _no_session(to)
+        return await self.connect_pipe((*member.route, to), expected.ticket)
+
+    async def connect_pipe(
+        self, path: tuple[NodeId, ...], ticket: str
+    ) -> tuple[asyncio.Transport, bytes]:
+        to, rest = path[0], path[1:]
+        if rest:
+            request = RelayPipe(rest, ticket)
+            ticket = (await self.request(to, request, limits.FABRIC_CONNECT_MS / 1000)).ticket
         try:
-            return await self._network.open_pipe(member.address, expected.ticket)
+            return await self._network.open_pipe(self._address_of(to), ticket)
         except ConnectionBroken as failure:
             raise Unreachable(f"can't connect to node {to}: {failure}") from failure
 
@@ -251,14 +271,9 @@ class Fabric:
                 return known
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
-        session = await self._open_short_session(address, deadline)
-        running = asyncio.ensure_future(self._run_short_session(session))
-        try:
+        async with self._short_session(address, None, timeout_s) as session:
             response: R = await session.request(request, max(deadline - loop.time(), 0.0))
             return response
-        finally:
-            session.close("the request is complete")
-            await running
 
     def serve(self, kind: type[M], handler: Handler[M], *, guests: bool = False) -> None:
         invariant(kind not in self._handlers.messages, "two handlers", kind=kind.__name__)
@@ -288,6 +303,7 @@ class Fabric:
             requests_waiting=sum(session.requests_waiting for session in sessions),
             queued_bytes=sum(session.outbox.queued_bytes for session in sessions),
             refusals=self._handshaker.refusals(),
+            relayed={node: member.route for node, member in self._members.items() if member.route},
             **counters,
         )
 
@@ -308,18 +324,23 @@ class Fabric:
         if member.previous_closed is not None:
             await member.previous_closed.wait()
             member.previous_closed = None
-        attempts = 0
+        loop = asyncio.get_running_loop()
+        attempts, prefers_detour = 0, False
         while True:
             member.dial_now.clear()
-            try:
-                stream, peer = await self._handshaker.dial(member.address, node, Purpose.SESSION)
-            except (ConnectionBroken, RejectedByPeer, PerdureError) as failure:
-                self._on_dial_failed(node, member.address, failure)
-                attempts += 1
+            race = RouteRace(partial(self._dial_session, node), partial(self._find_detour, node))
+            if (connected := await race.run(prefers_detour=prefers_detour)) is None:
+                attempts, prefers_detour = attempts + 1, False
             else:
                 attempts = 1
-                self._record_identity(peer)
-                await self._run_member_session(member, self._make_session(stream, peer))
+                stream, peer, route = connected
+                if not self._admission.is_current(peer):  # It has restarted since the handshake.
+                    stream.close()
+                    continue
+                await self._run_member_session(member, self._make_session(stream, peer), route)
+                if route == DIRECT:
+                    member.history.on_session_lost(peer, loop.time())
+                prefers_detour = route == DIRECT and member.history.is_flapping(loop.time())
             delay_ms = _RETRY.delay_ms(attempts)
             assert delay_ms is not None  # The number of attempts is unlimited.
             try:
@@ -328,10 +349,29 @@ class Fabric:
             except TimeoutError:
                 continue
 
-    async def _open_short_session(self, address: str, deadline: float) -> Session:
+    async def _dial(self, node: NodeId, route: Route, purpose: Purpose) -> tuple[FrameStream, Peer]:
+        address = self._address_of(route[0] if route else node)
+        return await self._handshaker.dial(address, node, purpose, route)
+
+    async def _dial_session(self, node: NodeId, route: Route) -> tuple[FrameStream, Peer]:
+        address = self._address_of(node)
         try:
-            async with asyncio.timeout_at(deadline):
-                stream, peer = await self._handshaker.dial(address, None, Purpose.SINGLE_REQUEST)
+            stream, peer = await self._dial(node, route, Purpose.SESSION)
+        except (ConnectionBroken, RejectedByPeer, PerdureError) as failure:
+            if route == DIRECT:  # Otherwise, the failure may be the relay's.
+                self._on_dial_failed(node, address, failure)
+            raise
+        self._record_identity(peer)
+        return stream, peer
+
+    @asynccontextmanager
+    async def _short_session(
+        self, address: str, node: NodeId | None, timeout_s: float
+    ) -> AsyncGenerator[Session, None]:
+        """Opens a direct session that doesn't replace the regular one."""
+        try:
+            async with asyncio.timeout(timeout_s):
+                stream, peer = await self._handshaker.dial(address, node, Purpose.SINGLE_REQUEST)
         except RejectedByPeer as rejected:
             raise rejected.error from rejected
         except (ConnectionBroken, TimeoutError) as failure:
@@ -340,7 +380,13 @@ class Fabric:
                 f"no node answers at {address} ({reason}): check the address, and that the node "
                 "is running"
             ) from failure
-        return self._make_session(stream, peer)
+        session = self._make_session(stream, peer)
+        running = asyncio.ensure_future(self._run_short_session(session))
+        try:
+            yield session
+        finally:
+            session.close("the request is complete")
+            await running
 
     def _on_dial_failed(self, node: NodeId, address: str, failure: Exception) -> None:
         self._handshaker.record_failure(failure, address, node)
@@ -348,19 +394,26 @@ class Fabric:
             for port_closed in self._on_port_closed:
                 port_closed(node)
 
-    async def _run_member_session(self, member: _Member, session: Session) -> None:
+    async def _run_member_session(self, member: _Member, session: Session, route: Route) -> None:
         """Runs an outgoing session, calling the ``on_session`` callbacks as it opens and closes."""
         peer = session.peer
-        member.session = session
+        member.session, member.route = session, route
         self._counters.sessions_opened += 1
         log.info("fabric.session.up", node=peer.node, generation=peer.generation)
+        probing = None
+        if route:
+            log.warning("fabric.link.broken", node=peer.node, relay=route[0], relays=len(route))
+            probing = self._start("fabric.probe", self._return_to_direct_link(member, session))
         try:
             for callback in self._on_session:
                 callback(peer, True)
             await session.run()
         finally:
             session.close("closed by this node")
-            member.session = None
+            member.session, member.route = None, DIRECT
+            if probing is not None:
+                probing.cancel()
+            self._relay.close_to(peer.node)
             for stream in [each for each, of in self._requested.items() if of is session]:
                 stream.close()
             self._counters.sessions_lost += 1
@@ -368,6 +421,40 @@ class Fabric:
             for callback in self._on_session:
                 callback(peer, False)
             session.fail_pending()
+
+    # --- Broken links -----------------------------------------------------------------------------
+
+    def _find_detour(self, to: NodeId, tried: Sequence[Route]) -> Route | None:
+        reached = (
+            ReachedNode(node, member.route, member.session.neighbours)
+            for node, member in self._members.items()
+            if member.session is not None and member.session.is_responsive
+        )
+        return choose_detour(to, reached, tried, spread=self._me.node + to)
+
+    def _find_neighbour(self, node: NodeId) -> str | None:
+        """Returns a member's address if the direct link to it works."""
+        session = self._session(node)
+        if session is None or not session.is_responsive or self._members[node].route:
+            return None
+        return self._members[node].address
+
+    def _announce_neighbours(self, *sessions: Session) -> None:
+        if len(self._members) > 1:  # Relaying takes three nodes.
+            neighbours = (self._me.node, *filter(self._find_neighbour, self._members))
+            for session in sessions:
+                session.announce(neighbours)
+
+    async def _return_to_direct_link(self, member: _Member, relayed: Session) -> None:
+        node, timeout_s = relayed.peer.node, limits.FABRIC_CONNECT_MS / 1000
+        await wait_until_stable(
+            partial(self._short_session, member.address, node, timeout_s),
+            member.history.stable_s(asyncio.get_running_loop().time()),
+        )
+        log.info("fabric.link.restored", node=node)
+        await relayed.drain()
+        member.dial_now.set()
+        relayed.close("the direct link works again")
 
     # --- Accepting --------------------------------------------------------------------------------
 
@@ -381,7 +468,8 @@ class Fabric:
             del self._pending_handshakes[oldest]  # Its task may not run before the next accept.
             oldest.close()
         self._pending_handshakes[stream] = None
-        self._start("fabric.in", self._handle_stream(stream))
+        self._accepted_count += 1
+        self._start("fabric.in", self._handle_stream(stream, self._accepted_count))
 
     def answer(
         self, request: Message, certificate_names: tuple[str, ...] | None, respond: Respond
@@ -397,7 +485,7 @@ class Fabric:
     def reject(self, address: str, error: PerdureError) -> None:
         self._handshaker.record_failure(error, address, None)
 
-    async def _handle_stream(self, stream: FrameStream) -> None:
+    async def _handle_stream(self, stream: FrameStream, number: int) -> None:
         accepted: tuple[Peer, Purpose] | None = None
         try:
             async with asyncio.timeout(FABRIC_HANDSHAKE_MS / 1000):
@@ -412,24 +500,31 @@ class Fabric:
             return
         peer, purpose = accepted
         self._record_identity(peer)
-        if purpose == Purpose.STREAM:
-            await self._serve_stream(stream, peer)
+        if purpose in (Purpose.STREAM, Purpose.RELAY):
+            await self._serve_stream(stream, peer, purpose)
             return
         session = self._make_session(stream, peer)
         if purpose == Purpose.SESSION and peer.node != GUEST:
-            await self._run_inbound_session(session)
+            await self._run_inbound_session(session, number)
         elif len(self._short_sessions) < FABRIC_HANDSHAKES_MAX:
             await self._run_short_session(session)
         else:
             stream.close()
 
-    async def _run_inbound_session(self, session: Session) -> None:
+    async def _run_inbound_session(self, session: Session, number: int) -> None:
         node = session.peer.node
+        # A handshake that was held up on one route can finish after its successor on another.
+        if number < self._inbound_numbers.get(node, 0):
+            session.close("the other node opened a new session")
+            return
+        self._inbound_numbers[node] = number
         earlier = self._inbound.get(node)
         # Close the old session first, or its delayed messages could arrive after newer ones.
         if earlier is not None:
             earlier.close("the other node opened a new session")
+            self._close_streams(lambda peer: peer == earlier.peer)
         self._inbound[node] = session
+        self._announce_neighbours(session)
         if (member := self._members.get(node)) is not None:
             member.dial_now.set()
         try:
@@ -447,15 +542,17 @@ class Fabric:
             self._short_sessions.discard(session)
             session.fail_pending()
 
-    async def _serve_stream(self, stream: FrameStream, peer: Peer) -> None:
+    async def _serve_stream(self, stream: FrameStream, peer: Peer, purpose: Purpose) -> None:
         count = sum(other == peer for other in self._streams.values())
         if peer.node == GUEST or count >= FABRIC_STREAMS_PER_PEER_MAX:
             stream.close()
             return
         self._streams[stream] = peer
         try:
-            server = StreamServer(stream, peer, self._counters)
-            await server.run(self._handlers.streams.get)
+            if purpose == Purpose.RELAY:
+                await self._relay.serve(stream)
+            else:
+                await StreamServer(stream, peer, self._counters).run(self._handlers.streams.get)
         finally:
             del self._streams[stream]
 
@@ -470,6 +567,11 @@ class Fabric:
         member = self._members.get(node)
         session = member.session if member is not None else None
         return session if session is not None and session.is_open else None
+
+    def _address_of(self, node: NodeId) -> str:
+        if (member := self._members.get(node)) is None:
+            raise _no_session(node)
+        return member.address
 
     def _sessions(self) -> list[Session]:
         dialled = (member.session for member in self._members.values())
@@ -505,6 +607,7 @@ class Fabric:
             self._compressor.refill()
         for session in self._sessions():
             session.tick()
+        self._announce_neighbours(*self._inbound.values())
 
     def _start(self, name: str, work: Any) -> asyncio.Task[None]:
         return self._tasks.add(self._supervisor.start(name, work))

@@ -104,7 +104,8 @@ class GrpcNetwork:
             tls = self._tls_options(address)
             if tls:
                 tls = {"ssl": tls.pop("sslcontext"), "ssl_handshake_timeout": timeout_s, **tls}
-            sock = await _connect(address)
+            async with asyncio.timeout(timeout_s):
+                sock = await _connect(address)
             loop = asyncio.get_running_loop()
             await loop.create_connection(lambda: request, sock=sock, **tls)
             async with asyncio.timeout(timeout_s):

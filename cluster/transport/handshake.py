@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Sequence
+from itertools import pairwise
 
 import msgspec
 from msgspec.structs import replace
@@ -12,10 +13,12 @@ from perdure.cluster.protocol.handshake import (
     Handshake,
     Purpose,
     RejectedByPeer,
+    RelayTo,
 )
 from perdure.cluster.protocol.log_types import NodeId
-from perdure.cluster.protocol.message_codec import Peer
+from perdure.cluster.protocol.message_codec import Peer, encode
 from perdure.cluster.protocol.peer_admission import STILL_STARTING, Admission, names_match
+from perdure.cluster.protocol.routes import DIRECT, Route
 from perdure.cluster.transport.interface import Counters, Rejection
 from perdure.cluster.transport.network import ConnectionBroken, FrameStream, Network
 from perdure.core import limits
@@ -90,11 +93,12 @@ class Handshaker:
         self._loop = asyncio.get_running_loop()
 
     async def dial(
-        self, address: str, node: NodeId | None, purpose: Purpose
+        self, address: str, node: NodeId | None, purpose: Purpose, route: Route = DIRECT
     ) -> tuple[FrameStream, Peer]:
         """Connects to ``address``, and returns the stream and the peer's verified identity.
 
-        ``node`` is the node expected at that address, or None to accept any node.
+        ``node`` is the node expected at that address, or None to accept any node. With a ``route``,
+        the address is that of the first relay.
 
         Raises:
             ConnectionBroken: The connection failed or timed out.
@@ -105,6 +109,10 @@ class Handshaker:
             async with asyncio.timeout(limits.FABRIC_CONNECT_MS / 1000):
                 stream = await self._network.connect(address)
                 try:
+                    for relay, following in pairwise((*route, node)):
+                        assert following is not None, "only members are reached through relays"
+                        await self._introduce(stream, relay, Purpose.RELAY)
+                        stream.write(b"".join(encode(RelayTo(following))))
                     return stream, await self._introduce(stream, node, purpose)
                 except BaseException:  # bulkhead: raised again
                     stream.close()
@@ -246,6 +254,15 @@ class Handshaker:
     def _begin(self) -> Handshake:
         nonce = self._entropy.bits(NONCE_BYTES * 8).to_bytes(NONCE_BYTES)
         return Handshake(self._cluster, self._admission, nonce)
+
+
+def is_rejection(failure: Exception) -> bool:
+    """Returns whether a dial failed because one side rejected the other."""
+    if not isinstance(failure, ConnectionBroken):
+        return True
+    reason = str(failure).lower().replace("_", " ")
+    is_tls = any(word in reason for word in _TLS_WORDS)
+    return is_tls and not any(words in reason for words in _HUNG_UP)
 
 
 def _grace_ms(rejection: Rejection) -> int:

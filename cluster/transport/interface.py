@@ -1,7 +1,8 @@
 """The messaging interface between nodes: sessions with ordered, at-most-once delivery.
 
 A node dials one session to every other member, and sends its messages and requests over it.
-Responses return over the same session.
+Responses return over the same session. If the link between two nodes is broken, other members relay
+their sessions, with the same guarantees.
 
 Within a session and direction, messages arrive intact, at most once, in the order in which they
 were sent, and from the process identified by the handshake. When a session closes, all messages in
@@ -20,6 +21,7 @@ import msgspec
 
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import Message, Peer, Request
+from perdure.cluster.protocol.routes import Route
 from perdure.cluster.transport.tunnels import PipeExpected, Take
 from perdure.core.errors import PerdureError
 from perdure.core.structured_logging import logger
@@ -113,6 +115,7 @@ class TransportStatistics(Counters, kw_only=True):
     requests_waiting: int
     queued_bytes: int  # not yet written to the network
     refusals: tuple[Rejection, ...] = ()  # recent ones
+    relayed: dict[NodeId, Route] = {}  # the outgoing sessions that avoid a broken link
 
 
 class Transport(Protocol):
@@ -205,6 +208,16 @@ class Transport(Protocol):
 
         Returns the connection and any bytes already received on it. Raises the same errors as
         ``Transport.request``.
+        """
+        ...
+
+    async def connect_pipe(
+        self, path: tuple[NodeId, ...], ticket: str
+    ) -> tuple[asyncio.Transport, bytes]:
+        """Opens the tunnel for which the last node of ``path`` has issued ``ticket``.
+
+        The nodes before it relay the tunnel, and must serve ``RelayPipe``. The result and errors
+        are the same as for ``open_pipe``.
         """
         ...
 

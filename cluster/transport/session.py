@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 
 from perdure.cluster.protocol.handshake import Failed
+from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import (
     GUEST,
     BadFrame,
@@ -38,6 +39,10 @@ log = logger("fabric")
 # A peer is disconnected after this many silent ticks. Counting ticks rather than elapsed time
 # prevents a node from dropping its peers after it was frozen itself.
 FABRIC_SILENT_TICKS_MAX = 4
+# An idle session carries a keep-alive every two ticks.
+FABRIC_KEEP_ALIVE_TICKS = 2
+# How long a session that is being replaced waits for outstanding responses.
+FABRIC_DRAIN_MS = 250
 
 
 _NUMBER_MAX = 0xFFFF_FFFF
@@ -247,6 +252,9 @@ class Session:
         self._frames_seen = 0  # at the last tick
         self.is_open = True
         self.end_reason = ""
+        self.neighbours = frozenset[NodeId]()  # as announced by the peer
+        self._announced: tuple[NodeId, ...] = ()
+        self._is_draining = False
         self._compressor = compressor
         if compressor is not None:
             self.outbox.put(encode(Ping(accepts_deflated=True)))
@@ -254,6 +262,26 @@ class Session:
     @property
     def requests_waiting(self) -> int:
         return len(self._pending)
+
+    @property
+    def is_responsive(self) -> bool:
+        """True if the session is open and no keep-alive is overdue."""
+        return self.is_open and self._ticks_silent <= FABRIC_KEEP_ALIVE_TICKS
+
+    def announce(self, neighbours: tuple[NodeId, ...]) -> None:
+        """Sends this node's neighbours to the peer, unless it already knows them."""
+        if neighbours != self._announced:
+            self._announced = neighbours
+            self.outbox.put(encode(Ping(neighbours=neighbours)))
+
+    async def drain(self) -> None:
+        """Makes ``request`` fail with ``Unreachable``, and waits briefly for earlier responses.
+
+        Closing right away would leave the outcome of those requests unknown, and not all of them
+        can be retried. Long polls are always pending, so the wait has a fixed length.
+        """
+        self._is_draining = True
+        await asyncio.sleep(FABRIC_DRAIN_MS / 1000)
 
     async def run(self) -> None:
         """Handles incoming messages until the session ends.
@@ -292,7 +320,7 @@ class Session:
                     f"node {self.peer.node} reads too slowly, and accepted no request within "
                     f"{timeout_s:g} s: check its load"
                 ) from failure
-        if not self.is_open:
+        if not self.is_open or self._is_draining:
             raise Unreachable(
                 f"the session to node {self.peer.node} has ended and will be reopened"
             )
@@ -390,6 +418,8 @@ class Session:
             if isinstance(message, Ping):
                 if message.accepts_deflated:
                     self.outbox.compressor = self._compressor
+                if message.neighbours:
+                    self.neighbours = frozenset(message.neighbours)
                 continue
             self._counters.messages_received += 1
             if isinstance(message, BadMessage):

@@ -8,7 +8,8 @@ without certificates.
 import asyncio
 from collections.abc import Callable
 
-from perdure.cluster.protocol.message_codec import Message
+from perdure.cluster.protocol.log_types import NodeId
+from perdure.cluster.protocol.message_codec import Message, Request
 from perdure.core.entropy import Entropy
 from perdure.core.limits import FABRIC_CONNECT_MS
 
@@ -23,6 +24,14 @@ Take = Callable[[asyncio.Transport], None]
 class PipeExpected(Message, frozen=True, tag=21):
     """The response to a pipe request, with the ticket that the new connection must present."""
 
+    ticket: str
+
+
+class RelayPipe(Request[PipeExpected], frozen=True, tag=23):
+    """Asks a node to relay a pipe around a broken link."""
+
+    # Any further relays, followed by the node that issued the ticket.
+    path: tuple[NodeId, ...]
     ticket: str
 
 

@@ -14,6 +14,7 @@ from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import NodeRole
 from perdure.cluster.protocol.message_codec import Message, Peer, Request
 from perdure.cluster.transport.interface import Respond, Transport
+from perdure.cluster.transport.pipe_relay import PipeRelay
 from perdure.cluster.transport.tunnels import PipeExpected, Take
 from perdure.core.clock import Clock
 from perdure.node.access.evidence import Evidence
@@ -78,6 +79,7 @@ class OtherNodes:
         self._membership = membership
         self._accept = accept
         self._relay = Relay(clock)
+        self._detours = PipeRelay(transport, clock)
         self.on_heartbeat: Callable[[str, str], None] = lambda deployment, worker_id: None
         """Called with each heartbeat that another node forwards."""
         transport.serve(RelayWorker, self._on_request)

@@ -16,6 +16,8 @@ from tests.simulator.leadership.simulated_leadership import (
 )
 
 from perdure.admin.maintenance.cluster_status import clustered_status
+from perdure.admin.maintenance.link_problems import link_problems
+from perdure.admin.maintenance.problem_types import Severity
 from perdure.cluster.protocol import membership, segment_chain
 from perdure.cluster.protocol.controller import BALANCE_PAUSE_MS, ControllerCore, Decision, View
 from perdure.cluster.protocol.disk_generation import StartDecision
@@ -348,6 +350,25 @@ def test_cut_between_two_nodes_keeps_leaders() -> None:
         await asyncio.sleep(120)
         assert world.epochs() == before
         assert world.is_led()
+
+    play(scenario)
+
+
+@pytest.mark.slow
+def test_leader_is_not_handed_over_without_a_session(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("perdure.cluster.transport.route_race.FABRIC_DETOURS_MAX", 0)
+
+    async def scenario(world: SimulatedLeadership) -> None:
+        await wait_until_balanced(world)
+        before, plane = world.epochs(), world.plane()
+        world.network.cut(world.nodes[0].host, world.nodes[1].host)
+        await asyncio.sleep(15)
+        (problem,) = link_problems(clustered_status(plane, {}))
+        assert problem.severity is Severity.CRITICAL
+        led = plane.leaderships.led()
+        plane.hand_over(led[0][0], 2)
+        await asyncio.sleep(5)
+        assert (plane.leaderships.led(), world.epochs()) == (led, before)
 
     play(scenario)
 

@@ -19,7 +19,7 @@ from perdure.cluster.transport.certificates import make_certificates
 from perdure.cluster.transport.fabric import Fabric
 from perdure.cluster.transport.grpc_network import GrpcNetwork
 from perdure.cluster.transport.interface import PeerAddress, Respond
-from perdure.cluster.transport.network import FrameStream, Network
+from perdure.cluster.transport.network import ConnectionBroken, FrameStream, Network
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import Entropy, SystemEntropy
 from perdure.core.errors import PerdureError
@@ -115,6 +115,17 @@ class Member:
     def texts(self) -> list[str]:
         return [said.text for _, said in self.received if isinstance(said, Text)]
 
+    def fail_dials(self, other: "Member", failure: Exception) -> None:
+        """Makes this node's new streams to ``other`` fail."""
+        connect = self.network.connect
+
+        async def connect_or_fail(address: str) -> FrameStream:
+            if address == other.peer_address.address:
+                raise failure
+            return await connect(address)
+
+        self.network.connect = connect_or_fail
+
     def on_message(self, sender: Peer, message: Message, respond: Respond) -> None:
         self.received.append((sender, message))
 
@@ -179,6 +190,14 @@ class FabricHarness:
         self.connect(one, two)
         await until(lambda: is_up(one, two) and is_up(two, one))
         return one, two
+
+    async def trio_with_broken_link(self) -> list[Member]:
+        """Starts three nodes, of which the second reaches the third only through the first."""
+        members = _, two, three = [await self.start(peer(node)) for node in (1, 2, 3)]
+        two.fail_dials(three, ConnectionBroken("no route to host"))
+        self.connect(*members)
+        await until(lambda: is_up(two, three))
+        return members
 
     async def aclose(self) -> None:
         failures = list[BaseException]()

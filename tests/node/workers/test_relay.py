@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 from tests.cluster.transport.fabric_harness import FabricHarness, Member, on_grpc, on_tls, until
-from tests.web.tcp_pair import tcp_pair
+from tests.web.tcp_pair import Peer, tcp_pair
 
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import NodeRole
@@ -14,6 +14,7 @@ from perdure.core.errors import DeploymentNotFound, Unreachable
 from perdure.node.access.evidence import KeyEvidence
 from perdure.node.workers.connections import WorkerInfo
 from perdure.node.workers.relay import OtherNodes
+from perdure.web.relay import Relay
 
 ONE, TWO = NodeId(1), NodeId(2)
 PROCESS = WorkerInfo(
@@ -71,6 +72,30 @@ def test_bytes_pass_between_a_process_and_another_node(on) -> None:
         await until(lambda: process.received == b"request")
         await second.fabric.aclose()  # as if that node had ended
         await process.is_lost.wait()
+
+    on(check)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("on", [on_grpc, on_tls])
+def test_worker_reaches_a_node_behind_a_broken_link(on, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Relay, "_was_paused", lambda _: False)  # The machine may be busy.
+
+    async def check(harness: FabricHarness) -> None:
+        members = await harness.trio_with_broken_link()
+        middle, two, three = map(Node, members)
+        here, process = await tcp_pair()
+        await two.others.pass_on(NodeId(3), PROCESS, True, lambda _: here)
+        await until(lambda: three.transports)
+        (there,) = three.transports
+        leader = Peer()
+        there.set_protocol(leader)
+        there.write(b"request")
+        process.transport.write(b"response")
+        await until(lambda: (process.received, leader.received) == (b"request", b"response"))
+        assert not middle.taken
+        await members[0].fabric.aclose()
+        await until(lambda: process.is_lost.is_set() and leader.is_lost.is_set())
 
     on(check)
 

@@ -1,0 +1,34 @@
+"""Detects broken links between nodes that are running."""
+
+from collections.abc import Iterator
+
+from perdure.admin.maintenance.cluster_status import ClusterStatus, NodeStatus
+from perdure.admin.maintenance.problem_types import Problem, Severity
+
+
+def link_problems(status: ClusterStatus) -> Iterator[Problem]:
+    """Yields a problem for each running node that this one can't reach directly.
+
+    Both ends describe a link in the same words, so that it is listed only once.
+    """
+    if (own := status.own) is None:
+        return
+    for other in status.nodes:
+        if other.node in status.broken_links:
+            yield _of_link(status, own, other)
+
+
+def _of_link(status: ClusterStatus, own: NodeStatus, other: NodeStatus) -> Problem:
+    first, second = sorted((own.value, other.value), key=lambda value: value.name)
+    link = f"the link between {first.name} and {second.name} is broken"
+    advice = (
+        "both nodes are running: check routes and firewalls between "
+        f"{first.addresses.fabric} and {second.addresses.fabric}, in both directions"
+    )
+    if other.node in status.relayed:
+        return Problem(Severity.WARNING, f"{link}: other nodes relay its traffic", advice)
+    return Problem(
+        Severity.CRITICAL,
+        f"{link}, and its traffic isn't relayed: calls that need both nodes wait",
+        f"{advice}. Only nodes of release 0.8.0 or later can relay",
+    )
