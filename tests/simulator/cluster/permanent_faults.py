@@ -12,7 +12,7 @@ ZONE_KINDS = ("zones", "zones-one-way", "zones-flapping")
 KINDS = (
     *("two-way", "one-way", "rejecting", "flapping", "several", "several-flapping"),
     *ZONE_KINDS,
-    *("isolated", "failed-node"),
+    *("isolated", "failed-node", "restart"),
 )
 
 # These lie on both sides of the timeouts for heartbeats and sessions.
@@ -59,7 +59,7 @@ def draw_outages(
         far = others
     outward, inward = tuple(product(near, far)), tuple(product(far, near))
     match kind:
-        case "two-way" | "zones" | "rejecting":
+        case "two-way" | "zones" | "rejecting" | "restart":
             outages = [Outage(outward + inward, is_rejecting=kind == "rejecting")]
         case "one-way" | "zones-one-way":
             outages = [Outage(dice.choice((outward, inward)))]

@@ -26,7 +26,8 @@ _READINESS_SECONDS = 0.1
 
 def is_ready(life: ClusterLife) -> bool:
     """Returns whether a process that has caught up with its cluster passes its readiness check."""
-    return life.is_up
+    is_stopping = life.machine.life is not life
+    return life.is_up and not is_stopping
 
 
 class Probes:

@@ -75,7 +75,10 @@ class DegradedCluster(SimulatedCluster):
             async with asyncio.TaskGroup() as group:
                 faults = [group.create_task(self._break(each)) for each in self._draw_outages()]
                 faults.append(group.create_task(self._watch_majority()))
-                await self._fail_node()
+                if self._kind == "failed-node":
+                    await self._fail_node()
+                elif self._kind == "restart":
+                    group.create_task(self._restart_node())
                 await self._require_progress()
                 for fault in faults:
                     fault.cancel()
@@ -167,18 +170,35 @@ class DegradedCluster(SimulatedCluster):
             await asyncio.sleep(up_seconds)
 
     async def _fail_node(self) -> None:
-        if self._kind != "failed-node":
-            return
         machine = self._luck.choice([at for at in self.machines if at not in self._healthy])
-        how = self._luck.choice(("kill", "power"))
+        how = self._luck.choice(("kill", "power", "freeze", "hang"))
         self._story.append(f"{how} {machine.name}")
-        await machine.end(how)
+        assert machine.life is not None
+        if how == "freeze":
+            self.loop.stop_owner(machine.life)
+            machine.life.is_up = False  # It doesn't respond to readiness checks either.
+        elif how == "hang":
+            machine.life.hang_disk()
+        else:
+            await machine.end(how)
+
+    async def _restart_node(self) -> None:
+        """Makes a node hand over its partitions and rejoin, while the link is broken."""
+        machine = self._luck.choice([at for at in self.machines if at not in self._healthy])
+        await asyncio.sleep(self._luck.uniform(0.0, RECOVERY_SECONDS))
+        self._story.append(f"restart {machine.name} at {self.loop.time():.1f} s")
+        await machine.end("stop")
+        await machine.start()
 
     async def _repair(self) -> None:
         self.network.heal()
         for machine in self.machines:
             if machine.life is None:
                 await machine.start()
+            else:
+                self.loop.continue_owner(machine.life)
+                machine.life.free_disk()
+                machine.life.is_up = True
         clients = ClusterClients(
             self.dice, self.work, self.happened, self.node_clients, 0.0, self.monitor
         )
@@ -192,8 +212,8 @@ class DegradedCluster(SimulatedCluster):
     async def _require_progress(self) -> None:
         """Tries every route when the fault begins and at the end, and random ones in between."""
         recovered_at = self.loop.time() + RECOVERY_SECONDS
-        # Each time that a flapping link goes down is a new fault.
-        call_seconds = RECOVERY_SECONDS if self._kind.endswith("flapping") else _CALL_SECONDS
+        has_later_faults = self._kind.endswith(("flapping", "restart"))
+        call_seconds = RECOVERY_SECONDS if has_later_faults else _CALL_SECONDS
         gap_seconds = self._luck.choice(_RUN_SECONDS) / (_SINGLE_CALLS + 1)
         async with asyncio.TaskGroup() as group:
             for turn in range(_SINGLE_CALLS + 2):
