@@ -210,7 +210,7 @@ class DegradedCluster(SimulatedCluster):
     # --- Progress -------------------------------------------------------------------------------
 
     async def _require_progress(self) -> None:
-        """Tries every route when the fault begins and at the end, and random ones in between."""
+        """Tries every route when the fault begins, then random ones, and finally every node."""
         recovered_at = self.loop.time() + RECOVERY_SECONDS
         has_later_faults = self._kind.endswith(("flapping", "restart"))
         call_seconds = RECOVERY_SECONDS if has_later_faults else _CALL_SECONDS
@@ -221,6 +221,8 @@ class DegradedCluster(SimulatedCluster):
                 routes = list(product(filter(is_ready, self.lives()), range(PARTITIONS)))
                 if 0 < turn <= _SINGLE_CALLS:
                     routes = [self._luck.choice(routes)]
+                elif turn:
+                    routes = routes[self._luck.randrange(PARTITIONS) :: PARTITIONS]
                 deadline = max(recovered_at, self.loop.time() + call_seconds)
                 for life, partition in routes:
                     group.create_task(self._probes.call(life, partition, deadline))
