@@ -180,6 +180,10 @@ class NodeMeta(msgspec.Struct, frozen=True):
         """Returns the replica identity formed by the node and its current disk."""
         return Member(node, bytes.fromhex(self.storage_uuid))
 
+    def has_had(self, storage_uuid: str) -> bool:
+        """Returns whether the disk is the node's current one, or one that it has lost."""
+        return storage_uuid == self.storage_uuid or storage_uuid in self.lost_uuids
+
     @property
     def host_name(self) -> str:
         """The name of the node's host, which defaults to the node's own name."""

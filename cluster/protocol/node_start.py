@@ -20,7 +20,12 @@ from perdure.cluster.protocol.membership import (
     lose_storage,
     next_id,
 )
-from perdure.core.errors import DataDirectoryForeign, MembershipRefused, MetadataRegressed
+from perdure.core.errors import (
+    DataDirectoryDamaged,
+    DataDirectoryForeign,
+    MembershipRefused,
+    MetadataRegressed,
+)
 
 RELEASES_BEFORE_0_6 = ("0.1.", "0.2.", "0.3.", "0.4.", "0.5.")
 
@@ -71,7 +76,8 @@ def plan_start(nodes: Nodes, marker: DiskMarker | None, profile: NodeProfile) ->
     ``marker`` is None if the directory has never been used.
 
     Raises:
-        DataDirectoryForeign: The directory belongs to another node, or to a removed one.
+        DataDirectoryForeign: The directory was replaced, or belongs to another or a removed node.
+        DataDirectoryDamaged: The directory is an outdated copy.
         MetadataRegressed: The metadata is older than the directory, as after restoring a backup.
     """
     if marker is not None and _was_never_published(nodes, marker):
@@ -93,6 +99,10 @@ def plan_start(nodes: Nodes, marker: DiskMarker | None, profile: NodeProfile) ->
             f"the data directory belongs to node {marker.node}, which {was}, and this process is "
             f"{profile.name!r}: choose another --base-dir, or wipe it to join as a new node"
         )
+    if _is_unpublished_replacement(known, marker):
+        same_disk = msgspec.structs.replace(profile, new_disk_uuid=marker.storage_uuid)
+        return _plan_empty_disk(marker.node, known, same_disk)
+    _check_expected(known, marker)
     if known.may_be_outdated and marker.generation > known.generation:
         known = msgspec.structs.replace(known, generation=marker.generation)
     decision = check_generation(marker.generation, known.generation)
@@ -122,7 +132,30 @@ def _was_never_published(nodes: Nodes, marker: DiskMarker) -> bool:
     another node.
     """
     known = nodes.get(marker.node)
-    return marker.generation == 1 and (known is None or known.storage_uuid != marker.storage_uuid)
+    return marker.generation == 1 and (known is None or not known.has_had(marker.storage_uuid))
+
+
+def _is_unpublished_replacement(known: NodeMeta, marker: DiskMarker) -> bool:
+    """Returns whether a startup with an empty disk wrote ``marker``, but never published it."""
+    is_next = marker.generation == known.generation + 1 and not known.may_be_outdated
+    return is_next and not known.has_had(marker.storage_uuid)
+
+
+def _check_expected(known: NodeMeta, marker: DiskMarker) -> None:
+    """Rejects an earlier disk, or an outdated copy, unless the node's latest disk is fenced.
+
+    Joining would fence the latest disk, which may merely be unmounted.
+    """
+    if known.is_disk_lost or marker.generation > known.generation:
+        return
+    advice = (
+        "Nothing was changed: restart the node with its current disk. If that is lost, restart it "
+        f"with an empty data directory and run `perdure nodes replace {known.name}`"
+    )
+    if marker.storage_uuid != known.storage_uuid:
+        raise DataDirectoryForeign(f"{known.name} no longer uses this disk. {advice}")
+    if marker.generation < known.generation:
+        raise DataDirectoryDamaged(f"the data directory is an outdated copy. {advice}")
 
 
 def _plan_join(nodes: Nodes, profile: NodeProfile, storage_uuid: str) -> StartPlan:

@@ -70,7 +70,7 @@ from perdure.engine.commands.apply_version import APPLY_VERSION
 from perdure.node.access.store import create_access
 from perdure.node.bootstrap.advertised_address import advertised_addresses, check_ports
 from perdure.node.bootstrap.bootstrap_messages import CreateStorage, StorageCreated
-from perdure.node.bootstrap.empty_voter import wait_until_replaced
+from perdure.node.bootstrap.empty_voter import join_unless_outdated, wait_until_replaced
 from perdure.node.bootstrap.fencing import Fencing, check_not_removed
 from perdure.node.bootstrap.metadata_member_config import (
     listen_address,
@@ -234,7 +234,7 @@ class ClusterBootstrap:
             )
             if marker is None:
                 await wait_until_replaced(registers, profile, make_running_check(guest))
-            joined = await self._join(registers, profile, guest)
+            joined = await join_unless_outdated(partial(self._join, registers, profile, guest))
         finally:
             await guest.aclose()
         fabric = self._make_fabric(joined.peer(), bytes.fromhex(joined.cluster.fingerprint))

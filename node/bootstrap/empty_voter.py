@@ -1,15 +1,17 @@
-"""Stops a voter from rejoining the cluster when its data directory is empty.
+"""Stops a node from rejoining the cluster when its data directory is empty or outdated.
 
-Joining would permanently fence off the node's old disk, which would cost the cluster a vote. The
-disk may merely be unmounted, so the node waits for an operator to confirm the replacement.
+Joining would permanently fence off the node's old disk, which would cost a copy of the data, and
+possibly a vote. The disk may merely be unmounted, so the node waits for an operator to confirm the
+replacement.
 """
 
 import asyncio
 import contextlib
+from collections.abc import Awaitable, Callable
 
-from perdure.cluster.control.membership import IsRunning, decode_nodes
+from perdure.cluster.control.membership import IsRunning, Joined, decode_nodes
 from perdure.cluster.metadata.register_store import Registers
-from perdure.cluster.protocol.membership import NODES_PREFIX, MemberState, find
+from perdure.cluster.protocol.membership import NODES_PREFIX, find
 from perdure.cluster.protocol.node_start import NodeProfile
 from perdure.core.errors import DataDirectoryDamaged, MetadataUnavailable
 from perdure.core.limits import FORMATION_RETRY_MS
@@ -25,9 +27,8 @@ async def wait_until_replaced(
 ) -> None:
     """Waits until this node may join the cluster with an empty data directory.
 
-    A voter must wait as long as the cluster still needs the old disk. Meanwhile, an error is logged
-    every minute, asking an operator to mount the disk or run ``perdure nodes replace``. Other nodes
-    don't wait.
+    The node waits as long as the cluster still needs the old disk. Meanwhile, an error is logged
+    every minute, asking an operator to mount the disk or run ``perdure nodes replace``.
     """
     loop = asyncio.get_running_loop()
     log_at = loop.time()
@@ -41,10 +42,24 @@ async def wait_until_replaced(
         await asyncio.sleep(FORMATION_RETRY_MS / 1000)
 
 
+async def join_unless_outdated(join: Callable[[], Awaitable[Joined]]) -> Joined:
+    """Calls ``join``, and waits for as long as it rejects the directory as an outdated copy.
+
+    Exiting would be unsafe. Each automatic restart would raise the start counter of the copy's
+    metadata member, until the other members trusted it again.
+    """
+    while True:
+        try:
+            return await join()
+        except DataDirectoryDamaged as refusal:
+            log.error("cluster.replacement.awaited", reason=refusal)
+        await asyncio.sleep(_LOG_INTERVAL_MS / 1000)
+
+
 async def _is_old_disk_needed(store: Registers, name: str, is_running: IsRunning) -> bool:
     nodes = decode_nodes(await store.scan(NODES_PREFIX))
     node = find(nodes, name)
-    if node is None or nodes[node].metadata is not MemberState.VOTER:
+    if node is None:
         return False
     # If another process runs under this name, joining fails with a message that says so.
     return nodes[node].has_log and not await is_running(node, nodes[node])
@@ -52,7 +67,7 @@ async def _is_old_disk_needed(store: Registers, name: str, is_running: IsRunning
 
 def _refusal(name: str) -> DataDirectoryDamaged:
     return DataDirectoryDamaged(
-        f"{name} is a metadata voter, but its data directory is empty. If the disk is lost, run "
+        f"{name} is a cluster member, but its data directory is empty. If the disk is lost, run "
         f"`perdure nodes replace {name}` against another node, and this one will join. Otherwise, "
         "stop this node and mount its disk"
     )

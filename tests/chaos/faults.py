@@ -22,6 +22,7 @@ from tests.namespaces.switch import GATEWAY
 from tests.process.driver import pause
 from tests.process.programs import RUNNER, Program, Step
 from tests.support.child_process import ProcessFailed
+from tests.support.polling import until
 
 Fault = Callable[["FaultContext"], Awaitable[None]]
 
@@ -89,10 +90,6 @@ class FaultContext:
     def restart(self, node: Container) -> None:
         node.kill()
         node.start()
-
-    def expect_logged(self, node: Container, text: str, since: int) -> None:
-        output = node.log_path.read_text(errors="replace")[since:]
-        self.run.expect(text in output, f"{node.name} didn't log {text}: {tail(node)}")
 
 
 async def partition(context: FaultContext) -> None:
@@ -205,7 +202,7 @@ async def full_disk(context: FaultContext) -> None:
 async def wiped_disk(context: FaultContext) -> None:
     """A node returns without its log and tables, and then another one with an empty disk.
 
-    Each must wait until an operator replaces it, because it is a metadata voter.
+    Each must wait until an operator replaces it.
     """
     run = context.run
     for keeps_metadata in (True, False):
@@ -242,18 +239,26 @@ async def rolled_back_disk(context: FaultContext) -> None:
         shutil.rmtree(kept)
         known = node.log_path.stat().st_size
         node.start()
-        await run.wait_healed()
         if is_older:
-            context.expect_logged(node, "membership.storage.lost", known)
+            await _replace_outdated(context, node, known)
+        await run.wait_healed()
         other = context.dice.choice(context.others(node))
         other.kill()
         await context.wait(*_CALM_SECONDS)
         other.start()
         await run.wait_healed()
-        if is_older:
-            node.kill()
-            node.disk.wipe()
-            await _replace(context, node)
+
+
+async def _replace_outdated(context: FaultContext, node: Container, known: int) -> None:
+    """Waits until the node reports that its disk is an outdated copy, and replaces the disk."""
+
+    async def read_log() -> str:
+        return node.log_path.read_text(errors="replace")[known:]
+
+    await until(read_log, lambda output: "is an outdated copy" in output, timeout=_START_SECONDS)
+    node.kill()
+    node.disk.wipe()
+    await _replace(context, node)
 
 
 async def _write_until_noticed(context: FaultContext, node: Container, known: int) -> None:

@@ -103,6 +103,43 @@ class ReplacingVoters(SimulatedVoters):
         return None
 
 
+class WrongDisks(ReplacingVoters):
+    """A standby starts with an outdated copy of its disk, and then with an empty disk."""
+
+    async def run(self) -> int:
+        self.seeds = ["n1"]
+        self.machines = {name: self.machines[name] for name in ("n1", "n2")}
+        self.is_calm = True
+        keeper = self.loop.create_task(self._keep_running())
+        machine = self.machines["n2"]
+        await asyncio.sleep(15.0)
+        outdated = machine.disk.copy()
+        machine.lose_power()
+        await asyncio.sleep(15.0)
+        current, nodes = machine.disk, self._running_nodes()[0].membership.nodes
+        before = dict(nodes)
+        for disk in (outdated, None):
+            machine.lose_power()
+            machine.get_disk()
+            machine.disk = disk or machine.disk
+            await asyncio.sleep(15.0)
+            self._check()
+            assert nodes == before
+        machine.lose_power()
+        machine.disk = current
+        await self._heal()
+        assert [value.may_store for value in nodes.values()] == [True, True]
+        keeper.cancel()
+        await self._read_all()
+        return len(self.created)
+
+
+@pytest.mark.slow
+def test_wrong_disks_change_nothing() -> None:
+    with patch.multiple(simulated_voters, SimulatedVoters=WrongDisks, VoterNode=ReplacingNode):
+        assert run_seed(0).acknowledged > 0
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_replaced_voters_vote_again(seed: int) -> None:

@@ -23,6 +23,7 @@ from perdure.cluster.protocol.membership import (
 from perdure.cluster.protocol.node_start import DiskMarker, NodeProfile, StartPlan, plan_start
 from perdure.cluster.protocol.segment_chain import PartitionMeta, Replicas
 from perdure.core.errors import (
+    DataDirectoryDamaged,
     DataDirectoryForeign,
     MembershipRefused,
     MetadataRegressed,
@@ -87,25 +88,39 @@ def test_id_of_removed_node_is_not_reused() -> None:
     assert plan_start(nodes, None, _profile("n2")).node == THREE
 
 
+@pytest.mark.parametrize("marker_generation", [5, 6])
+def test_start_publishes_next_generation(marker_generation: int) -> None:
+    nodes = {ONE: _node(generation=5)}
+    plan = plan_start(nodes, DiskMarker(ONE, marker_generation, UUID), _profile())
+    assert (plan.decision, plan.node, plan.is_new) == (StartDecision.START, ONE, False)
+    assert (plan.value.generation, plan.value.incarnation) == (6, 99)
+    assert (plan.value.zone, plan.value.host) == ("z1", "h1")
+    assert (plan.value.storage, plan.value.lost_uuids) == (StorageState.READ_WRITE, ())
+
+
 @pytest.mark.parametrize(
-    ("marker_generation", "published", "decision"),
+    ("generation", "disk", "error"),
     [
-        (5, 5, StartDecision.START),
-        (6, 5, StartDecision.START),
-        (4, 5, StartDecision.DATA_LOSS),
+        (1, "bb", DataDirectoryForeign),
+        (3, "bb", DataDirectoryForeign),
+        (5, "cc", DataDirectoryForeign),
+        (4, UUID, DataDirectoryDamaged),
     ],
 )
-def test_start_publishes_next_generation(
-    marker_generation: int, published: int, decision: StartDecision
+def test_unexpected_disk_is_refused_until_the_current_one_is_fenced(
+    generation: int, disk: str, error: type[PerdureError]
 ) -> None:
-    nodes = {ONE: _node(generation=published)}
-    plan = plan_start(nodes, DiskMarker(ONE, marker_generation, UUID), _profile())
-    assert (plan.decision, plan.node, plan.is_new) == (decision, ONE, False)
-    assert (plan.value.generation, plan.value.incarnation) == (published + 1, 99)
-    assert (plan.value.zone, plan.value.host) == ("z1", "h1")
-    is_lost = decision is StartDecision.DATA_LOSS
-    assert plan.value.storage is (StorageState.DATA_LOSS if is_lost else StorageState.READ_WRITE)
-    assert (UUID in plan.value.lost_uuids) is is_lost
+    node, marker = _node(lost_uuids=("bb",)), DiskMarker(ONE, generation, disk)
+    with pytest.raises(error, match="Nothing was changed"):
+        plan_start({ONE: node}, marker, _profile())
+    plan = plan_start({ONE: membership.mark_lost(node)}, marker, _profile())
+    assert plan.decision is StartDecision.DATA_LOSS and plan.value.is_disk_lost
+
+
+def test_replacement_disk_survives_an_interrupted_first_start() -> None:
+    nodes = {ONE: membership.mark_lost(_node())}
+    repeated = plan_start(nodes, DiskMarker(ONE, 6, NEW_UUID), _profile(new_disk_uuid="dd"))
+    assert repeated == plan_start(nodes, None, _profile())
 
 
 def test_start_detects_rolled_back_metadata() -> None:
