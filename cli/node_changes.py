@@ -99,8 +99,8 @@ class NodeChange:
         return ["Next steps:", *(f"  {text}" for text in (*self._texts("steps"), *waiting))]
 
     def _warn(self) -> None:
-        for loss in self._texts("losses"):
-            print_warning(loss)
+        for warning in (*self._texts("losses"), *self._texts("warnings")):
+            print_warning(warning)
 
     def _texts(self, field: str) -> list[str]:
         return [plain(text) for text in cast(list[object], self.document.get(field) or [])]

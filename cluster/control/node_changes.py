@@ -99,7 +99,7 @@ class NodeChanges:
             now_ms=self._clock.now_ms(),
         )
         if change.is_removal:
-            targets = [node for node in targets if _has_had(nodes[node], disks)]
+            targets = [node for node in targets if any(map(nodes[node].has_had, disks))]
             plan = node_changes.plan_removal(seen, targets, disks)
         else:
             plan = node_changes.plan_replacement(seen, change.name, targets, disks)
@@ -138,11 +138,12 @@ class NodeChanges:
     ) -> tuple[frozenset[NodeId], frozenset[NodeId]]:
         """Returns the set of running nodes and the set of dead nodes.
 
-        The failure detector takes a while to notice a change, so the ``targets`` are also contacted
-        directly. A node whose state is unclear is in neither set.
+        The failure detector takes a while to notice a change, so the ``targets`` and the live
+        voters are also contacted directly. A node whose state is unclear is in neither set.
         """
         detector = self._detector
-        others = [node for node in targets if node != detector.me.node]
+        voters = voters_of(nodes).intersection(detector.alive())
+        others = sorted({*targets, *voters} - {detector.me.node})
         answers = await asyncio.gather(*(self._is_running(node, nodes[node]) for node in others))
         responding = {node for node, answer in zip(others, answers, strict=True) if answer}
         members = {node for node, value in nodes.items() if not value.is_removed}
@@ -210,10 +211,6 @@ class NodeChanges:
     def _remove(self, node: NodeId, known: NodeMeta) -> NodeMeta | None:
         nodes, partitions = {**self._membership.nodes, node: known}, self._membership.partitions
         return None if known.is_removed else edits.remove(nodes, node, partitions)
-
-
-def _has_had(value: NodeMeta, disks: Collection[str]) -> bool:
-    return any(disk in disks for disk in (value.storage_uuid, *value.lost_uuids))
 
 
 def _if_same_run(

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from perdure.cluster.protocol import membership, segment_chain, zone_quorum
+from perdure.cluster.protocol import host_edits, membership, segment_chain, zone_quorum
 from perdure.cluster.protocol.failure_detector import (
     FailureDetector,
     NodeState,
@@ -279,7 +279,8 @@ class ControllerCore:
         if sets.following is None:
             return None
         new = [node for node in sets.following if node not in sets.current]
-        if any(self._is_lost(now, node) or not _is_worker(view, node) for node in new):
+        is_stalled = any(self._is_lost(now, node) or not _is_worker(view, node) for node in new)
+        if is_stalled or (not new and _drops_last_tables(view, partition, sets.following)):
             return Replicas(sets.current, target if set(target) != set(sets.current) else None)
         # The old replicas delete their tables after the switch, so the new ones must be ready.
         if all(is_caught_up(view, node, partition) for node in new):
@@ -505,6 +506,13 @@ def is_caught_up(view: View, node: NodeId, partition: int) -> bool:
     return leader.applied_lsn - report.applied_lsn < REPLICA_LAG_RECORDS_MAX
 
 
+def _drops_last_tables(view: View, partition: int, kept: Iterable[NodeId]) -> bool:
+    """Returns whether some running replicas are up to date, but none of them is in ``kept``."""
+    current = view.partitions[partition].replicas.current
+    ready = {n for n in current if _may_lead(view, n) and is_caught_up(view, n, partition)}
+    return bool(ready) and ready.isdisjoint(kept)
+
+
 def _writable_log_servers(view: View) -> set[NodeId]:
     """Returns the live nodes that may store new segments."""
     state = view.detector.state
@@ -563,10 +571,14 @@ def _choose_leader(
 
 
 def _advance_drains(view: View) -> list[Decision]:
+    running = {node for node in view.nodes if not view.detector.state(node).is_gone}
     decisions: list[Decision] = []
     for node, value in sorted(view.nodes.items()):
         step = membership.advance_drain(view.nodes, node, view.partitions)
-        if step is not None and step != value:
+        if step is None or step == value:
+            continue
+        # Another node may have failed since the drain began.
+        if not host_edits.missing_for_drain(view.cluster, view.nodes, [node], running):
             decisions.append(SetNode(node, value, step))
     return decisions
 

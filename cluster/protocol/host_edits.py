@@ -13,8 +13,10 @@ from perdure.cluster.protocol.membership import (
     ClusterMeta,
     Nodes,
     WorkerState,
+    ZoneQuorum,
     check_remaining,
 )
+from perdure.cluster.protocol.nodesets import NodesetRequest, choose_nodeset, log_candidates
 from perdure.core.errors import MembershipRefused
 
 
@@ -45,6 +47,51 @@ def check_drain_of(cluster: ClusterMeta, nodes: Nodes, drained: Sequence[NodeId]
             left = {node: nodes[node] for node in nodes if node == last or node not in active}
             zone_quorum.check_drain(cluster, left, last)
     return active
+
+
+def missing_for_drain(
+    cluster: ClusterMeta, nodes: Nodes, drained: Collection[NodeId], running: Collection[NodeId]
+) -> list[NodeId]:
+    """Returns the nodes that are down, if the running ones can't commit without ``drained``.
+
+    The list is empty if they can, or if the drain affects no running node that has its disk.
+    """
+    staying = {
+        node: value
+        for node, value in nodes.items()
+        if node not in drained and value.may_store and value.worker is WorkerState.ACTIVE
+    }
+    down = [node for node in staying if node not in running]
+    if not down or not any(node in running and not nodes[node].is_disk_lost for node in drained):
+        return []
+    request = NodesetRequest(
+        partition=0,
+        leader=NodeId(0),
+        replication=cluster.replication,
+        spans_zones=cluster.zone_quorum is ZoneQuorum.ON,
+    )
+    return [] if choose_nodeset(request, log_candidates(staying, running.__contains__)) else down
+
+
+def check_running(
+    cluster: ClusterMeta, nodes: Nodes, drained: Collection[NodeId], running: Collection[NodeId]
+) -> None:
+    """Checks that the ``running`` nodes could still commit records without ``drained``.
+
+    Raises:
+        MembershipRefused: They would need a node that is down.
+    """
+    if down := missing_for_drain(cluster, nodes, drained, running):
+        raise MembershipRefused(
+            f"with {names_of(nodes, down)} down, writes would stop without "
+            f"{names_of(nodes, drained)}: check that you named the right node, or first start or "
+            f"replace {names_of(nodes, down)}"
+        )
+
+
+def names_of(nodes: Nodes, chosen: Collection[NodeId]) -> str:
+    """Returns the names of the ``chosen`` nodes, sorted and separated by commas."""
+    return ", ".join(sorted(nodes[node].name for node in chosen))
 
 
 def is_leaving(nodes: Nodes, host: str) -> bool:

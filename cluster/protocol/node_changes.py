@@ -10,9 +10,12 @@ import msgspec
 
 from perdure.cluster.protocol import host_edits, segment_chain
 from perdure.cluster.protocol.controller import View, is_caught_up
+from perdure.cluster.protocol.failure_detector import Role
+from perdure.cluster.protocol.host_edits import names_of
 from perdure.cluster.protocol.log_types import Member, NodeId
 from perdure.cluster.protocol.membership import (
     NodeMeta,
+    NodeRole,
     Nodes,
     StorageState,
     WorkerState,
@@ -52,7 +55,7 @@ class QuorumState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Situation(msgspec.Struct, frozen=True, kw_only=True):
-    """The cluster state from which a replacement or removal is planned.
+    """The cluster state from which an operator's change is planned.
 
     A node that has only just stopped responding is in neither ``running`` nor ``dead``.
     """
@@ -62,6 +65,22 @@ class Situation(msgspec.Struct, frozen=True, kw_only=True):
     running: frozenset[NodeId]
     dead: frozenset[NodeId]
     now_ms: int
+
+    @property
+    def intact(self) -> frozenset[NodeId]:
+        """The nodes that are running with a disk that isn't fenced."""
+        return frozenset(node for node in self.running if not self.view.nodes[node].is_disk_lost)
+
+    def has_tables(self, node: NodeId, partition: int) -> bool:
+        """Returns whether the node is running with tables from which it can follow the log."""
+        if node not in self.running:
+            return False
+        value = self.view.nodes[node]
+        report = self.view.detector.replica_report(value.writer(node), partition)
+        if report is None:
+            return not value.lost_uuids  # a replacement disk may still be empty
+        trim_lsn = self.view.partitions[partition].trim_lsn
+        return report.role is not Role.ABSENT and report.applied_lsn + 1 >= trim_lsn
 
 
 class Plan(msgspec.Struct, kw_only=True):
@@ -80,6 +99,8 @@ class Plan(msgspec.Struct, kw_only=True):
     waiting: list[str] = []
     # Descriptions of the data that may be lost by fencing the disks in ``fence``.
     losses: list[str] = []
+    # Descriptions of the failures that the cluster won't survive afterwards.
+    warnings: list[str] = []
 
     def steps(self, nodes: Nodes) -> list[str]:
         """Returns a human-readable description of each planned action."""
@@ -90,7 +111,7 @@ class Plan(msgspec.Struct, kw_only=True):
             ("move the metadata to the voters {}", self.voters),
             ("remove {}", self.remove),
         )
-        return [text.format(_names(nodes, chosen)) for text, chosen in actions if chosen]
+        return [text.format(names_of(nodes, chosen)) for text, chosen in actions if chosen]
 
 
 def select_nodes(nodes: Nodes, name: str) -> list[NodeId]:
@@ -112,7 +133,7 @@ def select_nodes(nodes: Nodes, name: str) -> list[NodeId]:
         if name.removeprefix("N") == str(node):
             return [] if value.is_removed else [node]
     members = [node for node, value in nodes.items() if not value.is_removed]
-    raise NotFound(f"there is no node {name!r}: the nodes are {_names(nodes, members)}")
+    raise NotFound(f"there is no node {name!r}: the nodes are {names_of(nodes, members)}")
 
 
 # --- Replacing a disk ---------------------------------------------------------------------------
@@ -203,7 +224,7 @@ def _wait_for_copies(seen: Situation, targets: Sequence[NodeId]) -> Iterator[str
         disks = (each for segment in meta.chain for each in segment.nodeset if each.node in targets)
         has_no_spare = bool(meta.chain) and 1 < len(meta.chain[-1].nodeset) <= copies < len(hosts)
         logs += has_no_spare or any(is_permanently_lost(view.nodes, disk) for disk in disks)
-    yield from _describe_copies(seen, tables, logs)
+    yield from describe_copies(seen, tables, logs)
 
 
 # --- Removing a node ----------------------------------------------------------------------------
@@ -215,11 +236,20 @@ def plan_removal(seen: Situation, targets: Sequence[NodeId], disks: Collection[s
     A dead node's disk is fenced, which bars it from further use, only if its id is in ``disks``.
 
     Raises:
-        MembershipRefused: The other nodes couldn't store all copies of a record.
+        MembershipRefused: The other running nodes couldn't take over the log or the metadata.
     """
     view, nodes = seen.view, seen.view.nodes
     host_edits.check_drain_of(view.cluster, nodes, targets)
     plan = Plan(drain=[node for node in targets if not nodes[node].is_leaving])
+    if plan.drain:
+        _check_successors(seen, targets)
+    # A node's state is still unclear, or it has failed since the removal began.
+    if missing := (
+        host_edits.missing_for_drain(view.cluster, nodes, targets, seen.intact)
+        or _missing_voters(nodes, targets, seen.intact)
+    ):
+        needed = f"{names_of(nodes, targets)} is needed until then"
+        return Plan(waiting=[f"{names_of(nodes, missing)} to return, because {needed}"])
     plan.fence = [
         node
         for node in targets
@@ -229,13 +259,50 @@ def plan_removal(seen: Situation, targets: Sequence[NodeId], disks: Collection[s
     if targets and seen.quorum.is_moving:
         plan.waiting.append("the metadata to move")
     elif voters_of(nodes).intersection(targets):
-        _plan_voters(seen, voters_without(nodes, targets, seen.running), plan)
+        _plan_voters(seen, voters_without(nodes, targets, seen.intact), plan)
     if targets:
+        plan.warnings = list(_warn_of_removal(seen, targets, plan))
         plan.waiting += [*_wait_for_stranded_logs(seen), *_wait_for_drain(seen, targets)]
     if targets and not plan.waiting and not plan.steps(nodes):
         plan.waiting += _wait_for_stop(seen, targets)
         plan.remove = [] if plan.waiting else list(targets)
     return plan
+
+
+def _check_successors(seen: Situation, targets: Sequence[NodeId]) -> None:
+    """Rejects a removal that depends on a node that is dead or has lost its disk."""
+    nodes = seen.view.nodes
+    possible = {node for node in nodes if node not in seen.dead and not nodes[node].is_disk_lost}
+    host_edits.check_running(seen.view.cluster, nodes, targets, possible)
+    if missing := _missing_voters(nodes, targets, possible):
+        raise MembershipRefused(
+            f"with {names_of(nodes, missing)} unavailable, removing {names_of(nodes, targets)} "
+            "would leave the metadata on a single disk: check that you named the right node, or "
+            f"first start, replace or remove {names_of(nodes, missing)}"
+        )
+
+
+def _missing_voters(
+    nodes: Nodes, targets: Sequence[NodeId], intact: Collection[NodeId]
+) -> list[NodeId]:
+    """Returns the unavailable nodes that could vote, if the removal would leave a single voter."""
+    if not len(voters_without(nodes, targets, intact)) <= 1 < len(voters_of(nodes)):
+        return []
+    others = (node for node in nodes if node not in targets and node not in intact)
+    return [n for n in others if nodes[n].may_work and NodeRole.METADATA in nodes[n].roles]
+
+
+def _warn_of_removal(seen: Situation, targets: Sequence[NodeId], plan: Plan) -> Iterator[str]:
+    nodes, copies = seen.view.nodes, seen.view.cluster.replication
+    if plan.voters is not None and len(plan.voters) == 1:
+        yield f"only {names_of(nodes, plan.voters)} will store the metadata"
+    left = [nodes[node] for node in seen.intact.difference(targets)]
+    hosts = {value.host_name for value in left if value.may_store and value.may_work}
+    if 1 < len(hosts) <= copies:
+        yield (
+            f"each record needs {copies} copies, and {len(hosts)} running machines will remain: "
+            "if one of them fails, writes will stop"
+        )
 
 
 def _wait_for_drain(seen: Situation, targets: Sequence[NodeId]) -> list[str]:
@@ -244,7 +311,7 @@ def _wait_for_drain(seen: Situation, targets: Sequence[NodeId]) -> list[str]:
     for meta in view.partitions.values():
         tables += any(node in targets for node in meta.replicas.all_nodes)
         logs += any(node in targets for segment in meta.chain for node in segment.rule.nodes)
-    if copies := list(_describe_copies(seen, tables, logs)):
+    if copies := list(describe_copies(seen, tables, logs)):
         return copies
     is_blocked = any(removal_blockers(view.nodes, node, view.partitions) for node in targets)
     return ["the drain to finish"] if is_blocked else []
@@ -255,7 +322,7 @@ def _wait_for_stop(seen: Situation, targets: Sequence[NodeId]) -> Iterator[str]:
     nodes = seen.view.nodes
     if not (running := [node for node in targets if node not in seen.dead]):
         return
-    names, host = _names(nodes, running), nodes[running[0]].host_name
+    names, host = names_of(nodes, running), nodes[running[0]].host_name
     if not host_edits.is_leaving(nodes, host):
         yield f"you to stop {names}, for example by restarting {host} with fewer --engine-processes"
     elif earlier := _earlier_nodes(seen):
@@ -271,13 +338,14 @@ def _wait_for_stop(seen: Situation, targets: Sequence[NodeId]) -> Iterator[str]:
 
 def _plan_voters(seen: Situation, voters: frozenset[NodeId], plan: Plan) -> None:
     """Adds the new ``voters`` to the plan, or a ``waiting`` entry if no majority is running."""
-    if 2 * len(voters & seen.running) > len(voters):
+    if 2 * len(voters & seen.intact) > len(voters):
         plan.voters = voters
     else:
         plan.waiting.append("more nodes to start, because too few can be metadata voters")
 
 
-def _describe_copies(seen: Situation, tables: int, logs: int) -> Iterator[str]:
+def describe_copies(seen: Situation, tables: int, logs: int) -> Iterator[str]:
+    """Yields ``Plan.waiting`` entries for the numbers of partitions that are being copied."""
     total = f"of {len(seen.view.partitions)} partitions"
     if tables:
         yield f"the tables of {tables} {total} to be copied"
@@ -306,7 +374,7 @@ def _wait_for_stranded_logs(seen: Situation) -> Iterator[str]:
 def find_losses(seen: Situation, fenced: Collection[NodeId]) -> Iterator[str]:
     """Yields warnings about data that may be lost by giving up the ``fenced`` nodes' disks.
 
-    Copies on other nodes don't count as safe while those nodes are down.
+    Copies on other nodes don't count as safe while those nodes are down, or still copying.
     """
     nodes = seen.view.nodes
     disks = {nodes[node].member(node) for node in fenced}
@@ -316,10 +384,10 @@ def find_losses(seen: Situation, fenced: Collection[NodeId]) -> Iterator[str]:
         if any(_is_at_risk(seen, partition, meta, segment, disks) for segment in meta.chain):
             logs.append(str(partition))
         holders = set(meta.replicas.current)
-        if holders.intersection(fenced) and not holders & seen.running:
+        if holders.intersection(fenced) and not any(seen.has_tables(n, partition) for n in holders):
             tables.append(str(partition))
     down = [n for n in seen.dead if n not in fenced and not nodes[n].is_disk_lost]
-    where = _names(nodes, [*fenced, *down])
+    where = names_of(nodes, [*fenced, *down])
     if logs:
         yield f"acknowledged records of partitions {', '.join(logs)} may exist only on {where}"
     if tables:
@@ -347,8 +415,4 @@ def _is_at_risk(
 def _earlier_nodes(seen: Situation) -> str:
     nodes = seen.view.nodes
     earlier = [node for node in seen.running if nodes[node].software.startswith(_EARLIER_RELEASES)]
-    return _names(nodes, earlier)
-
-
-def _names(nodes: Nodes, chosen: Collection[NodeId]) -> str:
-    return ", ".join(sorted(nodes[node].name for node in chosen))
+    return names_of(nodes, earlier)

@@ -5,7 +5,7 @@ from collections.abc import Callable
 import msgspec
 
 from perdure.admin.api.cluster.cluster_json import NodeDetail, node_detail
-from perdure.admin.api.cluster.nodes import plane_of
+from perdure.admin.api.cluster.nodes import check_others_running, plane_of
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.requests import Request
 from perdure.admin.maintenance.cluster_status import NodeStatus
@@ -53,6 +53,7 @@ async def drain_host(context: Context, request: Request) -> Host:
     cluster = context.cluster.status().cluster
     before = dict(membership.nodes)
     active = host_edits.check_drain(cluster, before, host)
+    check_others_running(context.cluster.status(), active)
     for node in active:
         await membership.edit_node(node, edits.begin_drain)
     await membership.refresh()

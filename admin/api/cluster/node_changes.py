@@ -33,6 +33,7 @@ class NodeChange(msgspec.Struct, kw_only=True):
       can't affect a disk that was added in the meantime.
     - `steps` lists the next steps in a GET response, and the steps just taken in a PATCH response.
     - `losses` describes what may be lost as a result of those steps.
+    - `warnings` describes the failures that the cluster won't survive afterwards.
     """
 
     nodes: list[str]
@@ -40,6 +41,7 @@ class NodeChange(msgspec.Struct, kw_only=True):
     steps: list[str]
     waiting_for: list[str]
     losses: list[str]
+    warnings: list[str] = []
     is_done: bool
 
 
@@ -99,6 +101,7 @@ def _describe(progress: "Progress", *, is_patch: bool) -> NodeChange:
         steps=progress.steps,
         waiting_for=progress.plan.waiting,
         losses=progress.plan.losses,
+        warnings=progress.plan.warnings,
         # A node that has just removed itself won't respond to another request.
         is_done=progress.is_done or (is_patch and bool(progress.plan.remove)),
     )

@@ -128,6 +128,8 @@ async def drain_node(context: Context, request: Request) -> NodeDetail:
     seen = context.cluster.status()
     status = find_node(seen, request.parameters["node"])
     node, copies = status.node, seen.cluster.replication
+    if status.value.worker is WorkerState.ACTIVE:
+        check_others_running(seen, [node])
 
     def change(known: NodeMeta) -> NodeMeta:
         zone_quorum.check_drain(seen.cluster, plane.membership.nodes, node)
@@ -302,6 +304,13 @@ def plane_of(context: Context) -> "ControlPlane":
             "promote` to turn it into a cluster"
         )
     return context.cluster.control_plane
+
+
+def check_others_running(seen: ClusterStatus, drained: list[NodeId]) -> None:
+    """Raises ``MembershipRefused`` if too few nodes are running to take over from ``drained``."""
+    nodes = {each.node: each.value for each in seen.nodes}
+    running = {each.node for each in seen.nodes if seen.is_up(each)}
+    host_edits.check_running(seen.cluster, nodes, drained, running)
 
 
 def find_node(seen: ClusterStatus, text: str) -> NodeStatus:

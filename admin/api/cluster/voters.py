@@ -84,6 +84,11 @@ async def set_voters(context: Context, request: Request) -> Response:
         await set_policy(store, VoterPolicy(True, known.number))
         return json_response(200, _voters(context, known, is_auto=True))
     target = _plan(context, chosen)
+    if fenced := [node.value.name for node in chosen if node.value.is_disk_lost]:
+        raise MembershipRefused(
+            f"the disk of node {fenced[0]!r} was marked lost: choose another node, or run "
+            f"`perdure nodes replace {fenced[0]}`"
+        )
     now = known.current or target  # the first quorum records neither disks nor addresses
     is_same = (now.disks, now.members) == (target.disks, target.members)
     is_move = set(target.members) != _voting(context) or not is_same

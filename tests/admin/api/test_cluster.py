@@ -289,6 +289,8 @@ def test_dead_node_is_reported_and_can_be_marked_lost() -> None:
         assert problem["what"] == "n2 is dead: down or unreachable for less than a minute"
         assert any("if one more fails" in each["what"] for each in problem["consequences"])
         assert seen["restart_blockers"] == ["n2 is dead"]
+        for path in ("/perdure/nodes/n3/drain", "/perdure/hosts/n3/drain"):
+            await _assert_rejected(operator.send("PATCH", path), MembershipRefused, "with n2 down")
         await asyncio.sleep(13 * 60)
         (problem,) = (await operator.get("/perdure/cluster"))["problems"]
         assert problem["what"].endswith("for 13m")

@@ -368,6 +368,24 @@ def test_controller_advances_drain() -> None:
     )
 
 
+def test_drain_pauses_while_the_log_needs_the_node() -> None:
+    harness = ControllerHarness(3)
+    harness.edit_node(2, worker=WorkerState.DISABLED)
+    assert [type(each) for each in harness.decide()] == [SetNode]
+    harness.receive_gossip(3, AnnouncedState.GONE)
+    assert harness.decide() == []
+
+
+def test_last_running_replicas_are_not_dropped() -> None:
+    harness = ControllerHarness(3, 1)
+    harness.cluster = msgspec.structs.replace(harness.cluster, partition_replicas=1)
+    harness.place(0, 1, 2, 3, following=(3,))
+    harness.lead(0, 1)
+    assert [type(each) for each in harness.decide()] == [SetReplicas]
+    harness.receive_gossip(3, AnnouncedState.GONE)
+    assert harness.decide() == []
+
+
 def test_leader_outside_replica_set_hands_over() -> None:
     harness = ControllerHarness(4, 1)
     harness.place(0, 2, 3, 4)

@@ -178,6 +178,40 @@ def test_removal_needs_enough_other_nodes() -> None:
         Cluster(2, voters=1).remove(N2)
 
 
+@pytest.mark.parametrize(
+    ("count", "dead", "reason"), [(3, N3, "writes would stop"), (4, N4, "on a single disk")]
+)
+def test_removal_does_not_count_on_a_dead_node(count: int, dead: NodeId, reason: str) -> None:
+    cluster = Cluster(count)
+    cluster.dead = {dead}
+    with pytest.raises(MembershipRefused, match=reason):
+        cluster.remove(N2)
+    assert cluster.remove(dead).drain == [dead]
+    cluster.nodes[N2] = membership.begin_leave(cluster.nodes[N2], NOW_MS)
+    waiting = f"n{dead} to return, because n2 is needed until then"
+    assert cluster.remove(N2) == Plan(waiting=[waiting])
+
+
+def test_removal_drops_the_voter_that_runs_with_a_fenced_disk() -> None:
+    cluster = Cluster(5, voters=5)
+    cluster.nodes[N1] = membership.mark_lost(cluster.nodes[N1])
+    assert cluster.remove(N3).voters == {N2, N4, N5}
+
+
+def test_removal_warns_if_no_further_node_may_fail() -> None:
+    metadata, log = Cluster(3).remove(N3).warnings
+    assert "only n1" in metadata and "writes will stop" in log
+    assert Cluster(4).remove(N3).warnings == []
+
+
+def test_empty_replacement_does_not_count_as_a_copy_of_the_tables() -> None:
+    cluster = Cluster(5)
+    cluster.partitions[0] = replace(cluster.add_log((N1, N2, N3)), replicas=Replicas((N4, N5)))
+    cluster.edit(N4, storage_uuid="ff", lost_uuids=("04",))
+    cluster.dead = {N5}
+    assert cluster.replace(N5).losses == ["the current tables of partitions 0 exist only on n5"]
+
+
 def test_name_selects_a_host_a_node_or_nothing_after_its_removal() -> None:
     cluster = Cluster(3)
     cluster.edit(N2, host="n1")
