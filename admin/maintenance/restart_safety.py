@@ -8,6 +8,7 @@ from collections.abc import Iterator
 
 from perdure.admin.maintenance.cluster_status import ClusterStatus, NodeStatus
 from perdure.admin.maintenance.failure_domains import Domain, Impact, risks_of, up_nodes
+from perdure.admin.maintenance.link_problems import link_problems
 from perdure.admin.maintenance.problem_types import list_names, list_partitions
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.log_types import NodeId
@@ -36,6 +37,7 @@ def restart_blockers(status: ClusterStatus) -> list[str]:
     # Later checks would only repeat the consequences of what earlier ones have found.
     return (
         [*_of_nodes(status)]
+        or [problem.what for problem in link_problems(status)]  # Any node may be the relay.
         or [*blockers, *_of_metadata(status), *_of_replicas(status)]
         or ([] if _is_standalone(status) else [*_of_redundancy(status)])
     )

@@ -66,6 +66,8 @@ class Gossiper:
             self.detector.clocks.on_own_reading(self._clock.now_ms(), self._monotonic_ms())
             for callback in self._on_tick:
                 callback()
+            for node in self.detector.heard_since_tick():
+                self._transport.note_heartbeat(node)
             self._perform(self.detector.tick(self._entropy.bits(64)))
 
     def stopping(self) -> None:

@@ -255,6 +255,10 @@ class FailureDetector:
         peer = self._find(node)
         return peer.has_heartbeat and peer.silent_ticks == 0
 
+    def heard_since_tick(self) -> list[NodeId]:
+        """Returns the peers that have a fresh heartbeat."""
+        return list(filter(self.has_fresh_heartbeat, self._peers))
+
     def has_left(self, writer: Writer) -> bool:
         """Returns whether the given process has announced a clean shutdown."""
         peer = self._find(writer.node)

@@ -11,8 +11,12 @@ from collections.abc import Iterable
 import msgspec
 
 from perdure.cluster.protocol.log_types import NodeId
-from perdure.cluster.protocol.message_codec import Peer
+from perdure.cluster.protocol.message_codec import Message, Peer
 
+# If this many of a node's heartbeats arrive through others while its direct link is silent, the
+# link is checked, and then given up. A frozen node has no heartbeats, so its links aren't blamed.
+LINK_CHECK_HEARTBEATS = 4
+LINK_STALLED_HEARTBEATS = 7
 # A relayed session returns to the direct link once that has worked for this many seconds.
 LINK_STABLE_S = 10
 # A link is flapping if it loses this many sessions within the window. It must then work for longer.
@@ -26,6 +30,14 @@ Route = tuple[NodeId, ...]
 DIRECT: Route = ()
 
 
+class CheckLink(Message, frozen=True, tag=24):
+    """Asks for a ``Ping``, because the link has been quiet."""
+
+
+class LinkStalled(Message, frozen=True, tag=25):
+    """Tells a node to avoid its direct link to the sender. Only one end may notice a stall."""
+
+
 class ReachedNode(msgspec.Struct, frozen=True):
     """A node with which this one has a working session."""
 
@@ -37,7 +49,7 @@ class ReachedNode(msgspec.Struct, frozen=True):
 def choose_detour(
     to: NodeId, reached: Iterable[ReachedNode], tried: Iterable[Route], spread: int
 ) -> Route | None:
-    """Returns a shortest relayed route to a node, or None if all of them have been tried.
+    """Returns a shortest relayed route to a node, other than the ``tried`` ones, or None.
 
     ``spread`` selects among routes of equal length, so that the relays share the traffic.
     """
@@ -57,12 +69,22 @@ class LinkHistory:
     def __init__(self) -> None:
         self._peer: Peer | None = None
         self._losses = deque[float](maxlen=LINK_FLAPPING_LOSSES)
+        self._frames_received = 0
+        self._missed_heartbeats = 0
+
+    def on_heartbeat(self, frames_received: int) -> int:
+        """Returns how many heartbeats have arrived since the count of frames last changed."""
+        is_silent = frames_received == self._frames_received
+        self._missed_heartbeats = self._missed_heartbeats + 1 if is_silent else 0
+        self._frames_received = frames_received
+        return self._missed_heartbeats
 
     def on_session_lost(self, peer: Peer, now: float) -> None:
         if peer != self._peer:  # A restart says nothing about the link.
             self._peer = peer
             self._losses.clear()
         self._losses.append(now)
+        self._missed_heartbeats = 0
 
     def is_flapping(self, now: float) -> bool:
         is_full = len(self._losses) == LINK_FLAPPING_LOSSES

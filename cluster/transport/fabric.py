@@ -15,9 +15,19 @@ from msgspec.structs import asdict
 
 from perdure.cluster.protocol.handshake import ClusterIdentity, Purpose, RejectedByPeer
 from perdure.cluster.protocol.log_types import NodeId
-from perdure.cluster.protocol.message_codec import GUEST, Message, Peer, Request
+from perdure.cluster.protocol.message_codec import GUEST, Message, Peer, Ping, Request
 from perdure.cluster.protocol.peer_admission import Admission
-from perdure.cluster.protocol.routes import DIRECT, LinkHistory, ReachedNode, Route, choose_detour
+from perdure.cluster.protocol.routes import (
+    DIRECT,
+    LINK_CHECK_HEARTBEATS,
+    LINK_STALLED_HEARTBEATS,
+    CheckLink,
+    LinkHistory,
+    LinkStalled,
+    ReachedNode,
+    Route,
+    choose_detour,
+)
 from perdure.cluster.transport.compression import Compressor
 from perdure.cluster.transport.frame_relay import FrameRelay
 from perdure.cluster.transport.handshake import Handshaker
@@ -84,6 +94,8 @@ class _Member:
         self.session: Session | None = None
         self.route = DIRECT  # of the session
         self.history = LinkHistory()
+        self.is_stalled = False  # from giving up the direct link until the next session
+        self.failed_detours = 0
         self.dial_now = asyncio.Event()  # set to skip the backoff once the node is known to be up
         self.closed = asyncio.Event()
 
@@ -137,6 +149,8 @@ class Fabric:
         self._on_session: list[Callable[[Peer, bool], None]] = []
         self._on_port_closed: list[Callable[[NodeId], None]] = []
         self._is_closed = False
+        self.serve(CheckLink, lambda peer, message, respond: respond(Ping()))
+        self.serve(LinkStalled, lambda peer, message, respond: self._give_up_link(peer.node))
         self._ticker = asyncio.get_running_loop().call_later(FABRIC_TICK_MS / 1000, self._tick)
 
     # --- Interface --------------------------------------------------------------------------------
@@ -291,6 +305,17 @@ class Fabric:
     def on_port_closed(self, callback: Callable[[NodeId], None]) -> None:
         self._on_port_closed.append(callback)
 
+    def note_heartbeat(self, node: NodeId) -> None:
+        session, inbound = self._session(node), self._inbound.get(node)
+        if session is None or not session.neighbours:  # Earlier releases can't be checked.
+            return
+        frames = session.frames_received + (inbound.frames_received if inbound else 0)
+        missed = self._members[node].history.on_heartbeat(frames)
+        if missed == LINK_CHECK_HEARTBEATS:
+            session.send(CheckLink())
+        elif missed >= LINK_STALLED_HEARTBEATS:
+            self._give_up_link(node)
+
     def statistics(self) -> TransportStatistics:
         sessions = self._sessions()
         counters = asdict(self._counters)
@@ -328,9 +353,14 @@ class Fabric:
         attempts, prefers_detour = 0, False
         while True:
             member.dial_now.clear()
-            race = RouteRace(partial(self._dial_session, node), partial(self._find_detour, node))
-            if (connected := await race.run(prefers_detour=prefers_detour)) is None:
-                attempts, prefers_detour = attempts + 1, False
+            race = RouteRace(
+                partial(self._dial_session, node, member), partial(self._find_detour, node)
+            )
+            if (
+                connected := await race.run(prefers_detour=prefers_detour or member.is_stalled)
+            ) is None:
+                attempts += 1
+                prefers_detour = member.is_stalled = False
             else:
                 attempts = 1
                 stream, peer, route = connected
@@ -353,13 +383,16 @@ class Fabric:
         address = self._address_of(route[0] if route else node)
         return await self._handshaker.dial(address, node, purpose, route)
 
-    async def _dial_session(self, node: NodeId, route: Route) -> tuple[FrameStream, Peer]:
-        address = self._address_of(node)
+    async def _dial_session(
+        self, node: NodeId, member: _Member, route: Route
+    ) -> tuple[FrameStream, Peer]:
         try:
             stream, peer = await self._dial(node, route, Purpose.SESSION)
         except (ConnectionBroken, RejectedByPeer, PerdureError) as failure:
-            if route == DIRECT:  # Otherwise, the failure may be the relay's.
-                self._on_dial_failed(node, address, failure)
+            if route:  # The failure may be the relay's.
+                member.failed_detours += 1
+            else:
+                self._on_dial_failed(node, member.address, failure)
             raise
         self._record_identity(peer)
         return stream, peer
@@ -404,6 +437,9 @@ class Fabric:
         if route:
             log.warning("fabric.link.broken", node=peer.node, relay=route[0], relays=len(route))
             probing = self._start("fabric.probe", self._return_to_direct_link(member, session))
+            if member.is_stalled:
+                session.send(LinkStalled())
+        member.is_stalled = False
         try:
             for callback in self._on_session:
                 callback(peer, True)
@@ -413,7 +449,7 @@ class Fabric:
             member.session, member.route = None, DIRECT
             if probing is not None:
                 probing.cancel()
-            self._relay.close_to(peer.node)
+            self._close_relayed_over(peer.node)
             for stream in [each for each, of in self._requested.items() if of is session]:
                 stream.close()
             self._counters.sessions_lost += 1
@@ -430,7 +466,22 @@ class Fabric:
             for node, member in self._members.items()
             if member.session is not None and member.session.is_responsive
         )
-        return choose_detour(to, reached, tried, spread=self._me.node + to)
+        spread = self._me.node + to + self._members[to].failed_detours
+        return choose_detour(to, reached, tried, spread)
+
+    def _give_up_link(self, node: NodeId) -> None:
+        """Closes the direct session to a node, if a relayed one can take its place."""
+        session = self._session(node)
+        if session is not None and not self._members[node].route and self._find_detour(node, ()):
+            self._members[node].is_stalled = True
+            session.close("the link has stalled")
+
+    def _close_relayed_over(self, node: NodeId) -> None:
+        """Closes whatever is relayed over the link to a node, which has lost its session."""
+        self._relay.close_to(node)
+        for member in self._members.values():
+            if member.session is not None and member.route[:1] == (node,):
+                member.session.close("the session with its relay has ended")
 
     def _find_neighbour(self, node: NodeId) -> str | None:
         """Returns a member's address if the direct link to it works."""

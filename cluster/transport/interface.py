@@ -256,6 +256,13 @@ class Transport(Protocol):
         """
         ...
 
+    def note_heartbeat(self, node: NodeId) -> None:
+        """Reports that a node has had a heartbeat during the failure detector's last tick.
+
+        Silence from a node that is running reveals a broken link before its session times out.
+        """
+        ...
+
     def on_port_closed(self, callback: Callable[[NodeId], None]) -> None:
         """Registers a callback for when a connection to a member's port is refused."""
         ...

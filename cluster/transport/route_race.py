@@ -19,7 +19,7 @@ from perdure.core.errors import PerdureError
 # Each attempt has this head start over the next. A relayed attempt needs at least two handshakes,
 # so it doesn't overtake a direct one that is merely slow.
 FABRIC_HEAD_START_MS = 400
-# The maximum number of relayed routes in one race.
+# The maximum number of relayed attempts in one race.
 FABRIC_DETOURS_MAX = 8
 
 
@@ -47,8 +47,9 @@ class RouteRace:
         self._dial = dial
         self._find_detour = find_detour
         self._attempts: list[asyncio.Task[None]] = []
-        self._detours: list[Route] = []
-        self._attempt_ended = asyncio.Event()
+        self._pending: list[Route] = []
+        self._detour_count = 0
+        self._is_settled = asyncio.Event()
         self._winner: Connected | None = None
         self._is_decided = False
 
@@ -75,30 +76,31 @@ class RouteRace:
         if not self._is_decided:
             await self._start(DIRECT)
         while not self._is_decided:
-            if (detour := self._next_detour()) is not None:
+            detour = self._next_detour()
+            if not self._pending and (detour is None or self._detour_count):
+                return
+            if detour is None:
+                await self._wait()
+            else:
                 # If the node has only just become reachable, the direct link may work again too.
                 await self._start(detour if knows_detour else DIRECT)
                 knows_detour = True
-            elif all(attempt.done() for attempt in self._attempts):
-                return
-            else:
-                await self._wait()
 
     def _next_detour(self) -> Route | None:
-        return self._find_detour(self._detours) if len(self._detours) < FABRIC_DETOURS_MAX else None
+        return self._find_detour(self._pending) if self._detour_count < FABRIC_DETOURS_MAX else None
 
     async def _start(self, route: Route) -> None:
         """Starts an attempt, and gives it its head start."""
-        if route:
-            self._detours.append(route)
+        self._detour_count += bool(route)
+        self._pending.append(route)
         self._attempts.append(asyncio.create_task(self._attempt(route)))
         await self._wait()
 
     async def _wait(self) -> None:
-        self._attempt_ended.clear()
+        self._is_settled.clear()
         with suppress(TimeoutError):
             async with asyncio.timeout(FABRIC_HEAD_START_MS / 1000):
-                await self._attempt_ended.wait()
+                await self._is_settled.wait()
 
     async def _attempt(self, route: Route) -> None:
         try:
@@ -109,7 +111,9 @@ class RouteRace:
             if route == DIRECT and is_rejection(failure):
                 self._decide()
         finally:
-            self._attempt_ended.set()
+            self._pending.remove(route)
+            if self._is_decided or not self._pending:
+                self._is_settled.set()
 
     def _decide(self) -> None:
         """Cancels the other attempts at once, because a second session would replace the first."""

@@ -255,6 +255,7 @@ class Session:
         self.neighbours = frozenset[NodeId]()  # as announced by the peer
         self._announced: tuple[NodeId, ...] = ()
         self._is_draining = False
+        self.frames_received = 0
         self._compressor = compressor
         if compressor is not None:
             self.outbox.put(encode(Ping(accepts_deflated=True)))
@@ -410,6 +411,7 @@ class Session:
 
     def _take(self, frame: bytes) -> None:
         self._ticks_silent = 0
+        self.frames_received += 1
         self._counters.bytes_received += len(frame)
         for received in self._decoder.messages(frame, self._compressor is not None):
             if not self.is_open:

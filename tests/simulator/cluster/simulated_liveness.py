@@ -135,12 +135,12 @@ class DegradedCluster(SimulatedCluster):
         return 2 * sum(voter in group for voter in self._voters) > len(self._voters)
 
     def _reaches_metadata(self) -> bool:
-        """Returns whether the calling process has a working link to a healthy voter."""
+        """Returns whether the calling process has a working link or relay to a healthy voter."""
         life = OWNER.get()
         if not isinstance(life, ClusterLife):
             return True
         return self.loop.time() >= self._elected_at and any(
-            self.network.can_connect(life.machine.host, voter.host)
+            self.network.can_connect(life.machine.host, voter.host) or _is_relayed(life, voter)
             for voter in self._voters
             if voter in self._healthy
         )
@@ -235,3 +235,9 @@ class DegradedCluster(SimulatedCluster):
                 if machine.life is None or not is_ready(machine.life):
                     raise NoProgress(f"{machine.name} is in the healthy majority, but isn't ready")
             await asyncio.sleep(0.25)
+
+
+def _is_relayed(life: ClusterLife, to: Machine) -> bool:
+    if not life.is_up or to.life is None:
+        return False
+    return to.life.fabric.me.node in life.fabric.statistics().relayed
