@@ -31,14 +31,16 @@ def helm(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder / "programs" / "bin" / "helm"
 
 
-def render(helm: Path, folder: Path, **values: Any) -> dict[tuple[str, str], Manifest]:
+def render(
+    helm: Path, folder: Path, chart: Path = CHART, **values: Any
+) -> dict[tuple[str, str], Manifest]:
     """Returns the manifests of the chart by kind and name."""
     (folder / "values.json").write_text(yaml.safe_dump(values))
     command: list[str | Path] = [
         helm,
         "template",
         "perdure",
-        CHART,
+        chart,
         "--namespace=shop",
         "--values",
         folder / "values.json",
@@ -55,14 +57,42 @@ def test_chart_contains_manifests_unchanged(helm: Path, tmp_path: Path) -> None:
     assert list(render(helm, tmp_path, updatePolicy=False).values()) == base
 
 
-def test_update_policy_is_limited_to_the_namespace(helm: Path, tmp_path: Path) -> None:
-    made, name = render(helm, tmp_path), "perdure-updates-shop"
-    policy, _ = documents("base/update-policy.yaml")
-    assert made["ValidatingAdmissionPolicy", name]["spec"] == policy["spec"]
-    binding = made["ValidatingAdmissionPolicyBinding", name]["spec"]
-    assert binding["policyName"] == name
-    selector = binding["matchResources"]["namespaceSelector"]
-    assert selector == {"matchLabels": {"kubernetes.io/metadata.name": "shop"}}
+def test_policies_are_limited_to_the_namespace(helm: Path, tmp_path: Path) -> None:
+    made = render(helm, tmp_path)
+    selector = {"matchLabels": {"kubernetes.io/metadata.name": "shop"}}
+    for manifest in documents("base/update-policy.yaml"):
+        name, spec = f"{manifest['metadata']['name']}-shop", manifest["spec"]
+        if manifest["kind"] == "ValidatingAdmissionPolicyBinding":
+            spec["policyName"] = name
+            spec.setdefault("matchResources", {})["namespaceSelector"] = selector
+        assert made[manifest["kind"], name]["spec"] == spec
+
+
+def render_hook(helm: Path, folder: Path, before: int, after: int) -> Manifest | None:
+    """Returns the Job that an upgrade runs when it changes the number of pods."""
+    (installed,) = documents("base/nodes.yaml")
+    installed["spec"]["replicas"] = before
+    installed["spec"]["template"]["spec"]["imagePullSecrets"] = [{"name": "login"}]
+    # Without a cluster to look it up in, the installed StatefulSet is passed as a value.
+    chart = shutil.copytree(CHART, folder / "chart")
+    (chart / "templates/scale-down.yaml").write_text('{{ include "perdure.scaleDown" .Values }}')
+    made = render(helm, folder, chart, installed=installed, replicas=after)
+    return made.get(("Job", "perdure-scale-down"))
+
+
+def test_surplus_nodes_are_removed_before_their_pods(helm: Path, tmp_path: Path) -> None:
+    job = render_hook(helm, tmp_path, before=5, after=3)
+    assert job is not None
+    assert job["metadata"]["annotations"]["helm.sh/hook"] == "pre-upgrade"
+    pod = job["spec"]["template"]
+    assert pod["metadata"]["labels"]["perdure-admin"] == "allowed"
+    assert pod["spec"]["imagePullSecrets"] == [{"name": "login"}]
+    assert pod["spec"]["containers"][0]["args"] == ["perdure-4", "perdure-3"]
+
+
+@pytest.mark.parametrize("after", [0, 2, 5, 6])
+def test_other_upgrades_remove_no_node(helm: Path, tmp_path: Path, after: int) -> None:
+    assert render_hook(helm, tmp_path, before=5, after=after) is None
 
 
 def test_zones_are_read_from_nodes(helm: Path, tmp_path: Path) -> None:

@@ -12,9 +12,14 @@ from tests.support.container_image import PORTS, config_of
 from tests.support.kubernetes_manifests import KUBERNETES, Manifest, check_manifests, documents
 
 import perdure
+from perdure.cli.exit_codes import exit_code
 from perdure.cluster.protocol.node_changes import LEAVING_MS
+from perdure.core.errors import PerdureError
 from perdure.core.limits import ENGINE_STOP_MS
+from perdure.node.bootstrap.fencing import REMOVALS_FILE, check_not_removed
 from perdure.node.config.model import Config
+from perdure.storage.data_directory import Marker, write_marker
+from perdure.storage.memory import MemoryDisk
 
 KUSTOMIZE = "sigs.k8s.io/kustomize/kustomize/v5@v5.8.2"
 MANIFESTS = sorted(
@@ -123,11 +128,45 @@ def test_disruption_budget_leaves_majority() -> None:
 
 
 def test_update_policy_applies_to_the_pods_of_the_nodes() -> None:
-    policy, binding = documents("base/update-policy.yaml")
+    policy, binding, *_ = documents("base/update-policy.yaml")
     name, spec = nodes()["metadata"]["name"], binding["spec"]
     assert (spec["policyName"], spec["paramRef"]["name"]) == (policy["metadata"]["name"], name)
     assert spec["matchResources"]["objectSelector"] == nodes()["spec"]["selector"]
     assert "-" not in name  # the policy takes a pod's ordinal from after the first hyphen
+
+
+def test_update_policy_recognises_the_error_of_a_removed_node() -> None:
+    (container,) = nodes()["spec"]["template"]["spec"]["containers"]
+    assert container["terminationMessagePolicy"] == "FallbackToLogsOnError"
+    variables = documents("base/update-policy.yaml")[0]["spec"]["variables"]
+    (rule,) = [each["expression"] for each in variables if each["name"] == "isRemoved"]
+    (phrase,) = re.findall(r"contains\('(.+?)'\)", rule)
+    disk = MemoryDisk()
+    marker = Marker(
+        format=1,
+        cluster="perdure",
+        fingerprint="a" * 32,
+        node_id=4,
+        node="perdure-3",
+        storage_uuid="b" * 32,
+        generation=1,
+    )
+    write_marker(disk, marker)
+    disk.replace(REMOVALS_FILE, b'{"4": 1}')
+    with pytest.raises(PerdureError, match=phrase) as refused:
+        check_not_removed(disk)
+    assert f"exitCode == {exit_code(refused.value)} " in rule
+
+
+def test_unready_pods_stay_reachable_and_are_not_restarted() -> None:
+    spec = nodes()["spec"]
+    services = {item["metadata"]["name"]: item["spec"] for item in documents("base/services.yaml")}
+    headless = services[spec["serviceName"]]
+    assert headless["publishNotReadyAddresses"]
+    assert {port["targetPort"] for port in headless["ports"]} == {"admin", "nodes", "metadata"}
+    (container,) = spec["template"]["spec"]["containers"]
+    for probe in ("startupProbe", "livenessProbe"):
+        assert container[probe]["httpGet"] == {"path": "/health", "port": "monitoring"}
 
 
 def test_images_have_tag_of_this_release() -> None:

@@ -13,8 +13,8 @@ serviceAccount: { name: "", create: false, annotations: {} }
 # Anywhere else, the nodes would then be unable to read the cluster secret.
 fixedUser: true
 
-# Use at least three nodes. Before you lower this number, run `perdure nodes remove NAME --drain` for the
-# highest-numbered pod (see docs/kubernetes.md).
+# Use at least three nodes. If you lower this number, `helm upgrade` first drains and permanently removes the
+# highest-numbered nodes (see docs/kubernetes.md).
 replicas: 3
 
 # Engine processes per pod. Each uses one CPU core, so raise `resources` to match. Before you lower this number, drain
@@ -25,8 +25,9 @@ engineProcesses: 1
 # ClusterRole that lets the pods' ServiceAccount read Node objects.
 zonesFromNodes: false
 
-# Pause rolling updates while a pod is down. It creates a ValidatingAdmissionPolicy, which is cluster-scoped. Turn it
-# off only if an administrator has applied deploy/kubernetes/base/update-policy.yaml for you.
+# Pause rolling updates while a pod is down, and protect pods that hold data from a scale-down. It creates
+# ValidatingAdmissionPolicies, which are cluster-scoped. Turn it off only if an administrator has applied
+# deploy/kubernetes/base/update-policy.yaml for you.
 updatePolicy: true
 
 storage: { size: 20Gi, class: "" } # the class defaults to your cluster's default StorageClass

@@ -1,11 +1,13 @@
 {{- /* These names are suffixed with the namespace, so that releases in different namespaces don't conflict. */}}
 {{- $namespace := .Release.Namespace }}
 {{- if .Values.updatePolicy }}
-{{- $text := .Files.Get "manifests/update-policy.yaml" | replace "perdure-updates" (print "perdure-updates-" $namespace) }}
-{{- range splitList "\n---\n" $text }}
+{{- range splitList "\n---\n" (.Files.Get "manifests/update-policy.yaml") }}
 {{- $manifest := fromYaml . }}
-{{- with $manifest.spec.matchResources }}
-{{- $_ := set . "namespaceSelector" (dict "matchLabels" (dict "kubernetes.io/metadata.name" $namespace)) }}
+{{- $name := print $manifest.metadata.name "-" $namespace }}
+{{- $_ := set $manifest.metadata "name" $name }}
+{{- if $manifest.spec.policyName }}
+{{- $selector := dict "namespaceSelector" (dict "matchLabels" (dict "kubernetes.io/metadata.name" $namespace)) }}
+{{- $_ := mergeOverwrite $manifest.spec (dict "policyName" $name "matchResources" $selector) }}
 {{- end }}
 ---
 {{ toYaml $manifest }}

@@ -87,6 +87,8 @@ spec:
             - name: PERDURE_CLUSTER__ZONE
               valueFrom:
                 fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" }
+          # update-policy.yaml recognises a removed node by the error that it exits with.
+          terminationMessagePolicy: FallbackToLogsOnError
           # Traffic is still routed to a pod for a moment after it starts terminating.
           lifecycle:
             preStop:
@@ -103,7 +105,8 @@ spec:
             timeoutSeconds: 5
             periodSeconds: 10
             failureThreshold: 6
-          # After a restart, this waits until the node's metadata member, log and tables are ready.
+          # After a restart, this waits until the node's metadata member, log and tables are ready. It also fails while
+          # the node is cut off from the others. The liveness probe doesn't, because a restart wouldn't help.
           readinessProbe:
             httpGet: { path: /ready, port: monitoring }
             timeoutSeconds: 5

@@ -20,7 +20,7 @@ spec:
   ports:
     - { name: admin, port: 9070, targetPort: admin }
 ---
-# Lets nodes reach each other before they are ready.
+# Includes unready pods, so that nodes can always find each other, and operators can always read the status.
 apiVersion: v1
 kind: Service
 metadata:
@@ -31,5 +31,6 @@ spec:
   publishNotReadyAddresses: true
   selector: { app.kubernetes.io/name: perdure }
   ports:
+    - { name: admin, port: 9070, targetPort: admin }
     - { name: nodes, port: 5123, targetPort: nodes }
     - { name: metadata, port: 5124, targetPort: metadata }

@@ -46,6 +46,7 @@ spec:
     - perdure-admin.perdure
     - perdure-admin.perdure.svc
     - perdure-admin.perdure.svc.cluster.local
+    - perdure-nodes
     - localhost
   privateKey: { algorithm: ECDSA, size: 256, rotationPolicy: Always }
   issuerRef: { name: perdure }
