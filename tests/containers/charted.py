@@ -1,5 +1,6 @@
-"""Installs the Helm chart as the manual says, and upgrades it under calls."""
+"""Installs the Helm chart as the manual says, and upgrades and scales it under calls."""
 
+import json
 import secrets
 
 from tests.containers import nodes
@@ -7,11 +8,12 @@ from tests.containers.kubernetes import STORAGE_CLASS, kubectl
 from tests.containers.lab import run, say
 from tests.containers.nodes import wait_updated
 from tests.containers.pods import STORE_KEYS, STORE_SETTINGS
-from tests.containers.programs import IMAGE
+from tests.containers.programs import IMAGE, finish_purchase
 from tests.support.polling import wait_for
 from tools.repository import ROOT
 
 _CHART = (*("perdure", ROOT / "deploy" / "chart"), "--namespace", "perdure")
+_WAITING = 20  # invocations that must survive the scale-down
 _VOTERS_SECONDS = 400  # a cluster waits two minutes before it adds voters
 
 
@@ -53,8 +55,24 @@ def run_chart() -> None:
             interval=5,
         )
         wait_updated()
+    _scale_down()
+
+
+def _scale_down() -> None:
+    say("scaling down from five nodes to three")
+    ingress = nodes.ingress()
+    waiting = [ingress.send("Shop", "buy").json()["invocationId"] for _ in range(_WAITING)]
+    with nodes.calls("Shop"):
+        _upgrade("replicas=3")
+        # A claim is deleted only once its pod is gone.
+        kubectl("delete", "pvc", "data-perdure-3", "data-perdure-4", "--timeout=300s")
+    members = json.loads(nodes.perdure("nodes", "list", "--json"))["nodes"]
+    assert {member.get("host", member["name"]) for member in members} == set(nodes.NODES), members
+    assert sorted(nodes.voters()) == list(nodes.NODES), nodes.status()
+    for invocation in waiting:
+        assert finish_purchase(ingress, invocation) == [2, 2]
 
 
 def _upgrade(change: str) -> None:
-    run("helm", "upgrade", *_CHART, "--reset-then-reuse-values", "--set", change)
+    run("helm", "upgrade", *_CHART, "--timeout=10m", "--reset-then-reuse-values", "--set", change)
     wait_updated()

@@ -3,6 +3,7 @@
 import shutil
 from pathlib import Path
 
+import pytest
 from tests.conformance.http_client import CallOptions
 from tests.containers import nodes, pods
 from tests.containers.charted import run_chart
@@ -22,6 +23,7 @@ from tests.containers.lab import LOGS, output, run, say
 from tests.containers.nodes import Manifests, perdure, status, wait_updated
 from tests.containers.policies import run_policies
 from tests.containers.programs import build_images, run_programs
+from tests.containers.unready import run_unready
 from tests.support.polling import wait_for
 from tools.repository import ROOT
 
@@ -46,6 +48,7 @@ def run_kubernetes(folder: Path) -> None:
         _replace_volume()
         _restore(manifests)
         run_programs(manifests)
+        run_unready()
         run_components(manifests, folder)
         run_policies()
         run_chart()
@@ -142,11 +145,17 @@ def _change_number(manifests: Manifests) -> None:
         manifests.use_nodes(4)
         wait_updated()
         assert "perdure-3" in status(), status()
+    say("scaling down without removing it")
+    advice = "perdure nodes remove perdure-3 --drain"
+    with pytest.raises(RuntimeError, match=advice):
+        manifests.use_nodes(3)
+    with pytest.raises(RuntimeError, match=advice):
+        kubectl("scale", "statefulset/perdure", "--replicas=3")
     say("removing it")
     with nodes.calls():
         perdure("nodes", "remove", "perdure-3", "--drain", "--yes")
         manifests.use_nodes(3)
-        kubectl("delete", "pvc", "data-perdure-3")
+        kubectl("delete", "pvc", "data-perdure-3", f"--timeout={_SECONDS}s")
         wait_updated()
         assert "perdure-3" not in status(), status()
 

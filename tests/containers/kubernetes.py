@@ -30,6 +30,7 @@ _PACKAGES = ("etcd", "kubernetes-client", "kubernetes-node", "kubernetes-server"
 _ROUTER = "github.com/cloudnativelabs/kube-router/v2/cmd/kube-router@v2.1.0"
 _MACHINE = "lab"
 _START_SECONDS = 180.0
+_CLUSTER_PORTS = "5123:5199"  # includes the ports of additional engine processes
 Manifest = dict[str, Any]
 
 
@@ -131,9 +132,21 @@ def kill_container(pod: str) -> None:
 
 def signal_container(pod: str, signal: str) -> None:
     """Sends a signal to all processes of a pod's container."""
+    run(*_CONTAINERS, "tasks", "kill", "--all", "--signal", signal, _find_container(pod))
+
+
+def cut_off(pod: str) -> None:
+    """Drops the packets between a pod's node and the other nodes, until the pod is replaced."""
+    container = _find_container(pod)
+    tasks = (line.split() for line in run(*_CONTAINERS, "tasks", "list").splitlines())
+    (process,) = [task[1] for task in tasks if task[0] == container]
+    rule = ("-i", "eth0", "-p", "tcp", "-m", "multiport", "--ports", _CLUSTER_PORTS, "-j", "DROP")
+    run("nsenter", "--net", "--target", process, "iptables", "-A", "INPUT", *rule)
+
+
+def _find_container(pod: str) -> str:
     (status,) = get("pod", pod)["status"]["containerStatuses"]
-    container = status["containerID"].removeprefix("containerd://")
-    run(*_CONTAINERS, "tasks", "kill", "--all", "--signal", signal, container)
+    return str(status["containerID"]).removeprefix("containerd://")
 
 
 def _keep_inside() -> None:

@@ -46,8 +46,18 @@ def run_programs(manifests: Manifests) -> None:
         manifests.use_image(IMAGE, "2")
         wait_updated()
         for invocation in started:
-            _finish(ingress, invocation)
+            assert finish_purchase(ingress, invocation) == [1, 2]
     _try_broken(manifests)
+
+
+def finish_purchase(ingress: Ingress, invocation: str) -> list[int]:
+    """Resumes an invocation of ``Shop/buy``, and returns the versions that ran its steps."""
+    path = f"/perdure/invocations/{invocation}/signals/paid/resolve"
+    resolved = ingress.send_json("POST", path, True)
+    assert resolved.status < 300, resolved
+    result = ingress.attach(invocation)
+    assert result.status == 200, result
+    return list(result.json())
 
 
 def _connect(ingress: Ingress) -> None:
@@ -60,15 +70,6 @@ def _connect(ingress: Ingress) -> None:
     )
     apply(pod)
     wait_for(lambda: ingress.call("Shop", "greet", "Ada").status == 200, what="the program serves")
-
-
-def _finish(ingress: Ingress, invocation: str) -> None:
-    """Lets an invocation go on that began with the version before."""
-    path = f"/perdure/invocations/{invocation}/signals/paid/resolve"
-    resolved = ingress.send_json("POST", path, True)
-    assert resolved.status < 300, resolved
-    result = ingress.attach(invocation)
-    assert (result.status, result.json()) == (200, [1, 2]), result
 
 
 def _try_broken(manifests: Manifests) -> None:
