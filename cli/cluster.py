@@ -9,6 +9,7 @@ from urllib.parse import quote
 import click
 
 from perdure.cli.admin_client import Document, rows_of
+from perdure.cli.cluster_copies import copies
 from perdure.cli.cluster_finalize import finalize
 from perdure.cli.cluster_recover import recover
 from perdure.cli.cluster_split import split
@@ -213,6 +214,7 @@ def voters(context: CliContext, names: tuple[str, ...], auto: bool) -> None:
 cluster.add_command(wait)
 cluster.add_command(finalize)
 cluster.add_command(split)
+cluster.add_command(copies)
 cluster.add_command(zone_quorum)
 cluster.add_command(continue_in_zone)
 cluster.add_command(recover)

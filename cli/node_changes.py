@@ -37,17 +37,25 @@ class NodeChange:
     The constructor fetches the plan from the admin API at ``path``.
     """
 
-    def __init__(self, context: CliContext, path: str) -> None:
+    # The first release that has the endpoint.
+    release = "0.7.0"
+
+    def __init__(self, context: CliContext, path: str, query: dict[str, str] | None = None) -> None:
         self._context = context
         self._path = path
-        self.document = _read_plan(context.client, path)
-        self._query = {"disks": ",".join(self._texts("disks"))}
+        self.document = _read_plan(context.client, path, query, self.release)
+        self._query = query or {"disks": ",".join(self._texts("disks"))}
         self._shown: list[str] = []
 
     def show_plan(self, if_done: str) -> None:
         """Prints the plan to stdout, or the message ``if_done`` if nothing remains to be done."""
         lines = [if_done] if self.document.get("is_done") else self._plan()
         self._context.emit(self.document, lambda: click.echo("\n".join(lines)))
+        self._warn()
+
+    def show_outstanding(self) -> None:
+        """Prints the plan's warnings, and what it is waiting for, to stderr."""
+        self._show_waiting(self._texts("waiting_for"))
         self._warn()
 
     def run(self, question: str, *, accept_data_loss: bool, yes: bool) -> None:
@@ -79,14 +87,17 @@ class NodeChange:
     def _advance(self, *, accepts_loss: bool) -> None:
         client = self._context.client
         if self._texts("steps"):
-            query = {**self._query, "accept_data_loss": str(accepts_loss).lower()}
-            self.document = client.request("PATCH", self._path, query=query).document
+            self.document = self._take_steps(accepts_loss=accepts_loss)
             for step in self._texts("steps"):
                 print_message(f"Started: {step}")
         self._show_waiting(self._texts("waiting_for"))
         if not self.document.get("is_done"):
             sleep(_POLL_S)
             self.document = client.get(self._path, self._query)
+
+    def _take_steps(self, *, accepts_loss: bool) -> Document:
+        query = {**self._query, "accept_data_loss": str(accepts_loss).lower()}
+        return self._context.client.request("PATCH", self._path, query=query).document
 
     def _show_waiting(self, waiting: list[str]) -> None:
         for text in waiting:
@@ -106,13 +117,15 @@ class NodeChange:
         return [plain(text) for text in cast(list[object], self.document.get(field) or [])]
 
 
-def _read_plan(client: AdminClient, path: str) -> Document:
+def _read_plan(
+    client: AdminClient, path: str, query: dict[str, str] | None, release: str
+) -> Document:
     try:
-        return client.get(path)
+        return client.get(path, query)
     except AdminApiError as error:
         if error.status != HTTPStatus.NOT_FOUND or error.message.startswith("there is no node"):
             raise
         raise MembershipRefused(
             f"the node at {client.url} is too old for this command: upgrade it, or point "
-            "--admin-url at a node with release 0.7.0 or later"
+            f"--admin-url at a node with release {release} or later"
         ) from error

@@ -25,6 +25,7 @@ PERMISSIONS = {
     "auth trust": "`own`",
     "check": "`look` and `read`",
     "cluster continue-in-zone": "`own` (none with --offline)",
+    "cluster copies": "`look` to show the numbers, and `own` to change them",
     "cluster recover": "`own` (none on a surviving machine)",
     "cluster finalize": "`look` and `own`",
     "cluster split": "`look`, `run` and `own`",

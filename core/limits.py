@@ -361,6 +361,10 @@ CONTROLLER_TICK_MS = 2_000
 REPLICA_REPAIR_MS = 5 * 60 * 1000
 # A replica can become leader only if it lags by fewer than this many records.
 REPLICA_LAG_RECORDS_MAX = 1_000
+# The most copies of a log record, and of a partition's tables. More would add little, because the
+# metadata survives only two failures.
+LOG_COPIES_MAX = 5
+TABLE_COPIES_MAX = 7
 
 # --- Metadata quorum ----------------------------------------------------------------------------
 # Maximum size of a register's value.

@@ -23,6 +23,7 @@ from perdure.admin.api.auth import (
 )
 from perdure.admin.api.auth import audit as audit_endpoints
 from perdure.admin.api.cluster import (
+    copies,
     disk,
     hosts,
     logs,
@@ -189,6 +190,7 @@ ROUTES: tuple[Route[Endpoint], ...] = (
     *logs.ROUTES,
     *metadata_endpoints.ROUTES,
     *node_changes.ROUTES,
+    *copies.ROUTES,
     *voters.ROUTES,
     *zones.ROUTES,
     *recovery.ROUTES,

@@ -39,11 +39,11 @@ def restart_blockers(status: ClusterStatus) -> list[str]:
         [*_of_nodes(status)]
         or [problem.what for problem in link_problems(status)]  # Any node may be the relay.
         or [*blockers, *_of_metadata(status), *_of_replicas(status)]
-        or ([] if _is_standalone(status) else [*_of_redundancy(status)])
+        or ([] if is_standalone(status) else [*_of_redundancy(status)])
     )
 
 
-def _is_standalone(status: ClusterStatus) -> bool:
+def is_standalone(status: ClusterStatus) -> bool:
     """Returns whether all nodes run on one machine, without replication."""
     hosts = {node.value.addresses.fabric.rpartition(":")[0] for node in status.nodes}
     return len(hosts) == 1 and status.cluster.replication == 1

@@ -274,7 +274,7 @@ def _spread_copies(status: ClusterStatus, domain: Domain, risks: Risks) -> Itera
     if Impact.RECORDS_LOST in risks and needs_zone_quorum:
         yield "see the advice about the zone quorum"
     if Impact.TABLES_LOST in risks and cluster.partition_replicas == 1:
-        yield "restore a snapshot into a new cluster with a higher cluster.partition-replicas"
+        yield "store more copies of the tables: perdure cluster copies --tables 2"
         return
     others = [n for n in nodes_in_use(status) if n.node not in domain.nodes and n.value.may_work]
     has_third = count_domains(others, domain.level) > 1

@@ -1,4 +1,4 @@
-"""Re-replicates log segments when one of their disks is lost or its node is being drained."""
+"""Re-replicates log segments that have too few copies, or a disk that is lost or draining."""
 
 import asyncio
 
@@ -6,6 +6,7 @@ from perdure.cluster.control.control_plane import ControlPlane
 from perdure.cluster.log.log_server import LogServer
 from perdure.cluster.log.segment_copy import SegmentCopy
 from perdure.cluster.protocol.log_types import Member
+from perdure.cluster.protocol.membership import ClusterMeta
 from perdure.cluster.protocol.segment_chain import SegmentMeta
 from perdure.cluster.protocol.segment_moves import move_segment, segments_to_move
 from perdure.cluster.protocol.unsafe_close import is_permanently_lost
@@ -34,17 +35,18 @@ class LogMover:
         self._supervisor = supervisor
         self._task: asyncio.Task[None] | None = None
         self._is_closed = False
-        self._checked: list[tuple[int, int]] | None = None  # the led partitions at the last check
+        # The led partitions and the cluster's settings at the last check.
+        self._checked: tuple[list[tuple[int, int]], ClusterMeta | None] | None = None
         plane.membership.on_nodes(self._invalidate)
         plane.membership.on_partition(lambda _partition, _meta: self._invalidate())
 
     def check(self) -> None:
         """Starts a background copy if any log segment needs new replicas. Call it periodically."""
-        led = self._plane.leaderships.led()
+        state = self._plane.leaderships.led(), self._plane.membership.cluster
         is_busy = self._task is not None and not self._task.done()
-        if self._is_closed or is_busy or led == self._checked:
+        if self._is_closed or is_busy or state == self._checked:
             return
-        self._checked = led
+        self._checked = state
         if self._due():
             self._task = self._supervisor.start("log.copy", self._run())
 

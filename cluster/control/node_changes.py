@@ -1,4 +1,4 @@
-"""Replaces and removes nodes by carrying out the plans from ``protocol/node_changes``."""
+"""Carries out the plans from ``protocol/node_changes`` and ``protocol/copy_changes``."""
 
 import asyncio
 from collections.abc import Callable, Collection, Sequence
@@ -13,15 +13,16 @@ from perdure.cluster.metadata.raft.client import RaftMetadata
 from perdure.cluster.metadata.raft.configuration import Quorums
 from perdure.cluster.protocol import host_edits, node_changes
 from perdure.cluster.protocol import membership as edits
+from perdure.cluster.protocol.copy_changes import Copies, plan_copies
 from perdure.cluster.protocol.failure_detector import FailureDetector, NodeState
 from perdure.cluster.protocol.log_types import NodeId
-from perdure.cluster.protocol.membership import NodeMeta, Nodes
+from perdure.cluster.protocol.membership import ClusterMeta, NodeMeta, Nodes
 from perdure.cluster.protocol.node_changes import Plan, QuorumState, Situation
 from perdure.cluster.protocol.voter_placement import voters_of
 from perdure.cluster.transport.interface import Transport
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
-from perdure.core.errors import MembershipRefused
+from perdure.core.errors import MembershipRefused, MetadataConflict
 
 
 class Change(msgspec.Struct, frozen=True, kw_only=True):
@@ -36,12 +37,12 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Progress(msgspec.Struct, frozen=True, kw_only=True):
-    """The next steps of a replacement or removal, and the cluster state used to plan them."""
+    """The next steps of a change, and the cluster state used to plan them."""
 
     seen: Situation
     quorums: Quorums
-    targets: Sequence[NodeId]
-    disks: Sequence[str]
+    targets: Sequence[NodeId] = ()
+    disks: Sequence[str] = ()
     plan: Plan
 
     @property
@@ -54,7 +55,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class NodeChanges:
-    """Carries out an operator's request to replace or remove a node or host.
+    """Carries out an operator's request to replace or remove nodes, or to change the copies.
 
     Each call to ``advance`` plans from the cluster's current state and does what is possible at
     that point. The caller repeats it until the change is complete.
@@ -74,8 +75,8 @@ class NodeChanges:
         self._clock = clock
         self._entropy = entropy
 
-    async def plan(self, change: Change) -> Progress:
-        """Works out the next steps of a node replacement or removal, without performing them.
+    async def plan(self, change: Change | Copies) -> Progress:
+        """Works out the next steps of a change, without performing them.
 
         Raises:
             NotFound: There is no such node or host.
@@ -88,8 +89,9 @@ class NodeChanges:
         known = view(membership, self._detector)
         assert known is not None
         nodes = dict(known.nodes)
-        targets = node_changes.select_nodes(nodes, change.name)
-        disks = [nodes[n].storage_uuid for n in targets] if change.disks is None else change.disks
+        targets = (
+            node_changes.select_nodes(nodes, change.name) if isinstance(change, Change) else []
+        )
         running, dead = await self._probe(nodes, targets)
         seen = Situation(
             view=msgspec.structs.replace(known, nodes=nodes),
@@ -98,6 +100,9 @@ class NodeChanges:
             dead=dead,
             now_ms=self._clock.now_ms(),
         )
+        if isinstance(change, Copies):
+            return Progress(seen=seen, quorums=quorums, plan=plan_copies(seen, change))
+        disks = [nodes[n].storage_uuid for n in targets] if change.disks is None else change.disks
         if change.is_removal:
             targets = [node for node in targets if any(map(nodes[node].has_had, disks))]
             plan = node_changes.plan_removal(seen, targets, disks)
@@ -105,8 +110,8 @@ class NodeChanges:
             plan = node_changes.plan_replacement(seen, change.name, targets, disks)
         return Progress(seen=seen, quorums=quorums, targets=targets, disks=[*disks], plan=plan)
 
-    async def advance(self, change: Change) -> Progress:
-        """Performs the next steps of a node replacement or removal, and returns the plan it used.
+    async def advance(self, change: Change | Copies) -> Progress:
+        """Performs the next steps of a change, and returns the plan it used.
 
         Raises:
             MembershipRefused: The steps may lose data, and the operator hasn't accepted that.
@@ -114,12 +119,15 @@ class NodeChanges:
         """
         progress = await self.plan(change)
         plan, nodes, membership = progress.plan, progress.seen.view.nodes, self._membership
-        if plan.losses and not change.accepts_loss:
+        if plan.losses and not (isinstance(change, Change) and change.accepts_loss):
             raise MembershipRefused(
                 f"this may lose data, because {' and '.join(plan.losses)}: start the nodes that "
                 "still have their disks, or add --accept-data-loss"
             )
         await self._check_voters(progress)
+        if plan.cluster is not None:
+            planned_from = progress.seen.view.cluster
+            await membership.edit_cluster(partial(_if_unchanged, planned_from, plan.cluster))
         if plan.drain:
             await self._drain(nodes, plan.drain)
         for node in plan.fence:
@@ -211,6 +219,13 @@ class NodeChanges:
     def _remove(self, node: NodeId, known: NodeMeta) -> NodeMeta | None:
         nodes, partitions = {**self._membership.nodes, node: known}, self._membership.partitions
         return None if known.is_removed else edits.remove(nodes, node, partitions)
+
+
+def _if_unchanged(seen: ClusterMeta, planned: ClusterMeta, known: ClusterMeta) -> ClusterMeta:
+    """Returns ``planned``, or raises ``MetadataConflict`` if the plan is based on old settings."""
+    if known not in (seen, planned):
+        raise MetadataConflict("the cluster's settings have just changed: repeat the command")
+    return planned
 
 
 def _if_same_run(

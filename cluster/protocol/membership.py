@@ -113,8 +113,7 @@ class ClusterMeta(msgspec.Struct, frozen=True):
     partition_count: int
     # The number of copies needed to commit a record.
     replication: int = 1
-    # The number of nodes that hold each partition's tables. Like ``replication``, it is raised when
-    # a single node is promoted to a cluster.
+    # The number of nodes that hold each partition's tables.
     partition_replicas: int = 1
     zone_quorum: ZoneQuorum = ZoneQuorum.AUTO
     # The surviving zone after ``continue-in-zone``, until the zone quorum is enabled again.

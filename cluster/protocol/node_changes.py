@@ -14,6 +14,7 @@ from perdure.cluster.protocol.failure_detector import Role
 from perdure.cluster.protocol.host_edits import names_of
 from perdure.cluster.protocol.log_types import Member, NodeId
 from perdure.cluster.protocol.membership import (
+    ClusterMeta,
     NodeMeta,
     NodeRole,
     Nodes,
@@ -84,13 +85,14 @@ class Situation(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Plan(msgspec.Struct, kw_only=True):
-    """The next steps of replacing or removing nodes.
+    """The next steps of replacing or removing nodes, or of changing the number of copies.
 
-    The fields from ``drain`` to ``remove`` are actions, which the caller performs in that order.
+    The fields from ``cluster`` to ``remove`` are actions, which the caller performs in that order.
     ``waiting`` lists what has to happen before the change can continue. Each entry completes the
     phrase "waiting for", as in "the metadata to move".
     """
 
+    cluster: ClusterMeta | None = None
     drain: list[NodeId] = []
     fence: list[NodeId] = []
     resume: list[NodeId] = []
@@ -111,7 +113,11 @@ class Plan(msgspec.Struct, kw_only=True):
             ("move the metadata to the voters {}", self.voters),
             ("remove {}", self.remove),
         )
-        return [text.format(names_of(nodes, chosen)) for text, chosen in actions if chosen]
+        steps = [text.format(names_of(nodes, chosen)) for text, chosen in actions if chosen]
+        if self.cluster is not None:
+            log, tables = self.cluster.replication, self.cluster.partition_replicas
+            steps.insert(0, f"set the number of copies to {log} (log) and {tables} (tables)")
+        return steps
 
 
 def select_nodes(nodes: Nodes, name: str) -> list[NodeId]:
@@ -302,16 +308,23 @@ def _warn_of_removal(seen: Situation, targets: Sequence[NodeId], plan: Plan) -> 
         yield (
             f"each record needs {copies} copies, and {len(hosts)} running machines will remain: "
             "if one of them fails, writes will stop"
+            + ". Lower the number with `perdure cluster copies`"
+            * (copies > 2)
         )
 
 
 def _wait_for_drain(seen: Situation, targets: Sequence[NodeId]) -> list[str]:
     view = seen.view
     tables, logs = 0, 0
+    receivers: set[NodeId] = set()
     for meta in view.partitions.values():
-        tables += any(node in targets for node in meta.replicas.all_nodes)
+        if any(node in targets for node in meta.replicas.all_nodes):
+            tables += 1
+            receivers |= {*meta.replicas.all_nodes} - {*meta.replicas.current, *targets}
         logs += any(node in targets for segment in meta.chain for node in segment.rule.nodes)
     if copies := list(describe_copies(seen, tables, logs)):
+        if dead := names_of(view.nodes, receivers & seen.dead):
+            copies.append(f"{dead} to return, or else a few minutes until other nodes take over")
         return copies
     is_blocked = any(removal_blockers(view.nodes, node, view.partitions) for node in targets)
     return ["the drain to finish"] if is_blocked else []

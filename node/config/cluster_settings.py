@@ -4,6 +4,7 @@ from pathlib import Path
 
 import msgspec
 
+from perdure.core.limits import LOG_COPIES_MAX, TABLE_COPIES_MAX
 from perdure.node.config.modes import ALL_NODES, CLUSTERS, PROCESS_GROUPS, SERVERS, Risk
 from perdure.node.config.setting_field import setting
 from perdure.node.config.value_types import (
@@ -125,17 +126,17 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     )
     replication: int = setting(
         2,
-        count(1, 5),
+        count(1, LOG_COPIES_MAX),
         CLUSTERS,
         "Number of nodes that must store a record before it is committed. This setting is read "
-        "only when the cluster is created.",
+        "only when the cluster is created. To change it later, use `perdure cluster copies`.",
     )
     partition_replicas: int = setting(
         3,
-        count(1, 7),
+        count(1, TABLE_COPIES_MAX),
         CLUSTERS,
         "Number of nodes that store a copy of each partition's tables. This setting is read only "
-        "when the cluster is created.",
+        "when the cluster is created. To change it later, use `perdure cluster copies`.",
     )
     zone: str | None = setting(
         None,

@@ -93,6 +93,8 @@ def find_too_late(
         is_read = actual is not None and mode in setting.applies.modes
         if is_wanted and is_read and actual != setting.kind.show(value):
             reason = f"it applies only to new data, and the existing data has {actual}"
+            if setting.key in ("cluster.replication", "cluster.partition-replicas"):
+                reason += ": see `perdure cluster copies`"
             yield Ignored(setting.key, source.name, reason)
 
 

@@ -111,6 +111,7 @@ USES = {
     "cluster wait": ("--timeout 0",),
     "cluster finalize": ("--yes",),
     "cluster split": ("--cancel", "--partitions 16 --yes"),
+    "cluster copies": ("", "--log 3 --yes"),
     "cluster voters": ("", "n1"),
     "cluster zone-quorum enable": ("",),
     "cluster zone-quorum disable": ("--yes",),
@@ -197,7 +198,7 @@ class AnyResponse(dict[tuple[str, str], tuple[int, object]]):
             return 200, {"name": "a", "created_at": ""}
         if path.startswith("/perdure/cluster/split"):
             return 200, {"phase": "done" if method == "GET" else "none"}
-        if "/replacement" in path or "/removal" in path:
+        if "/replacement" in path or "/removal" in path or "/copies" in path:
             return 200, {"steps": ["a step"], "is_done": method == "PATCH"}
         return 200, {
             "admin_url": "http://127.0.0.1:1/",

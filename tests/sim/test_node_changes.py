@@ -1,8 +1,9 @@
-"""Disks are replaced and nodes removed while commands are interrupted and other nodes fail."""
+"""Nodes and the number of copies change while commands are interrupted and other nodes fail."""
 
 from collections import Counter
 
 import pytest
+from tests.simulator.cluster.simulated_copies import CopyingCluster
 from tests.simulator.cluster.simulated_node_changes import ChangingCluster
 from tests.simulator.environment.loop import SimLoop, run
 from tests.simulator.node.simulated_node import Violation
@@ -11,12 +12,12 @@ from tests.simulator.seeds import batches, chosen, repeatable
 from perdure.cluster.log.segment_copy import SegmentCopy
 
 
-def run_seed(seed: int) -> Counter[str]:
+def run_seed(seed: int, kind: type[ChangingCluster] = ChangingCluster) -> Counter[str]:
     """Returns the events of a seed. Raises the first violation."""
     happened = Counter[str]()
 
     async def main(loop: SimLoop) -> None:
-        world = ChangingCluster(loop, seed)
+        world = kind(loop, seed)
         await world.run()
         happened.update(world.happened)
 
@@ -30,6 +31,14 @@ def test_changes_finish_and_keep_every_record(seeds: range) -> None:
     for seed in seeds:
         with repeatable(seed):
             run_seed(seed)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seeds", batches(chosen(share=64), 4), ids=str)
+def test_five_nodes_with_three_copies_survive_two_failures(seeds: range) -> None:
+    for seed in seeds:
+        with repeatable(seed):
+            run_seed(seed, CopyingCluster)
 
 
 @pytest.mark.long

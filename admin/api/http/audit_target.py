@@ -82,6 +82,7 @@ _QUERY = frozenset(
         "force",
         "from",
         "handlers",
+        "log",
         "lost",
         "mode",
         "names",
@@ -90,6 +91,7 @@ _QUERY = frozenset(
         "pool",
         "segment",
         "setting",
+        "tables",
         "to",
     }
 )

@@ -16,7 +16,7 @@ from tests.simulator.environment.ports import SimClock
 from tests.simulator.leadership.leadership_scenarios import play, wait_until_balanced
 from tests.simulator.leadership.simulated_leadership import SimNode, SimulatedLeadership
 
-from perdure.admin.api.cluster import hosts
+from perdure.admin.api.cluster import copies, hosts
 from perdure.admin.api.cluster.node_info import get_cluster_health
 from perdure.admin.api.cluster.nodes import ROUTES
 from perdure.admin.api.http.context import Context, respond
@@ -35,7 +35,7 @@ from perdure.core.errors import (
     PerdureError,
 )
 
-_ROUTER = Router([*ROUTES, *hosts.ROUTES])
+_ROUTER = Router([*ROUTES, *hosts.ROUTES, *copies.ROUTES])
 _DEADLINE_S = 120.0
 
 
@@ -62,7 +62,7 @@ class Operator:
         assert node.life is not None
         plane = node.life.plane
         used = {  # by these endpoints
-            "runtime": SimpleNamespace(clock=SimClock(asyncio.get_running_loop())),
+            "runtime": SimpleNamespace(clock=SimClock(asyncio.get_running_loop()), entropy=None),
             "forwarder": others or OtherNodes(),
             "cluster": ClusterAccess(lambda: clustered_status(plane, {}), plane),
         }
@@ -301,6 +301,21 @@ def test_dead_node_is_reported_and_can_be_marked_lost() -> None:
         assert (await operator.patch(lost))["storage"] == "data_loss"
         resume = operator.send("PATCH", "/perdure/nodes/n2/resume")
         await _assert_rejected(resume, MembershipRefused, "wipe its data directory")
+
+    play(scenario)
+
+
+@pytest.mark.slow
+def test_number_of_copies_changes_only_with_patch() -> None:
+    async def scenario(cluster: SimulatedLeadership) -> None:
+        await wait_until_balanced(cluster)
+        operator, path = Operator(cluster.nodes[0]), "/perdure/cluster/copies"
+        await _assert_rejected(operator.send("PATCH", f"{path}?log=3"), MembershipRefused, "need 5")
+        assert (await operator.get(f"{path}?tables=2"))["tables"] == 3
+        assert (await operator.patch(f"{path}?tables=2"))["tables"] == 2
+        await operator.wait_for(path, lambda progress: progress["is_done"])
+        rows = (await operator.get("/perdure/partitions"))["partitions"]
+        assert {len(row["replicas"]) for row in rows} == {2}
 
     play(scenario)
 

@@ -306,7 +306,7 @@ def test_single_copy_of_tables_is_reported_if_the_log_is_replicated() -> None:
     seen = with_cluster(spread(SIX), partition_replicas=1)
     (part,) = seen.partitions
     seen = replace(seen, partitions=(replace(part, replicas=part.replicas[:1]),))
-    assert "partition-replicas" in find(seen, "losing zone a would lose the only tables").advice
+    assert "cluster copies" in find(seen, "losing zone a would lose the only tables").advice
 
 
 def test_three_copies_need_three_machines_outside_each_zone() -> None:

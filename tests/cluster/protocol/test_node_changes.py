@@ -212,6 +212,14 @@ def test_empty_replacement_does_not_count_as_a_copy_of_the_tables() -> None:
     assert cluster.replace(N5).losses == ["the current tables of partitions 0 exist only on n5"]
 
 
+def test_removal_names_the_dead_node_that_should_receive_tables() -> None:
+    cluster = Cluster(5)
+    moving = Replicas((N1, N2, N4), (N1, N2, N5))
+    cluster.partitions[0] = replace(cluster.add_log((N1, N2, N3)), replicas=moving)
+    cluster.dead = {N5}
+    assert cluster.remove(N4).waiting[-1].startswith("n5 to return")
+
+
 def test_name_selects_a_host_a_node_or_nothing_after_its_removal() -> None:
     cluster = Cluster(3)
     cluster.edit(N2, host="n1")

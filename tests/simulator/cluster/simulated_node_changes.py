@@ -20,6 +20,7 @@ from tests.simulator.node.simulated_node import Violation
 from perdure.cluster.control.node_changes import Change, NodeChanges, Progress
 from perdure.cluster.log.consistency_check import Verifier
 from perdure.cluster.metadata.register_store import CasOutcome, Versioned
+from perdure.cluster.protocol.copy_changes import Copies
 from perdure.core.errors import MembershipRefused, MetadataConflict, MetadataUnavailable
 from perdure.node.runtime.cluster_runtime import ClusterPorts
 from perdure.node.runtime.log_trimmer import WITHOUT_SNAPSHOTS
@@ -28,7 +29,6 @@ if TYPE_CHECKING:
     from tests.simulator.cluster.simulated_split import SplittingCluster
 
 SHAPES = (Shape(nodes=3), Shape(nodes=4), Shape(nodes=5, zones="aabbc"), Shape(nodes=5, replicas=2))
-_CHANGE_SECONDS = 180.0
 _NEVER_MS = 10**9
 
 
@@ -60,8 +60,11 @@ class ReachableRegisters:
 class ChangingCluster(SimulatedCluster):
     """Replaces a disk, and then removes a node if the cluster has one to spare."""
 
+    shapes: tuple[Shape, ...] = SHAPES
+    change_seconds = 180.0
+
     def __init__(self, loop: SimLoop, seed: int) -> None:
-        super().__init__(loop, seed, SHAPES[seed % len(SHAPES)], faults=4)
+        super().__init__(loop, seed, self.shapes[seed % len(self.shapes)], faults=4)
         self.luck = random.Random(f"node changes {seed}")
         self.minority: Machine | None = None
 
@@ -102,11 +105,11 @@ class ChangingCluster(SimulatedCluster):
         self.machines.remove(machine)
         self.happened[f"removed {state}"] += 1
 
-    async def _drive(self, change: Change, target: Machine) -> None:
+    async def _drive(self, change: Change | Copies, target: Machine | None = None) -> None:
         """Repeats the command until it reports success, while other machines have trouble."""
         others = [machine for machine in self.machines if machine is not target]
         trouble = asyncio.ensure_future(self._cause_trouble(self.luck.choice(others)))
-        deadline, progress = self.loop.time() + _CHANGE_SECONDS, None
+        deadline, progress = self.loop.time() + self.change_seconds, None
         while progress is None or not progress.is_done:
             self.check_lives()
             if self.loop.time() > deadline:
@@ -114,11 +117,11 @@ class ChangingCluster(SimulatedCluster):
             await asyncio.sleep(self.luck.choice((0.0, 0.1, 1.0)))
             lives = [life for life in self.lives() if life.supervisor.failure is None]
             progress = await self._request(self.luck.choice(lives), change) or progress
-            if progress is not None and change.disks is None:
+            if progress is not None and isinstance(change, Change) and change.disks is None:
                 change = replace(change, disks=progress.disks)
         await trouble
 
-    async def _request(self, life: ClusterLife, change: Change) -> Progress | None:
+    async def _request(self, life: ClusterLife, change: Change | Copies) -> Progress | None:
         plane = life.host.plane
         entropy = SimEntropy(random.Random(self.luck.getrandbits(64)))
         changes = NodeChanges(
