@@ -139,6 +139,10 @@ class Administration:
         plane = self.context.cluster.control_plane
         return plane is not None and plane.membership.is_host_leaving()
 
+    def is_cut_off(self) -> bool:
+        plane = self.context.cluster.control_plane
+        return plane is not None and plane.contact.is_cut_off
+
     def readiness_blockers(self) -> Iterable[str]:
         """Returns the reasons why a cluster node isn't ready yet. A standalone node has none."""
         cluster = self.statistics().cluster

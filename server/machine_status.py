@@ -24,7 +24,7 @@ class Status(IntFlag):
 
     NONE = 0
     SERVING = 1  # its ports are open, and it isn't stopping
-    READY = 2  # it has caught up with the cluster
+    READY = 2  # it has caught up with the cluster, and isn't cut off from it
     HEALTHY = 4  # it passes the health check of the admin API
 
 

@@ -27,6 +27,7 @@ from perdure.cluster.control.voter_moves import VoterMover
 from perdure.cluster.metadata.register_store import Registers
 from perdure.cluster.protocol import membership as edits
 from perdure.cluster.protocol import segment_chain
+from perdure.cluster.protocol.contact import Contact
 from perdure.cluster.protocol.controller import acting_leader, choose_successor
 from perdure.cluster.protocol.failure_detector import (
     FailureDetector,
@@ -94,6 +95,7 @@ class ControlPlane:
         self.detector = FailureDetector(me.writer, [me.node])
         self.gossiper = Gossiper(self.detector, ports.transport, ports.clock, ports.entropy)
         self.outages = OutageTimes(ports.clock)
+        self.contact = Contact()
         self.leaderships = PartitionLeaderships(
             self.detector,
             self.membership.nodes,
@@ -385,6 +387,7 @@ class ControlPlane:
         ports = self._ports
         ports.set_time_base(self.detector.clocks.time_base_ms)
         self._log_clocks()
+        self._check_contact()
         if (cluster_view := view(self.membership, self.detector)) is not None:
             self.outages.observe(cluster_view)
         self.leaderships.tick(
@@ -396,6 +399,19 @@ class ControlPlane:
                 is_read_only=ports.is_read_only,
             )
         )
+
+    def _check_contact(self) -> None:
+        nodes, reachable = self.membership.nodes, {self.detector.me.node}
+        # Missing heartbeats reveal an outage a few seconds before the sessions time out.
+        if not self.detector.is_isolated:
+            reachable.update(n for n in nodes if self._is_present(n) and self.transport.session(n))
+        was_cut_off = self.contact.is_cut_off
+        self.contact.tick(nodes, self.membership.partitions, reachable)
+        if self.contact.is_cut_off and not was_cut_off:
+            missing = [nodes[n].name for n in self.membership.members() if n not in reachable]
+            log.error("membership.contact.lost", unreachable=",".join(missing))
+        elif was_cut_off and not self.contact.is_cut_off:
+            log.info("membership.contact.restored")
 
     def _log_clocks(self) -> None:
         before, clocks = self._wrong_clocks, self.detector.clocks

@@ -11,6 +11,8 @@ from collections.abc import Iterable
 from enum import Enum, auto
 from typing import Protocol
 
+_CUT_OFF = "the node is cut off from its cluster"
+
 
 class Phase(Enum):
     """A node's lifecycle phases, in order. A node never returns to an earlier phase."""
@@ -46,7 +48,7 @@ class SiblingHealth(Protocol):
 
 
 class ClusterHealth(Protocol):
-    """Reports whether this node is still catching up with the cluster or is being removed."""
+    """Reports whether this node is catching up with its cluster, cut off from it, or leaving it."""
 
     def readiness_blockers(self) -> Iterable[str]:
         """Returns the reasons why the node hasn't caught up with its cluster yet."""
@@ -54,6 +56,10 @@ class ClusterHealth(Protocol):
 
     def is_leaving(self) -> bool:
         """Returns whether the node's machine is being removed from the cluster."""
+        ...
+
+    def is_cut_off(self) -> bool:
+        """Returns whether the node has lost contact with too many others to serve calls."""
         ...
 
 
@@ -101,9 +107,9 @@ class NodeHealth:
     def readiness_blockers(self) -> list[str]:
         """Returns the reasons why this process isn't ready.
 
-        If there are none, the process is marked as ready until it stops or is removed from the
-        cluster. Readiness isn't rechecked, because a metadata outage would then make load balancers
-        drop every node.
+        Once the process has caught up, it is ready unless it is stopping, being removed or cut off.
+        The other conditions aren't rechecked, because a metadata outage would then make load
+        balancers drop every node.
         """
         if self._phase is Phase.STARTING:
             return [self._progress or "the node is starting"]
@@ -111,6 +117,8 @@ class NodeHealth:
             return ["the node is stopping"]
         if self._is_leaving():
             return ["the node is being removed from the cluster"]
+        if self._is_cut_off():
+            return [_CUT_OFF]
         if self._phase is Phase.READY:
             return []
         blockers = [reason] if (reason := self.missing_workers_reason()) else []
@@ -127,6 +135,8 @@ class NodeHealth:
         """
         if self.is_stopping or self._is_leaving():
             return "the node is stopping"
+        if self._is_cut_off():
+            return _CUT_OFF
         if self.missing_workers_reason():
             return "the program's workers are not connected: see the node's log"
         if not self.is_ready():
@@ -137,6 +147,9 @@ class NodeHealth:
 
     def _is_leaving(self) -> bool:
         return self._cluster is not None and self._cluster.is_leaving()
+
+    def _is_cut_off(self) -> bool:
+        return self._cluster is not None and self._cluster.is_cut_off()
 
     def missing_workers_reason(self) -> str:
         """Explains why none of the workers supervised by this node is connected.

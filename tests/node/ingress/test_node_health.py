@@ -15,12 +15,29 @@ class Workers:
 class Cluster:
     blockers: tuple[str, ...] = ("behind",)
     leaves = False
+    has_contact = True
 
     def readiness_blockers(self) -> tuple[str, ...]:
         return self.blockers
 
     def is_leaving(self) -> bool:
         return self.leaves
+
+    def is_cut_off(self) -> bool:
+        return not self.has_contact
+
+
+def test_node_is_not_ready_on_either_port_while_it_is_cut_off() -> None:
+    cluster, health = Cluster(), NodeHealth()
+    cluster.blockers = ()
+    health.mark_started(cluster)
+    assert health.is_ready()
+    cluster.has_contact = False
+    assert "cut off" in health.not_ready_reason()
+    assert health.readiness_blockers() == [health.not_ready_reason()]
+    assert not health.is_stopping
+    cluster.has_contact = True
+    assert health.not_ready_reason() == ""
 
 
 def test_node_is_not_ready_while_it_is_being_removed() -> None:

@@ -27,7 +27,7 @@ _READINESS_SECONDS = 0.1
 def is_ready(life: ClusterLife) -> bool:
     """Returns whether a process that has caught up with its cluster passes its readiness check."""
     is_stopping = life.machine.life is not life
-    return life.is_up and not is_stopping
+    return life.is_up and not is_stopping and not life.host.plane.contact.is_cut_off
 
 
 class Probes:
