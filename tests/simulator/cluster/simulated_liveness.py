@@ -87,6 +87,9 @@ class DegradedCluster(SimulatedCluster):
             while isinstance(failure, BaseExceptionGroup):
                 failure = failure.exceptions[0]
             failure.add_note("\n".join([*self._story, f"leaders now: {self._leaders()}"]))
+            for machine in self.machines:  # Pending requests would cause warnings at exit.
+                if machine.life is not None and machine.life.is_up:
+                    await machine.end("kill")
             raise failure from None
         self.pause_seconds = self._probes.longest_seconds
         await self._repair()

@@ -1,0 +1,27 @@
+"""Clusters must keep serving while links stay broken.
+
+``make sim-cluster PERMANENT=1 SEEDS=2000`` runs more seeds, and prints the longest pauses.
+"""
+
+import pytest
+from tests.simulator.cluster.cluster_seed import permanent_setting_of, run_seed
+from tests.simulator.cluster.simulated_cluster import NoProgress
+from tests.simulator.seeds import chosen, repeatable
+
+from perdure.cluster.transport import fabric
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize("seed", chosen(share=13))
+def test_ready_nodes_serve_during_a_permanent_fault(seed: int) -> None:
+    with repeatable(seed):
+        result = run_seed(permanent_setting_of(seed))
+    assert result.happened["probe completed"]
+
+
+def test_simulation_fails_without_relaying(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fabric, "choose_detour", lambda *_, **__: None)
+    with pytest.raises(NoProgress):
+        for seed in range(5):
+            run_seed(permanent_setting_of(seed, ["two-way"]))
