@@ -344,7 +344,9 @@ class SegmentLog(Generic[C]):
     def on_tick(self, *, is_round: bool) -> None:
         if is_round:
             self._core.prefer_replicas(self._followers())
-        if self._is_dirty and self._server.may_lag:
+        # A node whose disk hangs can hand over only after it has announced itself and drained.
+        is_changing_leader = self._is_draining or not self._core.committed
+        if self._is_dirty and (self._server.may_lag or is_changing_leader):
             self._store_batch()  # Don't let a slow local sync hold up the remote replicas.
         self._on_event(self._core.on_tick(self._now()))
         self._send(to_deferred=is_round)

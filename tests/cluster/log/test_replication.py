@@ -483,5 +483,10 @@ def test_commits_continue_with_slow_leader_disk(monkeypatch: pytest.MonkeyPatch)
         assert len(one.committed) == 20
         assert one.log is not None
         assert one.log.stalled_ms() > 0  # the leader steps down if this lasts
+        async with asyncio.timeout(1):  # A handover doesn't wait for the disk.
+            await one.log.drain()
+        async with asyncio.timeout(1):  # Nor does the first record after a takeover.
+            await one.lead()
+            await one.write(b"announcement")
 
     simulate(body)

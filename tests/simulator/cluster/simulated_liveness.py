@@ -55,6 +55,7 @@ class DegradedCluster(SimulatedCluster):
         self._voters = list(by_zone.values()) if shape.zones else self.machines[: shape.replicas]
         self._healthy = self.machines
         self._elected_at = 0.0
+        self._has_hanging_disk = False
         self._story: list[str] = []
 
     async def start(self) -> None:
@@ -182,6 +183,7 @@ class DegradedCluster(SimulatedCluster):
             machine.life.is_up = False  # It doesn't respond to readiness checks either.
         elif how == "hang":
             machine.life.hang_disk()
+            self._has_hanging_disk = True
         else:
             await machine.end(how)
 
@@ -215,7 +217,8 @@ class DegradedCluster(SimulatedCluster):
     async def _require_progress(self) -> None:
         """Tries every route when the fault begins, then random ones, and finally every node."""
         recovered_at = self.loop.time() + RECOVERY_SECONDS
-        has_later_faults = self._kind.endswith(("flapping", "restart"))
+        # A hanging disk counts as a later fault, because it goes unnoticed until the next write.
+        has_later_faults = self._kind.endswith(("flapping", "restart")) or self._has_hanging_disk
         call_seconds = RECOVERY_SECONDS if has_later_faults else _CALL_SECONDS
         gap_seconds = self._luck.choice(_RUN_SECONDS) / (_SINGLE_CALLS + 1)
         async with asyncio.TaskGroup() as group:
