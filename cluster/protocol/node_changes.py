@@ -292,7 +292,8 @@ def _missing_voters(
     nodes: Nodes, targets: Sequence[NodeId], intact: Collection[NodeId]
 ) -> list[NodeId]:
     """Returns the unavailable nodes that could vote, if the removal would leave a single voter."""
-    if not len(voters_without(nodes, targets, intact)) <= 1 < len(voters_of(nodes)):
+    before, after = voters_of(nodes), voters_without(nodes, targets, intact)
+    if before.isdisjoint(targets) or len(before) == 1 or len(after) > 1:
         return []
     others = (node for node in nodes if node not in targets and node not in intact)
     return [n for n in others if nodes[n].may_work and NodeRole.METADATA in nodes[n].roles]
