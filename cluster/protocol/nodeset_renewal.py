@@ -137,7 +137,9 @@ class NodesetRenewal:
         if not request.replication <= opened.replication <= copies_max:
             return True
         lasting, tables = self._servers.lasting, request.tables
-        return rate(ideal, lasting, tables) > rate(opened.rule, lasting, tables)
+        new, old = rate(ideal, lasting, tables), rate(opened.rule, lasting, tables)
+        # An extra copy that gains nothing remains after the number of copies has been lowered.
+        return new > old or (new == old and ideal.replication < opened.replication)
 
     def _request(self, partition: int, meta: PartitionMeta) -> NodesetRequest:
         assert self._servers is not None

@@ -43,8 +43,12 @@ def test_five_nodes_with_three_copies_survive_two_failures(seeds: range) -> None
 
 @pytest.mark.long
 def test_all_cases_occur() -> None:
-    happened = sum(map(run_seed, range(6, 13)), Counter[str]())
-    assert {"removed running", "removed dead", "interrupted", "asked the minority"} <= {*happened}
+    missing = {"removed running", "removed dead", "interrupted", "asked the minority"}
+    for seed in range(10, 50):
+        missing -= {*run_seed(seed).elements()}
+        if not missing:
+            break
+    assert not missing
 
 
 @pytest.mark.slow

@@ -7,6 +7,7 @@ from tests.cluster.protocol.controller_harness import ControllerHarness, node_id
 from perdure.cluster.protocol.copy_changes import Copies, plan_copies, tolerated_failures
 from perdure.cluster.protocol.membership import MemberState, ZoneQuorum
 from perdure.cluster.protocol.node_changes import Plan, QuorumState, Situation
+from perdure.cluster.protocol.nodeset_renewal import NodesetRenewal
 from perdure.cluster.protocol.segment_moves import move_segment
 from perdure.core.errors import MembershipRefused
 
@@ -68,6 +69,17 @@ def test_lowering_warns_and_waits_for_the_tables() -> None:
     harness.cluster = fewer.apply(harness.cluster)
     assert "the tables of 1 of 1" in plan_copies(_seen(harness), fewer).waiting[0]
     assert THREE.apply(harness.cluster).partition_replicas == 3
+
+
+def test_lowering_renews_a_segment_even_if_its_rating_stays_the_same() -> None:
+    harness, zones = _grown(3), ("a", "a", "b")
+    for node, zone in enumerate(zones, 1):
+        harness.edit_node(node, zone=zone)
+    meta, renewal = harness.partitions[0], NodesetRenewal()
+    cluster = replace(harness.cluster, zone_quorum=ZoneQuorum.ON)
+    renewal.update(cluster, harness.nodes, lambda _: True, ())
+    opened = replace(meta.chain[0], replication=3, zones=zones)
+    assert renewal.is_due(0, 0, replace(meta, chain=(opened,)))
 
 
 @pytest.mark.parametrize(
