@@ -82,6 +82,16 @@ class AdminClient:
         self._socket_path = socket_path
         self._make_tls = make_tls
         self._connection: http.client.HTTPConnection | None = None
+        # Set if the client is meant for the local node, rather than for a given URL.
+        self.find_socket: Callable[[], Path | None] = lambda: None
+
+    def switch_to_socket(self) -> bool:
+        """Switches to the local node's socket if it has appeared, and returns whether it has."""
+        if self._socket_path is not None or (path := self.find_socket()) is None:
+            return False
+        self.close()
+        self.url, self._socket_path = f"unix:{path}", path
+        return True
 
     def get(self, path: str, query: dict[str, str] | None = None) -> Document:
         """Fetches the JSON document at ``path``. Raises the same errors as ``request``."""

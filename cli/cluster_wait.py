@@ -82,6 +82,8 @@ def _read_blockers(client: AdminClient, is_last_try: bool) -> tuple[list[str], f
     try:
         status: Any = client.get("/perdure/cluster")
     except (NodeUnreachable, AdminApiError) as error:
+        if client.switch_to_socket():  # A node creates its socket late in its startup.
+            return _read_blockers(client, is_last_try)
         if is_last_try or (isinstance(error, AdminApiError) and error.status < 500):
             raise
         return [f"the node at {client.url} is not responding"], 0

@@ -16,11 +16,11 @@ _PREFIXES = ("PERDURE_", "RESTATE_")
 _TIMEOUT_S = 5.0
 
 
-def find_socket() -> Path | None:
+def find_socket(*, is_quiet: bool = False) -> Path | None:
     """Returns the path of the local node's admin socket, or None if it can't be reached.
 
     Environment variables can override the default data directory and node name. Prints a notice if
-    the data directory exists but the node doesn't respond.
+    the data directory exists but the node doesn't respond, unless ``is_quiet`` is true.
     """
     place = DEFAULT_PLACE
     # Loading the configuration is slow, so skip it unless a variable could change the defaults.
@@ -33,7 +33,7 @@ def find_socket() -> Path | None:
             return None  # invalid local settings mustn't block a command meant for another node
         place = config.base_dir, config.node_name
     path = socket_in(*place)
-    if path is None and place[0].joinpath(place[1]).is_dir():
+    if path is None and not is_quiet and place[0].joinpath(place[1]).is_dir():
         click.echo(f"The node in {place[0]} isn't responding. Trying port 9070 instead.", err=True)
     return path
 

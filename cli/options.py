@@ -153,7 +153,9 @@ def open_client_of(kind: type[ClientT], url: str | None, ca_file: Path | None) -
     token = read_token()
     if url is not None or token is not None:
         return kind(url or DEFAULT_ADMIN_URL, token, make_tls=partial(trusting, ca_file))
-    return kind(DEFAULT_ADMIN_URL, socket_path=find_socket())
+    client = kind(DEFAULT_ADMIN_URL, socket_path=find_socket())
+    client.find_socket = partial(find_socket, is_quiet=True)
+    return client
 
 
 def confirmed(question: str) -> Callable[[Callable[..., None]], Callable[..., None]]:
