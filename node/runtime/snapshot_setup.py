@@ -231,6 +231,7 @@ class NodeSnapshots:
         self._copies_folder = context.folder / COPIES_FOLDER
         self._transfer_threads = PoolExecutor("snapshots", SNAPSHOT_TRANSFERS_MAX + 1)
         self._copy_thread = PoolExecutor("copies", 1)
+        self._scan_thread = PoolExecutor("downloads", 1)
         self._unpack_numbers = count(1)
         self._tasks = TaskSet()
         self._store: OwnGeneration | None = None
@@ -300,6 +301,7 @@ class NodeSnapshots:
         """
         self._transfer_threads.close()
         self._copy_thread.close()
+        self._scan_thread.close()
 
     # --- Parts ----------------------------------------------------------------------------------
 
@@ -351,7 +353,12 @@ class NodeSnapshots:
             return None
         free_bytes = self._context.disk.free_bytes
         return SnapshotSource(
-            sources, self._transfer_threads, self._unpack, fingerprint, free_bytes
+            sources,
+            self._transfer_threads,
+            self._unpack,
+            fingerprint,
+            free_bytes,
+            self._scan_thread,
         )
 
     def _unpack(self, partition: int, parts: Iterator[ImagePart]) -> UnpackedTables:

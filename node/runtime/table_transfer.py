@@ -23,6 +23,7 @@ from perdure.core.executor import Executor, run_in_executor
 from perdure.core.ids import PartitionId
 from perdure.core.limits import TABLES_CHUNK_BYTES, TABLES_CHUNK_ROWS
 from perdure.core.structured_logging import logger
+from perdure.core.task_set import cancel_and_wait
 from perdure.engine.commands.apply_version import PACKED_ROWS
 from perdure.engine.tables.meta import META_KEY, STORE_FORMAT_OLDEST, STORE_FORMAT_VERSION, Meta
 from perdure.engine.tables.partition_store import PartitionStore
@@ -37,6 +38,9 @@ log = logger("partition")
 
 # Retry delay after every source has failed.
 TABLES_RETRY_MS = 1_000
+# How long the snapshot store may deliver nothing before other nodes are tried. Its own timeouts and
+# retries take minutes.
+STORE_SILENCE_MS = 5_000
 # How long the receiver may take to accept a chunk. The source can't reuse disk pages during a
 # transfer, but the timeout is generous because the receiver may have to delete large tables first.
 TABLES_STALL_MS = 600_000
@@ -201,18 +205,39 @@ class TableDownload:
                 processor.release_flushes()
 
     async def _try_sources(self, first_lsn: int, *, is_logged: bool) -> bool:
-        processor, store = self._processor, self._processor.store
-        preferred = self._preferred
-        for node in preferred:
+        for node in self._preferred:
             if await self._try_node(node, first_lsn, is_logged=is_logged):
                 return True
-        if self._snapshot_source is not None:
-            rows = self._snapshot_source.rows(processor.partition, first_lsn - 1)
-            async with aclosing(rows):
-                copying = replace_tables(store, self._storage, rows, first_lsn - 1, self._check)
-                if await self._try_copy(copying, "snapshot", is_logged=is_logged):
-                    return True
-        for node in self._table_holders(processor.partition):
+        if await self._try_snapshot(first_lsn, is_logged=is_logged):
+            return True
+        return await self._try_holders(first_lsn, is_logged=is_logged)
+
+    async def _try_snapshot(self, first_lsn: int, *, is_logged: bool) -> bool:
+        """Copies the tables from a snapshot, or from another node while the store is silent.
+
+        The download continues in the meantime, because a slow store may be the only source. It
+        can't interfere, as it yields no rows until it is complete.
+        """
+        if (source := self._snapshot_source) is None:
+            return False
+        rows = source.rows(self._processor.partition, first_lsn - 1)
+        first = asyncio.ensure_future(anext(rows))
+        async with aclosing(rows), aclosing(_prepend(first, rows)) as chunks:
+            try:
+                while not first.done():
+                    parts = source.parts_downloaded
+                    await asyncio.wait([first], timeout=STORE_SILENCE_MS / 1000)
+                    is_silent = not first.done() and source.parts_downloaded == parts
+                    if is_silent and await self._try_holders(first_lsn, is_logged=True):
+                        return True
+            finally:
+                await cancel_and_wait(first)
+            store = self._processor.store
+            copying = replace_tables(store, self._storage, chunks, first_lsn - 1, self._check)
+            return await self._try_copy(copying, "snapshot", is_logged=is_logged)
+
+    async def _try_holders(self, first_lsn: int, *, is_logged: bool) -> bool:
+        for node in self._table_holders(self._processor.partition):
             if await self._try_node(node, first_lsn, is_logged=is_logged):
                 return True
         return False
@@ -306,6 +331,14 @@ async def replace_tables(
         raise PartitionUnavailable(f"the source has no tables for partition {partition}")
     await _commit(store.kv_store, storage, [], [meta], may_pack)
     store.reload()
+
+
+async def _prepend(
+    first: "asyncio.Future[list[Row]]", rest: AsyncIterator[list[Row]]
+) -> AsyncGenerator[list[Row], None]:
+    yield await first
+    async for rows in rest:
+        yield rows
 
 
 def _check_meta(store: PartitionStore, row: Row, lsn_min: int, check: Check) -> Meta:

@@ -90,6 +90,7 @@ class SnapshotSource:
         sources: The object stores to search, in order.
         fingerprint: The fingerprint of this node's cluster.
         free_bytes: Returns the free space on the disk where snapshots are unpacked.
+        disk_threads: Reads downloaded tables, even if all ``threads`` are waiting for a store.
     """
 
     def __init__(
@@ -99,7 +100,11 @@ class SnapshotSource:
         unpack: Unpack,
         fingerprint: bytes,
         free_bytes: Callable[[], int] = lambda: sys.maxsize,
+        disk_threads: Executor | None = None,
     ) -> None:
+        # Covers all partitions, because a download may be queued behind others that make progress.
+        self.parts_downloaded = 0
+        self._disk_threads = disk_threads or threads
         self._sources = sources
         self._threads = threads
         self._unpack = unpack
@@ -116,8 +121,9 @@ class SnapshotSource:
         image = await self._find(partition, lsn_min)
         try:
             lower = b""
-            while rows := await self._run(
-                partial(image.scan, lower, TABLES_CHUNK_ROWS, TABLES_CHUNK_BYTES)
+            while rows := await run_in_executor(
+                self._disk_threads,
+                partial(image.scan, lower, TABLES_CHUNK_ROWS, TABLES_CHUNK_BYTES),
             ):
                 lower = rows[-1][0] + b"\0"
                 yield [self._adopt(row) for row in rows]
@@ -162,7 +168,7 @@ class SnapshotSource:
             self._discard(fetching.result())
 
     def _discard(self, image: Unpacked) -> None:
-        self._threads.submit(image.discard, _ignore, _ignore)
+        self._disk_threads.submit(image.discard, _ignore, _ignore)
 
     def _fetch(self, source: SnapshotStore, partition: int, retained: Retained) -> Unpacked:
         manifest = read_usable_manifest(source.store, partition, retained, source.fingerprint)
@@ -173,7 +179,7 @@ class SnapshotSource:
                 f"takes {manifest.size // MIB + 1} MiB"
             )
         try:
-            image = self._unpack(partition, get_image(source.store, manifest))
+            image = self._unpack(partition, self._count(get_image(source.store, manifest)))
         except OSError as error:
             raise SnapshotsUnavailable(
                 f"there is not enough disk space for a snapshot: {error}"
@@ -184,6 +190,11 @@ class SnapshotSource:
             image.discard()
             raise
         return image
+
+    def _count(self, parts: Iterator[ImagePart]) -> Iterator[ImagePart]:
+        for part in parts:
+            self.parts_downloaded += 1
+            yield part
 
     def _adopt(self, row: Row) -> Row:
         if row[0] != META_KEY:

@@ -23,6 +23,7 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.partition.processor import Processor
 from perdure.node.partition.rpc_messages import CopyTables
 from perdure.node.runtime.table_transfer import (
+    STORE_SILENCE_MS,
     TABLES_RETRY_MS,
     TABLES_STALL_MS,
     TableDownload,
@@ -131,6 +132,47 @@ def test_download_skips_source_with_forsaken_history() -> None:
         download.require(3)
         await download.run()
         assert checked == [(2, 1), (2, 1)]
+        assert tables.committed == source_tables.committed
+
+    on_sim(check)
+
+
+class SlowSnapshots:
+    """A snapshot source whose download takes a minute."""
+
+    def __init__(self, tables: SimTables, parts_per_second: int) -> None:
+        self.parts_downloaded = 0
+        self._tables = tables
+        self._parts_per_second = parts_per_second
+
+    async def rows(self, partition: int, lsn_min: int):
+        for _ in range(60):
+            await asyncio.sleep(1)
+            self.parts_downloaded += self._parts_per_second
+        for row in sorted(self._tables.committed.items()):
+            yield [row]
+
+
+@pytest.mark.parametrize(
+    ("parts_per_second", "has_peer", "seconds"),
+    [(0, True, STORE_SILENCE_MS / 1000), (1, True, 60), (0, False, 60)],
+)
+def test_peer_stands_in_for_a_silent_snapshot_store(
+    parts_per_second: int, has_peer: bool, seconds: float
+) -> None:
+    async def check(harness: FabricHarness) -> None:
+        one, other = await harness.pair()
+        source_tables, tables, thread = _tables(), _tables(), _thread()
+        source = _processor(SimStore(source_tables), 5)
+        TableServer([source] if has_peer else [], other.fabric)
+        snapshots = SlowSnapshots(source_tables, parts_per_second)
+        processor = _dirty_processor(SimStore(tables), thread)
+        download = TableDownload(processor, thread, one.fabric, snapshots, lambda _: [_id(other)])
+        download.require(3)
+        loop = asyncio.get_running_loop()
+        started = loop.time()
+        await download.run()
+        assert loop.time() - started == pytest.approx(seconds, abs=2)
         assert tables.committed == source_tables.committed
 
     on_sim(check)
