@@ -7,6 +7,7 @@ turns the results into messages and metadata updates.
 import asyncio
 
 from perdure.cluster.control.membership import Membership
+from perdure.cluster.metadata.raft.client import RaftMetadata
 from perdure.cluster.protocol import segment_chain
 from perdure.cluster.protocol.controller import (
     ControllerCore,
@@ -90,7 +91,11 @@ class Controller:
         if seen is None:
             return
         was_active = self.core.is_active
-        decisions = self.core.decide(round(self._clock.monotonic() * 1000), seen)
+        now, store = round(self._clock.monotonic() * 1000), self._membership.store
+        if isinstance(store, RaftMetadata) and store.is_moving():
+            # A leader would step down, and its successor's claim would wait for the new voters.
+            self.core.postpone_balancing(now)
+        decisions = self.core.decide(now, seen)
         if self.core.is_active is not was_active:
             log.info("controller.changed", is_active=self.core.is_active)
         try:

@@ -37,7 +37,7 @@ LEADER_MOVE_PAUSE_MS = 10_000
 # How many segments with too few replicas are replaced per leader in one round. The limit is high
 # because losing one more node could make these partitions unavailable.
 SEGMENT_RENEWALS_MAX = 32
-# How long a new controller waits before it rebalances leaders.
+# How long rebalancing waits after a change of the controller or of the metadata voters.
 BALANCE_SETTLE_MS = 10_000
 # How long rebalancing is suspended after a failover.
 BALANCE_PAUSE_MS = 60_000
@@ -153,8 +153,9 @@ class ControllerCore:
 
     def __init__(self, me: NodeId) -> None:
         self.me = me
-        self._active_since: int | None = None
+        self._is_active = False
         self._failover_at: int | None = None
+        self._balance_at = 0
         self._dead_since: dict[NodeId, int] = {}
         self._moved_at: dict[NodeId, int] = {}
         self._nominated: dict[int, _Nomination] = {}
@@ -164,7 +165,11 @@ class ControllerCore:
     @property
     def is_active(self) -> bool:
         """True if this node was the controller when ``decide`` was last called."""
-        return self._active_since is not None
+        return self._is_active
+
+    def postpone_balancing(self, now: int) -> None:
+        """Suspends the rebalancing of leaders for ``BALANCE_SETTLE_MS``."""
+        self._balance_at = now + BALANCE_SETTLE_MS
 
     def decide(self, now: int, view: View) -> list[Decision]:
         """Runs one round of the control loop, and returns the decisions to carry out.
@@ -174,11 +179,12 @@ class ControllerCore:
         # Standby nodes track this too, so a change of controller doesn't restart the repair delay.
         self._track_dead(now, view)
         if controller(view) != self.me:
-            self._active_since = None
+            self._is_active = False
             self._nominated.clear()
             return []
-        if self._active_since is None:
-            self._active_since = now
+        if not self._is_active:
+            self._is_active = True
+            self.postpone_balancing(now)
         decisions = self._set_replicas(now, view)
         vacant = self._nominate(now, view, decisions)
         if not vacant:
@@ -393,9 +399,7 @@ class ControllerCore:
                 decisions.append(MoveLeader(partition, leader, leader, opened.epoch))
 
     def _may_balance(self, now: int) -> bool:
-        assert self._active_since is not None
-        is_settled = now - self._active_since >= BALANCE_SETTLE_MS
-        return is_settled and (
+        return now >= self._balance_at and (
             self._failover_at is None or now - self._failover_at >= BALANCE_PAUSE_MS
         )
 

@@ -190,8 +190,13 @@ class MetadataMember:
         self._registers = RaftMetadata([], self._clock, self._entropy)
         self._registers.on_redirect = self._on_redirect
         self._registers.check_voters = self._ports.check
+        self._registers.is_moving = self._is_moving
         self._connect_members()
         return self._registers
+
+    def _is_moving(self) -> bool:
+        # The roles are published as soon as the new quorum responds.
+        return self.quorums.following is not None or not self._are_roles_published
 
     def _connect_members(self) -> None:
         current = self.quorums.current
@@ -400,10 +405,10 @@ class MetadataMember:
         """Switches to ``quorum``, saves it to disk, and restarts the member process."""
         self.save(Quorums(quorum))
         failpoint("quorum.noted")
+        self._are_roles_published = False
         self._new_addresses.clear()
         await self._restart_member()
         log.info("metadata.quorum.changed", quorum=quorum.number, members=[*quorum.members])
-        self._are_roles_published = False
         self._wakeup.set()
 
     async def _restart_member(self) -> None:

@@ -120,6 +120,8 @@ class RaftMetadata:
         self._watchers = Watchers()
         self._watcher: asyncio.Task[None] | None = None
         self.on_redirect: Callable[[bytes], None] = lambda register: None
+        # Set on nodes: returns whether the registers are moving to other voters.
+        self.is_moving: Callable[[], bool] = lambda: False
         # Set on nodes: raises MembershipRefused if these nodes could not form a quorum.
         self.check_voters: Callable[[Iterable[NodeMeta]], Awaitable[None]] | None = None
 
