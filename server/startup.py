@@ -354,6 +354,7 @@ class Startup:
         if engine_process is not None:
             bootstrap.roles = engine_process.roles
         bootstrap.before_joining = self._continue_split
+        bootstrap.show_progress = self._health.report_progress
         cluster = await self._wait_for_cluster(bootstrap.run())
         self._shutdown.add(StopStep.FABRIC, cluster.fabric.aclose)
         self._shutdown.add(StopStep.CLUSTER_METADATA, cluster.registers.aclose)

@@ -164,6 +164,8 @@ class ClusterBootstrap:
         """The roles that the node publishes when it joins."""
         self.before_joining: Callable[[Registers], Awaitable[None]] | None = None
         """An optional hook that runs once the metadata is reachable, before the node joins."""
+        self.show_progress: Callable[[str], None] = lambda _reason: None
+        """Receives the reason for a wait, and an empty string when the wait is over."""
         self._config = config
         self._disk = disk
         self._member_folder = folder / MEMBER_FOLDER
@@ -233,8 +235,13 @@ class ClusterBootstrap:
                 metadata=self._metadata_member.state,
             )
             if marker is None:
-                await wait_until_replaced(registers, profile, make_running_check(guest))
-            joined = await join_unless_outdated(partial(self._join, registers, profile, guest))
+                await wait_until_replaced(
+                    registers, profile, make_running_check(guest), self.show_progress
+                )
+            joined = await join_unless_outdated(
+                partial(self._join, registers, profile, guest), self.show_progress
+            )
+            self.show_progress("")
         finally:
             await guest.aclose()
         fabric = self._make_fabric(joined.peer(), bytes.fromhex(joined.cluster.fingerprint))
@@ -358,7 +365,7 @@ class ClusterBootstrap:
         Raises:
             DataDirectoryForeign: The member already has storage that doesn't match ``plan``.
         """
-        waiting = WaitReporter(self._clock)
+        waiting = WaitReporter(self._clock, self.show_progress)
         request = CreateStorage(plan.cluster, plan.storages)
         while True:
             try:
@@ -377,7 +384,7 @@ class ClusterBootstrap:
     async def _wait_for_storage(
         self, created: "asyncio.Future[MemberIdentity]", reason: str
     ) -> MemberIdentity:
-        waiting = WaitReporter(self._clock)
+        waiting = WaitReporter(self._clock, self.show_progress)
         while True:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(FORMATION_RETRY_MS / 1000):
@@ -453,7 +460,7 @@ class ClusterBootstrap:
         """
         has_etcd = bool(self._config.etcd.endpoints)
         is_first = self._member_number == 1 and self._metadata_member.quorums.current is None
-        waiting = WaitReporter(self._clock)
+        waiting = WaitReporter(self._clock, self.show_progress)
         first = next(iter(self._members.values()), "")
         while True:
             try:

@@ -23,26 +23,34 @@ _LOG_INTERVAL_MS = 60_000
 
 
 async def wait_until_replaced(
-    store: Registers, profile: NodeProfile, is_running: IsRunning
+    store: Registers,
+    profile: NodeProfile,
+    is_running: IsRunning,
+    show_progress: Callable[[str], None],
 ) -> None:
     """Waits until this node may join the cluster with an empty data directory.
 
     The node waits as long as the cluster still needs the old disk. Meanwhile, an error is logged
-    every minute, asking an operator to mount the disk or run ``perdure nodes replace``.
+    every minute, asking an operator to mount the disk or run ``perdure nodes replace``. The same
+    message is passed to ``show_progress``.
     """
     loop = asyncio.get_running_loop()
     log_at = loop.time()
     while True:
         with contextlib.suppress(MetadataUnavailable):
             if not await _is_old_disk_needed(store, profile.name, is_running):
+                show_progress("")
                 return
+            show_progress(_refusal(profile.name).message)
             if loop.time() >= log_at:
                 log_at = loop.time() + _LOG_INTERVAL_MS / 1000
                 log.error("cluster.replacement.awaited", reason=_refusal(profile.name))
         await asyncio.sleep(FORMATION_RETRY_MS / 1000)
 
 
-async def join_unless_outdated(join: Callable[[], Awaitable[Joined]]) -> Joined:
+async def join_unless_outdated(
+    join: Callable[[], Awaitable[Joined]], show_progress: Callable[[str], None]
+) -> Joined:
     """Calls ``join``, and waits for as long as it rejects the directory as an outdated copy.
 
     Exiting would be unsafe. Each automatic restart would raise the start counter of the copy's
@@ -52,6 +60,7 @@ async def join_unless_outdated(join: Callable[[], Awaitable[Joined]]) -> Joined:
         try:
             return await join()
         except DataDirectoryDamaged as refusal:
+            show_progress(refusal.message)
             log.error("cluster.replacement.awaited", reason=refusal)
         await asyncio.sleep(_LOG_INTERVAL_MS / 1000)
 

@@ -5,7 +5,7 @@ members are down, or are running but rejecting this node's connections.
 """
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from perdure.cluster.control.membership import Identify
 from perdure.cluster.transport.authentication import TlsFiles
@@ -29,9 +29,13 @@ log = logger("cluster")
 
 
 class WaitReporter:
-    """Logs a warning at growing intervals while a wait continues. Short waits are not logged."""
+    """Logs a warning at growing intervals while a wait continues. Short waits are not logged.
 
-    def __init__(self, clock: Clock) -> None:
+    Each reason that is logged is also passed to ``show_progress``.
+    """
+
+    def __init__(self, clock: Clock, show_progress: Callable[[str], None]) -> None:
+        self._show_progress = show_progress
         self._clock = clock
         self._logged_at = clock.monotonic()
         self._backoff = Backoff(FORMATION_LOG_INTERVAL_MS, FORMATION_LOG_INTERVAL_MS_MAX)
@@ -50,6 +54,7 @@ class WaitReporter:
             self._logged_at = self._clock.monotonic()
             self._backoff.next_delay_ms()
             log.warning("cluster.members.awaited", address=address, reason=reason)
+            self._show_progress(f"waiting for {address}: {reason}")
 
 
 class WaitReasons:

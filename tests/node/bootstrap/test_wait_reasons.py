@@ -92,8 +92,10 @@ def test_fault_of_own_certificate_is_named(tmp_path: Path) -> None:
 
 def test_long_wait_is_logged_less_and_less(caplog: pytest.LogCaptureFixture) -> None:
     clock = ManualClock()
-    reporter = WaitReporter(clock)
+    shown: list[str] = []
+    reporter = WaitReporter(clock, shown.append)
     for _ in range(300):
         clock.now += 1
         reporter.report("n2", "it is down")
+    assert set(shown) == {"waiting for n2: it is down"}
     assert 6 <= len(caplog.records) <= 9
