@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
-from msgspec.structs import replace
 
 from perdure.admin.api.cluster.snapshot_json import set_json
 from perdure.admin.api.http.json_types import to_document
@@ -18,8 +17,9 @@ from perdure.cli.admin_client import Document, rows_of
 from perdure.cli.config_options import settings_options
 from perdure.cli.options import CliContext, CommandGroup, admin_options
 from perdure.cli.output import emit_facts, emit_json, emit_rows, print_message, print_warning, style
+from perdure.cli.snapshot_destination import open_destination
 from perdure.cli.snapshot_pins import describe_pin, pin, unpin
-from perdure.core.errors import InvalidConfiguration, ObjectStoreRefused
+from perdure.core.errors import ObjectStoreRefused
 from perdure.node.config.resolution import ResolvedConfig
 from perdure.node.snapshots.snapshot_format import SetMember, SnapshotSet
 from perdure.storage.object_store import ObjectStore
@@ -62,7 +62,7 @@ def destination_options(command: Callable[..., int | None]) -> Callable[..., int
     @settings_options
     @functools.wraps(command)
     def wrapped(loaded: ResolvedConfig, destination: str | None, **arguments: object) -> int | None:
-        return command(_store(loaded, destination), loaded, **arguments)
+        return command(open_destination(loaded, destination), loaded, **arguments)
 
     return wrapped
 
@@ -271,7 +271,7 @@ def split(
 
     backup = find_backup(store, set_name)
     target = SplitTarget(
-        store=_store(loaded, to, "--to"), partition_count=partitions, work_folder=work_dir
+        store=open_destination(loaded, to, "--to"), partition_count=partitions, work_folder=work_dir
     )
     result = split_set(
         backup.store, backup.document, target, SystemEntropy(), _throttled_progress()
@@ -336,7 +336,7 @@ def _plan_takeover(
 
     surveys = [takeover.survey(source)]
     if (url := loaded.config.snapshots.destination) is not None:
-        surveys.append(takeover.survey(_store(loaded, None)))
+        surveys.append(takeover.survey(open_destination(loaded, None)))
         if not accepts_loss:
             advice = "Restore the newer set, or repeat the command with --accept-data-loss"
             takeover.check_nothing_newer(document, surveys[-1], url, advice)
@@ -346,27 +346,6 @@ def _plan_takeover(
         loss = takeover.describe_loss(document, newer)
         print_warning(loss if accepts_loss else f"{loss}. {consequence}")
     return takeover.plan_takeover(document, replaced)
-
-
-def _store(
-    loaded: ResolvedConfig, destination: str | None, option: str = "--destination"
-) -> ObjectStore:
-    from perdure.node.config.values import parse_destination
-    from perdure.node.runtime.snapshot_setup import open_store
-
-    config = loaded.config.snapshots
-    if destination is not None:
-        try:
-            config = replace(config, destination=parse_destination(destination))
-        except ValueError as error:
-            raise click.UsageError(f"{option} {destination}: {error}") from error
-    store = open_store(config)
-    if store is None:
-        raise InvalidConfiguration(
-            "no destination is set: use --destination s3://bucket/prefix, or set "
-            "snapshots.destination"
-        )
-    return store
 
 
 def _progress(document: SnapshotSet, done: str) -> Callable[[SetMember], None]:

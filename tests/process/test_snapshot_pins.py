@@ -205,12 +205,15 @@ class RollbackInPlace(Operator):
         assert await self.pins() == {last: "upgrade"}
         await self.command("snapshots", "verify", last)
 
-        for pin in self.folder.glob("snapshots/sets/0-pin-*"):
-            pin.unlink()
+        unpin = ("snapshots", "unpin", last, "--destination", (self.folder / "snapshots").as_uri())
+        await self.command(*unpin, "--dry-run")
+        assert await self.pins() == {last: "upgrade"}
+        await self.command(*unpin)
+        assert await self.pins() == {}
         await self.command(*_ERASE, release=self.old)
 
 
-def test_previous_release_keeps_pins_until_they_are_deleted(
+def test_previous_release_keeps_pins_until_they_are_removed(
     tmp_path: Path, previous: tuple[str, ...]
 ) -> None:
     server = ServerProcess(tmp_path, command=previous)
