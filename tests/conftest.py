@@ -16,6 +16,7 @@ from tests.support.parallel import ParallelWorker
 from tests.support.suites import Suite, SuiteSelection
 from tools.ci import is_ci
 
+from perdure.cluster.protocol.node_names import set_node_names
 from perdure.core import structured_logging
 from perdure.core.limits import GC_THRESHOLDS
 
@@ -94,3 +95,9 @@ def pytest_runtest_teardown() -> None:
         root.handlers.clear()
         root.setLevel(logging.NOTSET)
         root.propagate = True
+
+
+@pytest.fixture(autouse=True)
+def _forget_node_names() -> None:
+    """Keeps the names of an in-process cluster out of later tests' messages."""
+    set_node_names({})

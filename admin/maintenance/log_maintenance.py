@@ -17,6 +17,7 @@ from perdure.cluster.log.log_server import LogServer
 from perdure.cluster.log.log_server_rpc import query_replica
 from perdure.cluster.protocol.log_messages import SealSegment
 from perdure.cluster.protocol.log_types import Member, SegmentParams
+from perdure.cluster.protocol.node_names import names_of
 from perdure.cluster.protocol.segment_chain import PartitionMeta, open_segment
 from perdure.cluster.protocol.table_digests import TablesComparison
 from perdure.cluster.transport.interface import Transport
@@ -193,6 +194,7 @@ class LogMaintenance:
             partition=partition,
             segment=opened.index,
             nodes=[member.node for member in result.sealed],
+            node_names=names_of(member.node for member in result.sealed),
         )
         return result
 

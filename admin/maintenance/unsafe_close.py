@@ -16,6 +16,7 @@ from perdure.cluster.protocol import segment_chain
 from perdure.cluster.protocol.log_messages import GetSegmentStates
 from perdure.cluster.protocol.log_types import Member, NodeId, SegmentState
 from perdure.cluster.protocol.membership import Nodes
+from perdure.cluster.protocol.node_names import names_of
 from perdure.cluster.protocol.segment_chain import PartitionMeta, SegmentMeta
 from perdure.cluster.protocol.unsafe_close import (
     UnsafeCloseAssessment,
@@ -108,6 +109,7 @@ class UnsafeCloser:
             tail_lsn=examined.tail_lsn,
             begins_lsn=examined.begins_lsn,
             nodes=[member.node for member in close.counted],
+            node_names=names_of(member.node for member in close.counted),
             by=by,
         )
         return meta

@@ -24,6 +24,7 @@ from perdure.admin.sql.scan_messages import (
 )
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import Request
+from perdure.cluster.protocol.node_names import name_of
 from perdure.cluster.transport.interface import Transport
 from perdure.core.errors import OutcomeUnknown, PartitionUnavailable, QueryTooLarge, Unreachable
 from perdure.core.limits import QUERY_OPEN_MS
@@ -145,7 +146,7 @@ class RemoteReadView:
         except (Unreachable, OutcomeUnknown) as error:
             listed = ", ".join(map(str, sorted(self.partitions)))
             raise PartitionUnavailable(
-                f"node {self._node}, the leader of partitions {listed}, can't be reached "
+                f"node {name_of(self._node)}, the leader of partitions {listed}, can't be reached "
                 f"({error}): try again shortly"
             ) from error
 

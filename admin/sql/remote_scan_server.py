@@ -23,6 +23,7 @@ from perdure.admin.sql.scan_messages import (
 )
 from perdure.admin.sql.schema import TABLES
 from perdure.cluster.protocol.message_codec import Peer
+from perdure.cluster.protocol.node_names import name_of
 from perdure.cluster.transport.deferred_responses import respond_with
 from perdure.cluster.transport.interface import Respond, Transport
 from perdure.core.clock import Clock
@@ -127,7 +128,8 @@ class RemoteScanServer:
         count = sum(statement.peer.node == peer.node for statement in self._statements.values())
         if count >= QUERY_REMOTE_SCANS_PER_PEER_MAX:
             raise TooManyRequests(
-                f"{count} statements from node {peer.node} are already reading from this node"
+                f"{count} statements from node {name_of(peer.node)} are already reading from this "
+                "node"
             )
         known = range(self._tables.partition_count)
         if not all(each in known for each in (*request.partitions, *request.live)):

@@ -41,6 +41,7 @@ from perdure.cluster.protocol.leadership import HandOver
 from perdure.cluster.protocol.log_types import NodeId, Writer
 from perdure.cluster.protocol.membership import NodeMeta, NodeRole, StorageState
 from perdure.cluster.protocol.message_codec import Peer
+from perdure.cluster.protocol.node_names import name_of
 from perdure.cluster.protocol.nodeset_renewal import nodeset_request
 from perdure.cluster.protocol.nodesets import choose_nodeset, log_candidates
 from perdure.cluster.protocol.quorum_math import QuorumRule
@@ -318,7 +319,12 @@ class ControlPlane:
         try:
             await self.membership.edit_node(node, edits.serve_storage)
         except MembershipRefused as rejected:
-            log.error("membership.storage.refused", node=node, reason=rejected.message)
+            log.error(
+                "membership.storage.refused",
+                node=node,
+                node_name=name_of(node),
+                reason=rejected.message,
+            )
 
     def _on_probe(self, peer: Peer, probe: Identify, respond: Respond) -> None:
         respond(self.membership.me)
@@ -371,8 +377,8 @@ class ControlPlane:
     def _on_replaced(self, by: Writer) -> None:
         me = self.detector.me
         failure = NodeReplaced(
-            f"a newer process (generation {by.generation}) is running as node {me.node}, so this "
-            f"process (generation {me.generation}) is stopping"
+            f"a newer process (generation {by.generation}) is running as node {name_of(me.node)}, "
+            f"so this process (generation {me.generation}) is stopping"
         )
         self._ports.supervisor.fail(failure)
 
@@ -417,9 +423,14 @@ class ControlPlane:
         before, clocks = self._wrong_clocks, self.detector.clocks
         self._wrong_clocks = frozenset(filter(clocks.is_wrong, self.membership.members()))
         for node in sorted(self._wrong_clocks - before):
-            log.error("membership.clock.wrong", node=node, ahead_ms=clocks.error_ms(node))
+            log.error(
+                "membership.clock.wrong",
+                node=node,
+                node_name=name_of(node),
+                ahead_ms=clocks.error_ms(node),
+            )
         for node in sorted(before - self._wrong_clocks):
-            log.info("membership.clock.right", node=node)
+            log.info("membership.clock.right", node=node, node_name=name_of(node))
         if before != self._wrong_clocks:
             self.controller.wake()
 

@@ -23,6 +23,7 @@ from perdure.cluster.protocol.controller import (
 from perdure.cluster.protocol.failure_detector import FailureDetector
 from perdure.cluster.protocol.leadership import HandOver, Nominated
 from perdure.cluster.protocol.log_types import NodeId
+from perdure.cluster.protocol.node_names import name_of, names_of
 from perdure.cluster.transport.interface import Transport
 from perdure.core.clock import Clock
 from perdure.core.errors import MembershipRefused, MetadataConflict, MetadataUnavailable
@@ -110,7 +111,14 @@ class Controller:
             case Nominate(partition, node, epoch):
                 self._transport.send(node, Nominated(partition, epoch))
             case MoveLeader(partition, leader, to, epoch):
-                log.info("controller.leader.moved", partition=partition, source=leader, target=to)
+                log.info(
+                    "controller.leader.moved",
+                    partition=partition,
+                    source=leader,
+                    source_name=name_of(leader),
+                    target=to,
+                    target_name=name_of(to),
+                )
                 self._transport.send(leader, HandOver(partition, to, epoch))
             case SetReplicas(partition):
                 await self._set_replicas(partition, decision)
@@ -139,7 +147,9 @@ class Controller:
                 "controller.replicas.set",
                 partition=partition,
                 current=list(decision.replicas.current),
+                current_names=names_of(decision.replicas.current),
                 following=list(decision.replicas.following or ()),
+                following_names=names_of(decision.replicas.following or ()),
             )
 
     async def _set_node(self, node: NodeId, decision: SetNode) -> None:
@@ -152,6 +162,7 @@ class Controller:
         log.info(
             "controller.node.drained",
             node=node,
+            node_name=name_of(node),
             worker=decision.value.worker.value,
             storage=decision.value.storage.value,
         )

@@ -15,6 +15,7 @@ from perdure.cluster.protocol.failure_detector import (
 )
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import Peer
+from perdure.cluster.protocol.node_names import name_of
 from perdure.cluster.transport.interface import Respond, Transport
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
@@ -102,5 +103,10 @@ class Gossiper:
                 self._transport.send(effect.to, effect.gossip)
                 continue
             if isinstance(effect, NodeChanged):
-                log.info("membership.node.changed", node=effect.node, state=effect.state.value)
+                log.info(
+                    "membership.node.changed",
+                    node=effect.node,
+                    node_name=name_of(effect.node),
+                    state=effect.state.value,
+                )
             self.on_finding(effect)

@@ -7,6 +7,7 @@ from perdure.cluster.log.log_server import LogServer
 from perdure.cluster.log.segment_copy import SegmentCopy
 from perdure.cluster.protocol.log_types import Member
 from perdure.cluster.protocol.membership import ClusterMeta
+from perdure.cluster.protocol.node_names import names_of
 from perdure.cluster.protocol.segment_chain import SegmentMeta
 from perdure.cluster.protocol.segment_moves import move_segment, segments_to_move
 from perdure.cluster.protocol.unsafe_close import is_permanently_lost
@@ -112,7 +113,13 @@ class LogMover:
             partition, lambda known: move_segment(known, segment, opened, first) if known else None
         )
         nodes = [member.node for member in targets]
-        log.info("log.segment.copied", partition=partition, segment=segment.index, nodes=nodes)
+        log.info(
+            "log.segment.copied",
+            partition=partition,
+            segment=segment.index,
+            nodes=nodes,
+            node_names=names_of(nodes),
+        )
 
     def _is_running(self, member: Member) -> bool:
         is_lost = is_permanently_lost(self._plane.membership.nodes, member)

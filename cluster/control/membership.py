@@ -221,6 +221,7 @@ def _log_joined(plan: StartPlan) -> None:
         log.error(
             "membership.storage.lost",
             node=plan.node,
+            node_name=plan.value.name,
             generation=plan.value.generation,
             lost=list(plan.value.lost_uuids),
         )

@@ -21,6 +21,7 @@ from perdure.cluster.protocol.log_messages import (
 )
 from perdure.cluster.protocol.log_types import Member, SegmentState
 from perdure.cluster.protocol.message_codec import Request
+from perdure.cluster.protocol.node_names import name_of
 from perdure.cluster.protocol.segment_chain import PartitionMeta, SegmentMeta, unsafe_close_of
 from perdure.cluster.transport.interface import Transport
 from perdure.core.errors import PartitionUnavailable
@@ -90,7 +91,7 @@ class SegmentCopy:
         # CloseSegment has no response, so check that it took effect.
         state = await self._state(target)
         if state is None or state.closed_tail is None:
-            raise PartitionUnavailable(f"node {target.node} hasn't accepted the segment")
+            raise PartitionUnavailable(f"node {name_of(target.node)} hasn't accepted the segment")
 
     async def _copy_window(
         self, holders: Sequence[Member], targets: Sequence[Member], lower: int, upper: int
@@ -119,7 +120,9 @@ class SegmentCopy:
             for target in targets:
                 stored = await self._request(target, RepairSegment(ref, ref.epoch, lower, records))
                 if stored is None or stored.refused is not None or stored.member != target:
-                    raise PartitionUnavailable(f"node {target.node} hasn't stored the records")
+                    raise PartitionUnavailable(
+                        f"node {name_of(target.node)} hasn't stored the records"
+                    )
             lower += len(records)
 
     async def _state(self, member: Member) -> SegmentState | None:

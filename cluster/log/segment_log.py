@@ -31,6 +31,7 @@ from perdure.cluster.protocol.log_types import (
     StoreAck,
     StoreRefused,
 )
+from perdure.cluster.protocol.node_names import name_of
 from perdure.cluster.protocol.sequencer import (
     Committed,
     Event,
@@ -445,6 +446,7 @@ class SegmentLog(Generic[C]):
                     partition=self.params.partition,
                     segment=self.params.index,
                     node=event.node,
+                    node_name=name_of(event.node),
                     reason=event.reason,
                 )
             self.on_problem(event)

@@ -14,6 +14,7 @@ from perdure.cluster.log.replication_sender import ReplicationSender
 from perdure.cluster.protocol.log_messages import ReadSegment, Records, RepairSegment, SealSegment
 from perdure.cluster.protocol.log_types import Member, SealOk, SegmentKey, SegmentParams
 from perdure.cluster.protocol.message_codec import Request
+from perdure.cluster.protocol.node_names import name_of, names_of
 from perdure.cluster.protocol.segment_recovery import (
     Copy,
     Recovered,
@@ -113,6 +114,7 @@ class Recoverer:
             segment=self._params.index,
             reason=wait.reason,
             nodes=[member.node for member in wait.members],
+            node_names=names_of(member.node for member in wait.members),
         )
 
     async def _seal(self, core: RecoveryCore, members: tuple[Member, ...]) -> None:
@@ -192,7 +194,7 @@ async def read_sealed(
             raise Unreachable(f"this node no longer has record {lower} of segment {key}")
         return stored.records
     if transport is None:
-        raise Unreachable(f"node {source.node} can't be reached")
+        raise Unreachable(f"node {name_of(source.node)} can't be reached")
     request = ReadSegment(*key, lower, upper, for_repair=True)
     chunk: Records | None
     try:
@@ -202,9 +204,11 @@ async def read_sealed(
             except Unreachable:  # The chunk is too large, or the peer runs an earlier release.
                 chunk = await first_of(transport.stream(source.node, request))
     except TimeoutError as late:
-        raise Unreachable(f"node {source.node} didn't respond") from late
+        raise Unreachable(f"node {name_of(source.node)} didn't respond") from late
     if chunk is None or chunk.first_offset != lower or not chunk.records:
-        raise Unreachable(f"node {source.node} doesn't have record {lower} of segment {key}")
+        raise Unreachable(
+            f"node {name_of(source.node)} doesn't have record {lower} of segment {key}"
+        )
     return chunk.records
 
 

@@ -20,6 +20,7 @@ from perdure.cluster.metadata.register_store import MetadataStore, Versioned
 from perdure.cluster.protocol import segment_chain, stale_chain
 from perdure.cluster.protocol.log_messages import CloseSegment
 from perdure.cluster.protocol.log_types import Member, SegmentParams, Writer
+from perdure.cluster.protocol.node_names import names_of
 from perdure.cluster.protocol.segment_chain import Claim, PartitionMeta, SegmentMeta, UnsafeClose
 from perdure.cluster.protocol.segment_recovery import Recovered, RecoveryOverrides, Survivors, Wait
 from perdure.core.errors import (
@@ -300,6 +301,7 @@ class _ChainRegister:
                 tail_lsn=done.tail_lsn,
                 begins_lsn=done.begins_lsn,
                 nodes=[member.node for member in done.counted],
+                node_names=names_of(member.node for member in done.counted),
                 by=done.by,
             )
         return register

@@ -16,6 +16,7 @@ from perdure.cluster.protocol.log_messages import (
     SealSegment,
 )
 from perdure.cluster.protocol.log_types import Member, SegmentRef, SegmentState
+from perdure.cluster.protocol.node_names import name_of
 from perdure.cluster.protocol.stale_chain import WitnessedSegment, collect_sightings
 from perdure.cluster.transport.interface import Transport
 from perdure.core.errors import Unreachable
@@ -66,7 +67,9 @@ class WitnessSearch:
             seal = SealSegment(sighting.ref, self._epoch)
             sealed = await query_replica(self._server, self._transport, member, seal)
             if sealed is None or sealed.reply is None:
-                raise Unreachable(f"node {member.node} didn't seal segment {sighting.ref.key}")
+                raise Unreachable(
+                    f"node {name_of(member.node)} didn't seal segment {sighting.ref.key}"
+                )
             lower, upper = 0, max(state.local_tail, state.kgt)
             while lower < upper:
                 chunk = await self._read(member, sighting.ref, lower, upper)
@@ -88,4 +91,4 @@ class WitnessSearch:
             async with asyncio.timeout(RECOVERY_REQUEST_MS / 1000):
                 return await first_of(self._transport.stream(member.node, request))
         except TimeoutError as late:
-            raise Unreachable(f"node {member.node} didn't respond") from late
+            raise Unreachable(f"node {name_of(member.node)} didn't respond") from late

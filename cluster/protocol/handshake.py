@@ -26,6 +26,7 @@ from perdure.cluster.protocol.message_codec import (
     Peer,
     encode,
 )
+from perdure.cluster.protocol.node_names import name_of
 from perdure.cluster.protocol.peer_admission import STILL_STARTING, Admission
 from perdure.core import limits
 from perdure.core.errors import (
@@ -238,7 +239,8 @@ class Handshake:
             raise UnknownMember(STILL_STARTING)
         if hello.expected not in (GUEST, me.node):
             raise UnknownMember(
-                f"node {me.node} responds at this address, not node {hello.expected}"
+                f"node {name_of(me.node)} responds at this address, not node "
+                f"{name_of(hello.expected)}"
             )
         self._admission.check(hello.peer)
         self._hello = hello

@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import GUEST, Peer
+from perdure.cluster.protocol.node_names import name_of
 from perdure.core.errors import IdentityConflict, StaleGeneration, UnknownMember
 
 STILL_STARTING = "the dialled node is still starting, and waits for the metadata"
@@ -52,7 +53,9 @@ class Admission:
             IdentityConflict: Another process or disk has the same generation.
         """
         if expected is not None and peer.node != expected:
-            raise UnknownMember(f"node {peer.node} responds at the address of node {expected}")
+            raise UnknownMember(
+                f"node {name_of(peer.node)} responds at the address of node {name_of(expected)}"
+            )
         if GUEST in (peer.node, self.me.node):  # a guest knows no members
             return
         if peer.node == self.me.node:
@@ -60,19 +63,20 @@ class Admission:
         if not self._members:
             raise UnknownMember(STILL_STARTING)
         if peer.node not in self._members:
-            raise UnknownMember(f"node {peer.node} is not in this node's list of members")
+            raise UnknownMember(f"node {name_of(peer.node)} is not in this node's list of members")
         known = self._latest.get(peer.node)
         if known is None or peer.generation > known.generation:
             return
         if peer.generation < known.generation:
             raise StaleGeneration(
-                f"node {peer.node} was seen with generation {known.generation}; "
+                f"node {name_of(peer.node)} was seen with generation {known.generation}; "
                 f"this is generation {peer.generation}"
             )
         if peer != known:
             what = "process" if peer.incarnation != known.incarnation else "disk"
             raise IdentityConflict(
-                f"another {what} was seen as node {peer.node}, generation {peer.generation}"
+                f"another {what} was seen as node {name_of(peer.node)}, generation "
+                f"{peer.generation}"
             )
 
     def remember(self, peer: Peer) -> bool:
@@ -90,11 +94,11 @@ class Admission:
     def _check_self(self, peer: Peer) -> None:
         if peer.generation < self.me.generation:
             raise StaleGeneration(
-                f"node {peer.node} runs here with generation {self.me.generation}; "
+                f"node {name_of(peer.node)} runs here with generation {self.me.generation}; "
                 f"this is generation {peer.generation}"
             )
         raise IdentityConflict(
-            f"another process also runs as node {peer.node}; "
+            f"another process also runs as node {name_of(peer.node)}; "
             f"this one has generation {self.me.generation}"
         )
 

@@ -14,6 +14,7 @@ ends.
 import msgspec
 
 from perdure.cluster.protocol.log_types import Member, NodeId, SegmentParams, Writer
+from perdure.cluster.protocol.node_names import name_of, names_of
 from perdure.cluster.protocol.quorum_math import QuorumRule
 from perdure.core.errors import MembershipRefused
 from perdure.core.invariant import invariant
@@ -276,7 +277,8 @@ def pin(meta: PartitionMeta, node: NodeId | None) -> PartitionMeta:
     """
     if node is not None and node not in meta.replicas.all_nodes:
         raise MembershipRefused(
-            f"node {node} is not a replica of the partition. Its replicas: {_replica_list(meta)}"
+            f"node {name_of(node)} is not a replica of the partition. Its replicas: "
+            f"{_replica_list(meta)}"
         )
     policy = msgspec.structs.replace(meta.policy, pinned=node)
     return msgspec.structs.replace(meta, policy=policy)
@@ -289,4 +291,4 @@ def freeze(meta: PartitionMeta, is_frozen: bool) -> PartitionMeta:
 
 
 def _replica_list(meta: PartitionMeta) -> str:
-    return ", ".join(f"node {node}" for node in meta.replicas.all_nodes) or "none yet"
+    return names_of(meta.replicas.all_nodes) or "none yet"

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from perdure.cluster.protocol.log_types import Member, NodeId, SegmentState
 from perdure.cluster.protocol.membership import Nodes
+from perdure.cluster.protocol.node_names import names_of
 from perdure.cluster.protocol.segment_chain import SegmentMeta, UnsafeClose
 
 
@@ -142,7 +143,7 @@ def _with_rejection(report: UnsafeCloseAssessment, applied_lsn: int) -> UnsafeCl
             "takeover, which loses nothing: `perdure cluster status` shows what it waits for"
         )
     elif report.unreachable:
-        nodes = ", ".join(str(member.node) for member in report.unreachable)
+        nodes = names_of(member.node for member in report.unreachable)
         rejection = (
             f"replicas on nodes {nodes} don't respond and may return: start these nodes, or mark "
             "a disk that is permanently lost with `perdure nodes mark-lost`"

@@ -16,6 +16,7 @@ from msgspec.structs import asdict
 from perdure.cluster.protocol.handshake import ClusterIdentity, Purpose, RejectedByPeer
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import GUEST, Message, Peer, Ping, Request
+from perdure.cluster.protocol.node_names import name_of
 from perdure.cluster.protocol.peer_admission import Admission
 from perdure.cluster.protocol.routes import (
     DIRECT,
@@ -239,10 +240,12 @@ class Fabric:
         try:
             stream, peer = await self._dial(to, member.route, Purpose.STREAM)
         except (ConnectionBroken, RejectedByPeer, PerdureError) as failure:
-            raise Unreachable(f"can't open a stream to node {to}: {failure}") from failure
+            raise Unreachable(f"can't open a stream to node {name_of(to)}: {failure}") from failure
         if peer != session.peer or not session.is_open:
             stream.close()
-            raise Unreachable(f"node {to} restarted while the stream was being opened: try again")
+            raise Unreachable(
+                f"node {name_of(to)} restarted while the stream was being opened: try again"
+            )
         self._requested[stream] = session
         try:
             items = receive_stream(stream, peer, request, self._counters)
@@ -270,7 +273,7 @@ class Fabric:
         try:
             return await self._network.open_pipe(self._address_of(to), ticket)
         except ConnectionBroken as failure:
-            raise Unreachable(f"can't connect to node {to}: {failure}") from failure
+            raise Unreachable(f"can't connect to node {name_of(to)}: {failure}") from failure
 
     def expect_pipe(self, take: Take) -> PipeExpected:
         return self._pipes.expect(take)
@@ -432,10 +435,22 @@ class Fabric:
         peer = session.peer
         member.session, member.route = session, route
         self._counters.sessions_opened += 1
-        log.info("fabric.session.up", node=peer.node, generation=peer.generation)
+        log.info(
+            "fabric.session.up",
+            node=peer.node,
+            node_name=name_of(peer.node),
+            generation=peer.generation,
+        )
         probing = None
         if route:
-            log.warning("fabric.link.broken", node=peer.node, relay=route[0], relays=len(route))
+            log.warning(
+                "fabric.link.broken",
+                node=peer.node,
+                node_name=name_of(peer.node),
+                relay=route[0],
+                relay_name=name_of(route[0]),
+                relays=len(route),
+            )
             probing = self._start("fabric.probe", self._return_to_direct_link(member, session))
             if member.is_stalled:
                 session.send(LinkStalled())
@@ -453,7 +468,12 @@ class Fabric:
             for stream in [each for each, of in self._requested.items() if of is session]:
                 stream.close()
             self._counters.sessions_lost += 1
-            log.info("fabric.session.down", node=peer.node, reason=session.end_reason)
+            log.info(
+                "fabric.session.down",
+                node=peer.node,
+                node_name=name_of(peer.node),
+                reason=session.end_reason,
+            )
             for callback in self._on_session:
                 callback(peer, False)
             session.fail_pending()
@@ -502,7 +522,7 @@ class Fabric:
             partial(self._short_session, member.address, node, timeout_s),
             member.history.stable_s(asyncio.get_running_loop().time()),
         )
-        log.info("fabric.link.restored", node=node)
+        log.info("fabric.link.restored", node=node, node_name=name_of(node))
         await relayed.drain()
         member.dial_now.set()
         relayed.close("the direct link works again")
@@ -666,5 +686,6 @@ class Fabric:
 
 def _no_session(node: NodeId) -> Unreachable:
     return Unreachable(
-        f"there is no session to node {node}: check that it is running and reachable from here"
+        f"there is no session to node {name_of(node)}: check that it is running and reachable from "
+        "here"
     )

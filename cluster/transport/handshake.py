@@ -17,6 +17,7 @@ from perdure.cluster.protocol.handshake import (
 )
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import Peer, encode
+from perdure.cluster.protocol.node_names import name_of
 from perdure.cluster.protocol.peer_admission import STILL_STARTING, Admission, names_match
 from perdure.cluster.protocol.routes import DIRECT, Route
 from perdure.cluster.transport.interface import Counters, Rejection
@@ -191,6 +192,7 @@ class Handshaker:
                     "fabric.peer.refused",
                     address=address,
                     node=node,
+                    node_name=name_of(node) if node is not None else None,
                     reason=reason,
                     times=reported.times,
                 )
@@ -202,7 +204,13 @@ class Handshaker:
                     "fabric.hello.refused", address=address, reason=reason, times=reported.times
                 )
         else:
-            log.debug("fabric.dial.failed", address=address, node=node, reason=reason)
+            log.debug(
+                "fabric.dial.failed",
+                address=address,
+                node=node,
+                node_name=name_of(node),
+                reason=reason,
+            )
 
     def refusals(self) -> tuple[Rejection, ...]:
         """Returns the recent handshakes that this node or a peer has rejected.

@@ -26,6 +26,7 @@ from perdure.cluster.protocol.message_codec import (
     encode,
     replies_of,
 )
+from perdure.cluster.protocol.node_names import name_of
 from perdure.cluster.transport.compression import Compressor
 from perdure.cluster.transport.interface import Counters, DropReason, Respond, StreamHandler
 from perdure.cluster.transport.network import FrameStream
@@ -216,7 +217,13 @@ class Handlers:
         except PerdureError as failure:
             return failure
         except Exception as failure:  # bulkhead: a bug in a handler fails only its message
-            log.error("fabric.handler.failed", cause=failure, kind=kind.__name__, node=peer.node)
+            log.error(
+                "fabric.handler.failed",
+                cause=failure,
+                kind=kind.__name__,
+                node=peer.node,
+                node_name=name_of(peer.node),
+            )
             return ResponseLost(
                 f"an internal error prevented the response to {kind.__name__}: see the log of the "
                 "requested node"
@@ -318,12 +325,12 @@ class Session:
                     await self.outbox.wait_drained()
             except TimeoutError as failure:
                 raise Unreachable(
-                    f"node {self.peer.node} reads too slowly, and accepted no request within "
-                    f"{timeout_s:g} s: check its load"
+                    f"node {name_of(self.peer.node)} reads too slowly, and accepted no request "
+                    f"within {timeout_s:g} s: check its load"
                 ) from failure
         if not self.is_open or self._is_draining:
             raise Unreachable(
-                f"the session to node {self.peer.node} has ended and will be reopened"
+                f"the session to node {name_of(self.peer.node)} has ended and will be reopened"
             )
         future: asyncio.Future[Any] = loop.create_future()
         cancel = self.call(request, max(deadline - loop.time(), 0.0), partial(_settle, future))
@@ -347,7 +354,7 @@ class Session:
         self._limit_queue()
         if number == _NUMBER_MAX:
             self.close("the session has used up its request numbers")
-        reason = f"node {self.peer.node} sent no response within {timeout_s:g} s"
+        reason = f"node {name_of(self.peer.node)} sent no response within {timeout_s:g} s"
         pending.timer = asyncio.get_running_loop().call_later(
             timeout_s, self._fail_request, number, reason
         )
@@ -368,7 +375,8 @@ class Session:
         requests, self._pending = self._pending, {}
         for request in requests.values():
             request.fail(
-                f"the session to node {self.peer.node} ended before the response: {self.end_reason}"
+                f"the session to node {name_of(self.peer.node)} ended before the response: "
+                f"{self.end_reason}"
             )
 
     def tick(self) -> None:
@@ -449,7 +457,13 @@ class Session:
             lost = ResponseLost(
                 f"the response {kind} has {size} bytes and is too long for a message"
             )
-            log.error("fabric.handler.failed", cause=lost, kind=kind, node=self.peer.node)
+            log.error(
+                "fabric.handler.failed",
+                cause=lost,
+                kind=kind,
+                node=self.peer.node,
+                node_name=name_of(self.peer.node),
+            )
             frames = encode(Failed.of(lost), response_to=number)
         # Many responses can become ready together. Overflowing the queue would close the session
         # and cause all of the requests to be retried.
@@ -476,7 +490,12 @@ class Session:
 
     def _on_unreadable(self, received: Received, failure: BadMessage) -> None:
         """Handles an undecodable message, which indicates a version mismatch or a bug."""
-        log.warning("fabric.message.unreadable", node=self.peer.node, reason=str(failure))
+        log.warning(
+            "fabric.message.unreadable",
+            node=self.peer.node,
+            node_name=name_of(self.peer.node),
+            reason=str(failure),
+        )
         if received.request:
             reason = (
                 f"the requested node can't read the request ({failure}): upgrade the older node"

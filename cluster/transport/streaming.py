@@ -21,6 +21,7 @@ from perdure.cluster.protocol.message_codec import (
     encode,
     replies_of,
 )
+from perdure.cluster.protocol.node_names import name_of
 from perdure.cluster.transport.interface import Counters, StreamHandler
 from perdure.cluster.transport.network import FrameStream
 from perdure.cluster.transport.session import Outbox
@@ -71,11 +72,11 @@ async def receive_stream(
                 outbox.put(encode(Credit(consumed_bytes)))
                 consumed_bytes = 0
         raise Unreachable(
-            f"the stream from node {peer.node} ended too early: the connection was closed"
+            f"the stream from node {name_of(peer.node)} ended too early: the connection was closed"
         )
     except BadFrame as failure:
         raise Unreachable(
-            f"the stream from node {peer.node} can't be decoded: {failure}"
+            f"the stream from node {name_of(peer.node)} can't be decoded: {failure}"
         ) from failure
     finally:
         outbox.close()
@@ -142,6 +143,7 @@ class StreamServer:
                 cause=failure,
                 kind=type(request).__name__,
                 node=self._peer.node,
+                node_name=name_of(self._peer.node),
             )
             self._fail(
                 Unreachable(

@@ -46,8 +46,10 @@ from perdure.cluster.protocol.membership import (
     NODES_PREFIX,
     ClusterMeta,
     NodeRole,
+    Nodes,
 )
 from perdure.cluster.protocol.message_codec import GUEST, Peer
+from perdure.cluster.protocol.node_names import set_node_names
 from perdure.cluster.protocol.node_start import NodeProfile
 from perdure.cluster.transport.fabric import Fabric
 from perdure.cluster.transport.interface import Respond
@@ -144,8 +146,12 @@ class BootstrapResult(msgspec.Struct, frozen=True):
             transport=self.fabric,
             listen=self.fabric.listen,
             supervisor=supervisor,
-            on_nodes=self.fencing.on_nodes,
+            on_nodes=self._on_nodes,
         )
+
+    def _on_nodes(self, nodes: Nodes) -> None:
+        set_node_names({node: value.name for node, value in nodes.items()})
+        self.fencing.on_nodes(nodes)
 
 
 class ClusterBootstrap:

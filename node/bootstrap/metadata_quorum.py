@@ -286,8 +286,9 @@ class MetadataMember:
             log.error("metadata.member.missing", quorum=self.quorums.number)
             return
         addresses = dict(enumerate(self._latest_addresses(members).values(), start=1))
-        settings = encode_settings(self._make_settings(str(folder), addresses))
-        process = MemberProcess(settings, self._clock, self._entropy)
+        settings = self._make_settings(str(folder), addresses)
+        settings = msgspec.structs.replace(settings, names=dict(enumerate(members, start=1)))
+        process = MemberProcess(encode_settings(settings), self._clock, self._entropy)
         self._process = self._supervisor.start("metadata.process", process.run())
         self.own_member.inner = process.pipe
 

@@ -8,6 +8,7 @@ import msgspec
 
 from perdure.cluster.protocol.log_types import NodeId, Writer
 from perdure.cluster.protocol.message_codec import Peer
+from perdure.cluster.protocol.node_names import name_of
 from perdure.cluster.transport.deferred_responses import DeferredResponses
 from perdure.cluster.transport.interface import Respond, Transport
 from perdure.core.errors import Overloaded, PartitionUnavailable, PerdureError, Unreachable
@@ -262,6 +263,6 @@ def send_delivery(transport: Transport, node: NodeId, delivery: Deliver) -> None
             message can safely wait in the outbox, which has no size limit.
     """
     if transport.queued_bytes(node) > FABRIC_QUEUE_BYTES_HIGH:
-        raise Overloaded(f"the queue of messages to node {node} is full: retry shortly")
+        raise Overloaded(f"the queue of messages to node {name_of(node)} is full: retry shortly")
     if not transport.send(node, delivery):
-        raise Unreachable(f"there is no session to node {node}")
+        raise Unreachable(f"there is no session to node {name_of(node)}")

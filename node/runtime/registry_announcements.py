@@ -12,6 +12,7 @@ from typing import Any
 from perdure.cluster.metadata.watched_register import WatchedRegister
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import Message, Peer, Request
+from perdure.cluster.protocol.node_names import name_of
 from perdure.cluster.transport.deferred_responses import DeferredResponses
 from perdure.cluster.transport.interface import Respond, Transport
 from perdure.core.errors import PerdureError
@@ -66,7 +67,9 @@ class RegistryAnnouncements:
             timeout_s = REGISTRY_ANNOUNCEMENT_MS / 1000
             await self._transport.request(node, ReadRegistry(), timeout_s)
         except PerdureError as failure:
-            log.info("registry.announcement.failed", node=node, reason=failure)
+            log.info(
+                "registry.announcement.failed", node=node, node_name=name_of(node), reason=failure
+            )
 
     def _on_request(self, _: Peer, __: ReadRegistry, respond: Respond) -> None:
         self._responses.start(self._read(), respond)

@@ -15,6 +15,7 @@ from typing import NamedTuple, TypeVar
 
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import Peer
+from perdure.cluster.protocol.node_names import name_of
 from perdure.cluster.transport.interface import Respond, Transport
 from perdure.core.errors import (
     NotImplementedHere,
@@ -604,7 +605,9 @@ class RoutedGateway:
                 finally:
                     del self._requests[scope]
         except TimeoutError as timeout:
-            raise ResponseLost(f"node {node} no longer leads partition {partition}") from timeout
+            raise ResponseLost(
+                f"node {name_of(node)} no longer leads partition {partition}"
+            ) from timeout
 
     async def _wait_for_leader(self, partition: PartitionId, pause_ms: int) -> bool:
         """Waits for a change of leader; returns False if there was none within ``pause_ms``."""

@@ -14,6 +14,7 @@ from functools import partial
 from perdure.cluster.control.control_plane import ControlPlane
 from perdure.cluster.protocol.leadership import ReplicaState
 from perdure.cluster.protocol.log_types import NodeId
+from perdure.cluster.protocol.node_names import names_of
 from perdure.cluster.protocol.table_digests import TablesComparison, compare_replicas, live_replicas
 from perdure.core.clock import Clock
 from perdure.core.errors import PartitionUnavailable, PerdureError
@@ -153,7 +154,9 @@ class TableComparer:
                 partition=partition,
                 lsn=comparison.lsn,
                 right=list(comparison.right),
+                right_names=names_of(comparison.right),
                 wrong=list(comparison.wrong),
+                wrong_names=names_of(comparison.wrong),
             )
 
     # --- Digests --------------------------------------------------------------------------------

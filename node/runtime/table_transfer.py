@@ -17,6 +17,7 @@ import msgspec
 
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import Peer
+from perdure.cluster.protocol.node_names import name_of
 from perdure.cluster.transport.interface import Transport
 from perdure.core.errors import DataDirectoryTooNew, PartitionUnavailable, PerdureError
 from perdure.core.executor import Executor, run_in_executor
@@ -260,6 +261,7 @@ class TableDownload:
             DataDirectoryTooNew: This release can't use the tables.
         """
         partition = self._processor.partition
+        name = source if isinstance(source, str) else name_of(source)
         try:
             await copying
         except DataDirectoryTooNew:
@@ -267,11 +269,17 @@ class TableDownload:
         except PerdureError as failure:
             if is_logged:
                 log.warning(
-                    "partition.tables.wanted", partition=partition, source=source, reason=failure
+                    "partition.tables.wanted",
+                    partition=partition,
+                    source=source,
+                    source_name=name,
+                    reason=failure,
                 )
             return False
         lsn = self._processor.store.applied_lsn
-        log.info("partition.tables.copied", partition=partition, source=source, lsn=lsn)
+        log.info(
+            "partition.tables.copied", partition=partition, source=source, source_name=name, lsn=lsn
+        )
         self._processor.on_tables_written()
         return True
 

@@ -19,6 +19,7 @@ from perdure.admin.api.http.requests import Error, Response, parse_invocation
 from perdure.admin.api.http.routes import NO_ROUTE, Routing
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import Message, Peer, Request
+from perdure.cluster.protocol.node_names import name_of
 from perdure.cluster.transport.deferred_responses import DeferredResponses
 from perdure.cluster.transport.interface import Respond
 from perdure.core.errors import (
@@ -225,13 +226,13 @@ class LeaderForwarder:
         response = await self._members.transport.request(node, request, seconds)
         if _is_unknown_route(response):
             raise NotImplementedHere(
-                f"node {node} leads partition {partition}, but its release doesn't support this "
-                "request: retry when all nodes are upgraded"
+                f"node {name_of(node)} leads partition {partition}, but its release doesn't "
+                "support this request: retry when all nodes are upgraded"
             )
         if request.caller is not None and not response.is_checked:
             raise NotImplementedHere(
-                f"node {node} leads partition {partition}, but its release doesn't support caller "
-                "permissions: retry when all nodes are upgraded"
+                f"node {name_of(node)} leads partition {partition}, but its release doesn't "
+                "support caller permissions: retry when all nodes are upgraded"
             )
         return Response(response.status, list(response.headers), response.body)
 
@@ -247,7 +248,7 @@ class LeaderForwarder:
         """
         request = _get(other.partition or 0, path, query, viewer, is_of_node=True)
         response = await self._send_to(other.node, request, ADMIN_FORWARD_ONCE_MS / 1000)
-        return _read(f"node {other.node}", response)
+        return _read(f"node {name_of(other.node)}", response)
 
     async def query_node(self, node: NodeId, request: ForwardRequest) -> dict[str, object]:
         """Sends a request to a specific node, and returns the decoded JSON response.
@@ -255,7 +256,9 @@ class LeaderForwarder:
         Raises:
             PerdureError: The node didn't respond, or returned an error.
         """
-        return _read(f"node {node}", await self._send_to(node, request, ADMIN_FORWARD_MS / 1000))
+        return _read(
+            f"node {name_of(node)}", await self._send_to(node, request, ADMIN_FORWARD_MS / 1000)
+        )
 
     async def get_part(
         self,
@@ -297,7 +300,8 @@ class LeaderForwarder:
                 raise Unprocessable(
                     f"the response is {len(response.body)} bytes, which exceeds the forwarding "
                     f"limit of {ADMIN_FORWARD_BYTES_MAX}: request less data (limit=1), or send "
-                    f"the request to node {self._me}, which leads partition {request.partition}"
+                    f"the request to node {name_of(self._me)}, which leads partition "
+                    f"{request.partition}"
                 )
             return ForwardedResponse(
                 response.status, tuple(response.headers), response.body, is_checked=True

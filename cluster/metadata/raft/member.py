@@ -30,6 +30,7 @@ from perdure.cluster.metadata.raft.state_machine import (
     RegisterMap,
     encode_command,
 )
+from perdure.cluster.protocol.node_names import name_of
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import UnauditedLibrary
@@ -321,12 +322,12 @@ class RaftMember:
         self.cancel_dump(peer)
         assert self._transport.on_connected is not None
         self._transport.on_connected(self._nodes[peer])
-        log.info("metadata.peer.connected", peer=peer)
+        log.info("metadata.peer.connected", peer=peer, peer_name=name_of(peer))
 
     def on_disconnected(self, peer: int) -> None:
         assert self._transport.on_disconnected is not None
         self._transport.on_disconnected(self._nodes[peer])
-        log.info("metadata.peer.disconnected", peer=peer)
+        log.info("metadata.peer.disconnected", peer=peer, peer_name=name_of(peer))
 
     # --- Called by the library --------------------------------------------------------------------
 

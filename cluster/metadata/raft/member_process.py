@@ -26,6 +26,7 @@ from perdure.cluster.metadata.raft.peer_connection import MemberIdentity
 from perdure.cluster.metadata.raft.peer_transport import PeerGenerations, serve_peers
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import Peer
+from perdure.cluster.protocol.node_names import name_of, set_node_names
 from perdure.cluster.transport.fabric import Fabric
 from perdure.cluster.transport.interface import PeerAddress
 from perdure.cluster.transport.port_security import PortSecurity, ProtectedPort
@@ -63,6 +64,8 @@ class MemberSettings(msgspec.Struct, frozen=True, kw_only=True):
     listen: str
     # The address of each member, by number.
     members: dict[int, str]
+    # The name of each member's node, by number.
+    names: dict[int, str] = {}
     cluster_name: str
     security: PortSecurity = PortSecurity()
     allowed_names: list[str] = []
@@ -138,7 +141,12 @@ async def run(
             {NodeId(node): PeerAddress(address=at) for node, at in settings.members.items()}
         )
         service.start()
-        log.info("metadata.member.started", node=identity.node, listen=settings.listen)
+        log.info(
+            "metadata.member.started",
+            node=identity.node,
+            node_name=name_of(identity.node),
+            listen=settings.listen,
+        )
         gc.collect()
         gc.freeze()
         await _serve(service, supervisor, requests, responses)
@@ -157,6 +165,7 @@ def main() -> None:
     with open(0, "rb", buffering=0, closefd=False) as node:  # A buffer could swallow requests.
         settings = decode_settings(node.readline())
     structured_logging.configure(settings.log_level, settings.log_format)
+    set_node_names(settings.names)
     sys.exit(asyncio.run(_main(settings)))
 
 

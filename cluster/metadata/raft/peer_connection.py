@@ -15,6 +15,7 @@ from typing import Protocol
 import msgspec
 
 from perdure.cluster.metadata.raft.messages import PeerMessage
+from perdure.cluster.protocol.node_names import name_of
 from perdure.core.entropy import Entropy
 from perdure.core.structured_logging import logger
 
@@ -135,7 +136,12 @@ class PeerConnection:
         try:
             frame = _decoder.decode(content)
         except msgspec.MsgspecError as error:
-            log.warning("metadata.peer.unreadable", peer=self._peer, reason=str(error))
+            log.warning(
+                "metadata.peer.unreadable",
+                peer=self._peer,
+                peer_name=name_of(self._peer),
+                reason=str(error),
+            )
             return
         if isinstance(frame, Hello):
             self._on_hello(now, frame)
@@ -145,7 +151,12 @@ class PeerConnection:
     def _on_hello(self, now: float, hello: Hello) -> None:
         if not self._is_known(hello):
             if not self._is_rejected:
-                log.error("metadata.peer.refused", peer=self._peer, storage=hello.storage)
+                log.error(
+                    "metadata.peer.refused",
+                    peer=self._peer,
+                    peer_name=name_of(self._peer),
+                    storage=hello.storage,
+                )
             self._is_rejected = True
             if self.is_connected:
                 self.reset()

@@ -4,6 +4,7 @@ from perdure.cluster.metadata.raft.member_api import RaftFrame
 from perdure.cluster.metadata.raft.member_service import MemberService
 from perdure.cluster.metadata.raft.member_storage import read_peers, write_peers
 from perdure.cluster.protocol.message_codec import Peer
+from perdure.cluster.protocol.node_names import name_of
 from perdure.cluster.transport.interface import Respond, Transport
 from perdure.core.structured_logging import logger
 from perdure.storage.disk import Disk, DiskFullError
@@ -43,14 +44,23 @@ class PeerGenerations:
                 # members can still form a quorum.
                 if peer not in self._reported:
                     self._reported.add(peer)
-                    log.error("metadata.peer.unnoted", peer=peer.node, reason=str(full))
+                    log.error(
+                        "metadata.peer.unnoted",
+                        peer=peer.node,
+                        peer_name=name_of(peer.node),
+                        reason=str(full),
+                    )
                 return False
             self._known[peer.node] = generation
             return True
         if peer not in self._reported:
             self._reported.add(peer)
             log.error(
-                "metadata.peer.forgetful", peer=peer.node, start=generation[0], known=known[0]
+                "metadata.peer.forgetful",
+                peer=peer.node,
+                peer_name=name_of(peer.node),
+                start=generation[0],
+                known=known[0],
             )
         return False
 

@@ -35,6 +35,7 @@ from perdure.cluster.protocol.membership import (
     StorageState,
     WorkerState,
 )
+from perdure.cluster.protocol.node_names import set_node_names
 from perdure.cluster.protocol.segment_chain import (
     LeaderPolicy,
     Replicas,
@@ -245,7 +246,8 @@ def test_balancing_pauses_after_failover() -> None:
 
 def test_pinning_requires_a_replica() -> None:
     meta = _balanced().partitions[0]
-    with pytest.raises(MembershipRefused, match="not a replica of the partition"):
+    set_node_names({1: "ash", 2: "elm", 4: "oak"})
+    with pytest.raises(MembershipRefused, match=r"oak is not a replica.*: ash, elm, 3"):
         pin(meta, NodeId(4))
     pinned = freeze(pin(meta, NodeId(3)), True)
     assert pinned.policy == LeaderPolicy(NodeId(3), True)
