@@ -3,6 +3,7 @@
 import json
 import os
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -11,7 +12,7 @@ from tests.cli.fake_admin_server import FakeAdminServer
 from tests.cli.node_process import node_words, running
 from tests.cli.terminal import Terminal
 
-from perdure.cli import connecting, options
+from perdure.cli import cluster_wait, connecting, options
 from perdure.cli.local_node import DEFAULT_PLACE
 from perdure.cli.options import open_client
 from perdure.node.config.model import Config
@@ -66,6 +67,21 @@ def test_commands_use_the_socket_without_address_and_token(
         process.wait()
         assert not socket_file.exists()
         assert open_client(None, None).url == "http://localhost:9070"
+
+
+@pytest.mark.slow
+def test_cluster_wait_finds_a_socket_that_appears_later(
+    folder: Path, terminal: Terminal, free_port: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(options, "DEFAULT_ADMIN_URL", f"http://127.0.0.1:{free_port}")
+    with ExitStack() as stack:
+
+        def start_node(message: str) -> None:
+            if "not responding" in message:
+                stack.enter_context(running(folder / "node.log", *words(folder)))
+
+        monkeypatch.setattr(cluster_wait, "print_message", start_node)
+        assert terminal.type("cluster", "wait", "--timeout", "1m").code == 0
 
 
 def test_commands_say_that_they_ask_another_node(
