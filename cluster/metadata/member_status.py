@@ -13,6 +13,8 @@ class MemberStatus(msgspec.Struct, frozen=True, kw_only=True):
     has_leader: bool = False
     # The Raft term, which increases with each election.
     term: int = 0
+    # The names of running members to which this one has no direct connection.
+    broken_links: tuple[str, ...] = ()
     # Additional human-readable information.
     detail: str = ""
     # Why the server is rejecting writes, if it is.

@@ -210,7 +210,7 @@ class RegisterChanges(_message.Message):
     def __init__(self, boot: _Optional[int] = ..., position: _Optional[int] = ..., keys: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class MemberStatus(_message.Message):
-    __slots__ = ("applied_count", "node", "leader", "term", "applied_index", "entry_count", "connected", "register_count", "committed_ago_ms")
+    __slots__ = ("applied_count", "node", "leader", "term", "applied_index", "entry_count", "connected", "register_count", "committed_ago_ms", "unreachable", "relayed")
     APPLIED_COUNT_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     LEADER_FIELD_NUMBER: _ClassVar[int]
@@ -220,6 +220,8 @@ class MemberStatus(_message.Message):
     CONNECTED_FIELD_NUMBER: _ClassVar[int]
     REGISTER_COUNT_FIELD_NUMBER: _ClassVar[int]
     COMMITTED_AGO_MS_FIELD_NUMBER: _ClassVar[int]
+    UNREACHABLE_FIELD_NUMBER: _ClassVar[int]
+    RELAYED_FIELD_NUMBER: _ClassVar[int]
     applied_count: int
     node: int
     leader: int
@@ -229,7 +231,9 @@ class MemberStatus(_message.Message):
     connected: _containers.RepeatedScalarFieldContainer[int]
     register_count: int
     committed_ago_ms: int
-    def __init__(self, applied_count: _Optional[int] = ..., node: _Optional[int] = ..., leader: _Optional[int] = ..., term: _Optional[int] = ..., applied_index: _Optional[int] = ..., entry_count: _Optional[int] = ..., connected: _Optional[_Iterable[int]] = ..., register_count: _Optional[int] = ..., committed_ago_ms: _Optional[int] = ...) -> None: ...
+    unreachable: _containers.RepeatedScalarFieldContainer[int]
+    relayed: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, applied_count: _Optional[int] = ..., node: _Optional[int] = ..., leader: _Optional[int] = ..., term: _Optional[int] = ..., applied_index: _Optional[int] = ..., entry_count: _Optional[int] = ..., connected: _Optional[_Iterable[int]] = ..., register_count: _Optional[int] = ..., committed_ago_ms: _Optional[int] = ..., unreachable: _Optional[_Iterable[int]] = ..., relayed: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Unavailable(_message.Message):
     __slots__ = ()

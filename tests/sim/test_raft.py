@@ -13,6 +13,7 @@ from unittest.mock import patch
 
 import pytest
 from tests.simulator import seeds
+from tests.simulator.metadata.broken_links import run_with_broken_links
 from tests.simulator.metadata.raft_members import run_bare, run_hardened
 from tests.simulator.metadata.raft_mutations import MUTATIONS, mutated
 from tests.simulator.metadata.simulated_raft import SimulatedRaft, Violation
@@ -39,6 +40,14 @@ def test_members_survive_random_faults(batch: range) -> None:
     assert acknowledged > 10 * len(batch)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("is_mixed", [False, True])
+def test_majority_commits_while_links_stay_broken(is_mixed: bool) -> None:
+    for seed in seeds.chosen(16):
+        with seeds.repeatable(seed):
+            run_with_broken_links(seed, is_mixed=is_mixed)
+
+
 def test_seed_is_reproducible() -> None:
     assert run_hardened(3) == run_hardened(3)
 
@@ -49,7 +58,7 @@ PROBES: dict[str, tuple[type, str]] = {
     "a dump was not needed": (MessageFilter, "_is_dump_known"),
     "the journal's file was replaced": (DurableJournal, "_rewrite"),
     "a response was of another term": (MessageFilter, "_is_of_another_term"),
-    "a candidate was ignored": (MessageFilter, "_has_a_leader"),
+    "a candidate was ignored": (MessageFilter, "has_a_leader"),
     "a connection broke": (PeerConnection, "reset"),
     "a member died": (SimulatedRaft, "_die"),
 }

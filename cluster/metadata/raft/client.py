@@ -47,6 +47,7 @@ from perdure.cluster.metadata.raft.state_machine import (
     Passed,
     Written,
 )
+from perdure.cluster.metadata.raft.status_reports import StatusReport, combine_reports
 from perdure.cluster.metadata.register_store import (
     CasOutcome,
     Conflict,
@@ -251,7 +252,8 @@ class RaftMetadata:
 
     async def member_statuses(self) -> list[MemberStatus]:
         """Asks every member for its status. The results are in the same order as the members."""
-        return list(await asyncio.gather(*map(self._status_of, range(self._member_count))))
+        reports = await asyncio.gather(*map(self._status_of, range(self._member_count)))
+        return combine_reports(reports)
 
     async def aclose(self) -> None:
         """Stops the background task that watches for metadata changes."""
@@ -261,26 +263,15 @@ class RaftMetadata:
 
     # --- Helpers ----------------------------------------------------------------------------------
 
-    async def _status_of(self, number: int) -> MemberStatus:
+    async def _status_of(self, number: int) -> StatusReport:
         name = self._names[number] if number < len(self._names) else None
         try:
             response = await self._connections[number].request(GetStatus(), METADATA_TRY_MS / 1000)
         except MemberUnreachable as failure:
-            return MemberStatus(name=name or "unnamed member", failure=str(failure))
+            return name or "unnamed member", str(failure)
         if not isinstance(response, StatusResponse):
-            return MemberStatus(name=name or "unnamed member", failure="it sent no status")
-        ago = response.committed_ago_ms
-        return MemberStatus(
-            name=name or f"member {response.node}",
-            is_leader=response.leader == response.node,
-            has_leader=response.leader is not None,
-            term=response.term,
-            detail=(
-                f"{response.register_count} registers, entry {response.applied_index}, connected "
-                f"to {len(response.connected)}"
-            )
-            + (f", last commit {ago} ms ago" if ago is not None else ", no commit yet"),
-        )
+            return name or "unnamed member", "it sent no status"
+        return name or f"member {response.node}", response
 
     def _watch(self) -> None:
         self._watcher = spawn_critical(self._poll(), "metadata-watch")

@@ -11,8 +11,9 @@ import hashlib
 import importlib
 import importlib.util
 import logging
+import math
 from collections.abc import Callable
-from functools import cache, partial
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -20,8 +21,14 @@ import msgspec
 
 from perdure.cluster.metadata.raft.member_storage import read_base
 from perdure.cluster.metadata.raft.message_filter import LibraryTransport, MessageFilter
-from perdure.cluster.metadata.raft.messages import PeerMessage
+from perdure.cluster.metadata.raft.messages import (
+    LibraryMessage,
+    PeerMessage,
+    PreVote,
+    RequestPreVote,
+)
 from perdure.cluster.metadata.raft.peer_connection import MemberIdentity, PeerConnection, SendFrame
+from perdure.cluster.metadata.raft.pre_vote import PreVoting
 from perdure.cluster.metadata.raft.raft_log import COMMAND_PREFIX, DurableJournal, storage_damaged
 from perdure.cluster.metadata.raft.snapshot import DumpSerializer
 from perdure.cluster.metadata.raft.state_machine import (
@@ -118,6 +125,7 @@ class RaftMember:
         self.identity = identity
         self.state = RegisterMap()
         self._ports = ports
+        self._timing = timing
         self._sizes = sizes
         self._library = load_library()
         self._finished: list[tuple[Finished, Applied | None]] = []
@@ -128,6 +136,8 @@ class RaftMember:
         peers = sorted(set(identity.storages) - {identity.node})
         shared = ports.send_frame, ports.entropy, self
         self._connections = {peer: PeerConnection(identity, peer, *shared) for peer in peers}
+        self._disconnected_at = dict.fromkeys(peers, ports.clock.monotonic())
+        self._pre_voting = PreVoting(self, self._connections)
         self._transport = LibraryTransport(self._barrier, self._connections)
         self._core = self._build(peers, timing)
         self._transport.filter = MessageFilter(self, ports.clock, timing.election_min)
@@ -147,6 +157,7 @@ class RaftMember:
             or self._journal.entries_bytes > self._sizes.entries_bytes
         ):
             self._core.forceLogCompaction()
+        self._schedule_election(now)
         self._core.doTick(0.0)
         self._serializer.check()
         self._call_finished()
@@ -210,6 +221,48 @@ class RaftMember:
         Such a member can stay idle between commands.
         """
         return not self._connections and bool(self._core._isLeader())
+
+    def knows_leader(self) -> bool:
+        """Returns whether this member leads, or follows a leader that hasn't timed out."""
+        return self._core._getLeader() is not None
+
+    def unreachable_peers(self, duration_s: float) -> list[int]:
+        """Returns the peers that have been disconnected for at least ``duration_s``."""
+        now = self._ports.clock.monotonic()
+        return [peer for peer, since in self._disconnected_at.items() if now - since >= duration_s]
+
+    # --- Pre-vote ---------------------------------------------------------------------------------
+
+    def log_end(self) -> tuple[int, int]:
+        """Returns the term and index of the last log entry."""
+        _, index, term = self._journal[-1]
+        return term, index
+
+    def is_leader_active(self) -> bool:
+        """Returns whether this member leads, or has heard from a leader too recently to vote."""
+        assert self._transport.filter is not None
+        return bool(self._core._isLeader()) or self._transport.filter.has_a_leader()
+
+    def send(self, peer: int, message: PeerMessage) -> None:
+        self._barrier()
+        self._connections[peer].send(message)
+
+    def _schedule_election(self, now: float) -> None:
+        """Starts a pre-vote when the election timer expires, and an election once it is won."""
+        core = self._core
+        if core._isLeader():
+            self._pre_voting.cancel()
+        elif core._SyncObj__raftElectionDeadline < now and not self._pre_voting.has_majority():
+            core._SyncObj__raftLeader = None
+            core._SyncObj__onLeaderChanged()  # fails the commands that were forwarded
+            connected = len(self._connections) - len(self._disconnected_at)
+            # Otherwise the timer stays expired, so the round starts as soon as it can be won.
+            if 2 * (connected + 1) > len(self.identity.storages):
+                # This member's own timeout may be shorter than a round trip until the term changes.
+                core._SyncObj__raftElectionDeadline = now + self._timing.election_max
+                self._pre_voting.start()
+        if self._pre_voting.has_majority():
+            core._SyncObj__raftElectionDeadline = -math.inf
 
     # --- RaftState, for the message filter --------------------------------------------------------
 
@@ -281,7 +334,9 @@ class RaftMember:
             transport=self._transport,
         )
         core._SyncObj__doApplyCommand = self._apply
-        core._SyncObj__generateRaftTimeout = partial(self._election_timeout, timing)
+        core._SyncObj__generateRaftTimeout = self._on_timer_restart
+        # The library checks this condition before it starts an election, and nowhere else.
+        core._SyncObj__connectedToAnyone = self._pre_voting.has_majority
         core._SyncObj__needLoadDumpFile = False
         return core
 
@@ -312,12 +367,18 @@ class RaftMember:
     # --- PeerListener -----------------------------------------------------------------------------
 
     def on_message(self, peer: int, message: PeerMessage) -> None:
+        self._pre_voting.on_message(peer, message)
+        if not isinstance(message, RequestPreVote | PreVote):
+            self._pass_to_library(peer, message)
+
+    def _pass_to_library(self, peer: int, message: LibraryMessage) -> None:
         assert self._transport.filter is not None
         passed = self._transport.filter.incoming(peer, message)
         if passed is not None and self._transport.on_message is not None:
             self._transport.on_message(self._nodes[peer], passed)
 
     def on_connected(self, peer: int) -> None:
+        del self._disconnected_at[peer]
         # Chunks may have been lost with the old connection, so restart any snapshot transfer.
         self.cancel_dump(peer)
         assert self._transport.on_connected is not None
@@ -325,6 +386,7 @@ class RaftMember:
         log.info("metadata.peer.connected", peer=peer, peer_name=name_of(peer))
 
     def on_disconnected(self, peer: int) -> None:
+        self._disconnected_at[peer] = self._ports.clock.monotonic()
         assert self._transport.on_disconnected is not None
         self._transport.on_disconnected(self._nodes[peer])
         log.info("metadata.peer.disconnected", peer=peer, peer_name=name_of(peer))
@@ -335,14 +397,19 @@ class RaftMember:
         self._serializer.check()
         self._journal.barrier()
 
-    def _election_timeout(self, timing: Timing) -> float:
+    def _on_timer_restart(self) -> float:
+        """Returns the next timeout after this member has voted or heard from a leader."""
+        self._pre_voting.cancel()
+        return self._election_timeout()
+
+    def _election_timeout(self) -> float:
         """Returns this member's election timeout for the current term, in seconds.
 
         Fully random timeouts often differ by less than the network latency, which splits the vote.
         Each member therefore draws from its own slice of the allowed range, and the slices rotate
         with every term.
         """
-        members = sorted(self.identity.storages)
+        timing, members = self._timing, sorted(self.identity.storages)
         part = (members.index(self.identity.node) + self.term()) % len(members)
         share = (part + self._ports.entropy.jitter(_ELECTION_JITTER)) / len(members)
         return timing.election_min + share * (timing.election_max - timing.election_min)

@@ -114,6 +114,10 @@ class StatusResponse(msgspec.Struct, frozen=True, tag=4, array_like=True):
     connected: list[int]
     register_count: int
     committed_ago_ms: int | None  # the time since a command proposed by this member committed
+    # The members that have been disconnected for several seconds.
+    unreachable: list[int] = []
+    # The connected members whose frames another member relays.
+    relayed: list[int] = []
 
 
 class Unavailable(msgspec.Struct, frozen=True, tag=5, array_like=True):

@@ -133,7 +133,7 @@ async def run(
         timing,
         Sizes(),
     )
-    service = MemberService(member, clock, entropy)
+    service = MemberService(member, clock, entropy, lambda: fabric.statistics().relayed)
     serve_peers(fabric, service, PeerGenerations(disk))
     try:
         await fabric.listen()

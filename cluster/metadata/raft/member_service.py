@@ -10,7 +10,7 @@ a barrier, and several barriers can be in flight.
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 
 from perdure.cluster.metadata.raft.configuration import QUORUM_KEY
@@ -70,8 +70,10 @@ METADATA_TICK_MS = 50
 METADATA_IDLE_TICK_MS = 1_000
 # How often a member commits a barrier as a health check.
 METADATA_HEALTH_MS = 2_000
-# A member exits, and is restarted, if it can reach a majority but commits nothing for this long.
+# A member exits, and is restarted, if it has a leader but commits nothing for this long.
 METADATA_STALLED_MS = 30_000
+# A peer is reported as unreachable after this long, which gives a new process time to connect.
+METADATA_UNREACHABLE_MS = 5_000
 
 
 _TERMS_PER_MINUTE_MAX = 20
@@ -80,10 +82,18 @@ _TERMS_PER_MINUTE_MAX = 20
 class MemberService:
     """Runs a ``RaftMember`` on an event loop, and handles metadata requests from nodes.
 
-    It must only be used from the event loop that created it.
+    It must only be used from the event loop that created it. ``relayed_peers`` returns the members
+    that are currently reached through another member.
     """
 
-    def __init__(self, member: RaftMember, clock: Clock, entropy: Entropy) -> None:
+    def __init__(
+        self,
+        member: RaftMember,
+        clock: Clock,
+        entropy: Entropy,
+        relayed_peers: Callable[[], Iterable[int]],
+    ) -> None:
+        self._relayed_peers = relayed_peers
         self._member = member
         self._clock = clock
         self._loop = asyncio.get_running_loop()
@@ -99,7 +109,7 @@ class MemberService:
         self._barriers = TaskSet()
         self._next_barrier: asyncio.Task[None] | None = None  # not proposed yet
         self._committed_at: float | None = None
-        self._majority_since = clock.monotonic()
+        self._leaderless_at = clock.monotonic()
         self._is_tick_scheduled = False
         self._commits = 0  # commands whose outcome is awaited
         self._timer = Timer()
@@ -229,6 +239,8 @@ class MemberService:
             connected=list(status.connected),
             register_count=len(self._member.state.registers),
             committed_ago_ms=ago,
+            unreachable=self._member.unreachable_peers(METADATA_UNREACHABLE_MS / 1000),
+            relayed=[peer for peer in self._relayed_peers() if peer in status.connected],
         )
 
     # --- Commands ---------------------------------------------------------------------------------
@@ -251,6 +263,8 @@ class MemberService:
             def finished(
                 applied: Applied | None, outcome: asyncio.Future[Applied | None] = outcome
             ) -> None:
+                if applied is not None:  # On a slow link, this may be after the timeout.
+                    self._committed_at = self._clock.monotonic()
                 if not outcome.done():
                     outcome.set_result(applied)
 
@@ -262,7 +276,6 @@ class MemberService:
             except TimeoutError:
                 applied = None
             if applied is not None:
-                self._committed_at = self._clock.monotonic()
                 return applied
             await asyncio.sleep(METADATA_PAUSE_MS / 1000)
 
@@ -294,6 +307,8 @@ class MemberService:
         self._timer.cancel()
         if not self._run_guarded(self._member.tick):
             return
+        if not self._member.knows_leader():
+            self._leaderless_at = self._clock.monotonic()
         changed = self._member.state.take_changed()
         if changed:
             self._changes.extend(changed)
@@ -322,7 +337,7 @@ class MemberService:
     async def _watch_health(self) -> None:
         """Periodically commits a barrier to check that the quorum is making progress.
 
-        Fails the member if it is connected to a majority but commits nothing for
+        Fails the member if it has a leader throughout, but commits nothing for
         ``METADATA_STALLED_MS``. Also logs a warning if elections are unusually frequent.
         """
         term, term_at = self._member.term(), self._clock.monotonic()
@@ -341,11 +356,7 @@ class MemberService:
                 term, term_at = self._member.term(), now
 
     def _check_progress(self, now: float) -> None:
-        status = self._member.status()
-        if 2 * (len(status.connected) + 1) <= len(self._member.identity.storages):
-            self._majority_since = now
-        alive_at = max(self._majority_since, self._committed_at or 0.0)
+        # A member can reach a majority without reaching the leader. A restart wouldn't fix that.
+        alive_at = max(self._leaderless_at, self._committed_at or 0.0)
         if now - alive_at > METADATA_STALLED_MS / 1000:
-            self._fail(
-                MemberStalled("this member is connected to a majority, but nothing is committed")
-            )
+            self._fail(MemberStalled("this member has a leader, but nothing is committed"))

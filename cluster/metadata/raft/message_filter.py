@@ -15,7 +15,7 @@ from perdure.cluster.metadata.raft.messages import (
     DumpChunk,
     Forward,
     Heartbeat,
-    PeerMessage,
+    LibraryMessage,
     Position,
     RequestVote,
     from_library,
@@ -54,7 +54,7 @@ class MessageFilter:
         self._leader_seen_at = -stickiness_s
         self._conflict_term = 0  # the leader's term while our logs conflict, and otherwise 0
 
-    def outgoing(self, message: dict[str, Any]) -> PeerMessage:
+    def outgoing(self, message: dict[str, Any]) -> LibraryMessage:
         """Converts an outgoing pysyncobj dictionary to the struct that is sent to the peer.
 
         This adds the term or snapshot position where the receiver's safety checks need them.
@@ -62,7 +62,7 @@ class MessageFilter:
         converted = from_library(message, self._raft.term(), self._raft.dump_end())
         return self._skip_conflicts(converted) if isinstance(converted, Position) else converted
 
-    def incoming(self, peer: int, message: PeerMessage) -> dict[str, Any] | None:
+    def incoming(self, peer: int, message: LibraryMessage) -> dict[str, Any] | None:
         """Checks a peer's message against the safety rules, and converts it for pysyncobj.
 
         Returns None if the message must be dropped.
@@ -72,7 +72,7 @@ class MessageFilter:
                 if self._is_of_another_term(message) or self._is_stale_reset(peer, message):
                     return None
             case RequestVote():
-                if self._has_a_leader():
+                if self.has_a_leader():
                     return None
             case Append():
                 self._note_leader(message.term)
@@ -127,7 +127,7 @@ class MessageFilter:
             chunk.last_index <= newest or self._raft.entry_term(chunk.last_index) == chunk.last_term
         )
 
-    def _has_a_leader(self) -> bool:
+    def has_a_leader(self) -> bool:
         """Returns whether this member has heard from a leader recently.
 
         If so, it ignores vote requests. Without this rule, a member that has merely lost its own

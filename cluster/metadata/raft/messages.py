@@ -2,7 +2,7 @@
 
 The library normally sends pickled dictionaries. These structs replace them on the wire, and are
 validated when they are decoded. The library's messages for membership changes, versions and
-leadership transfer aren't supported.
+leadership transfer aren't supported. The pre-vote messages are perdure's own.
 """
 
 from typing import Any
@@ -90,13 +90,29 @@ class Rejected(msgspec.Struct, frozen=True, tag=9, array_like=True):
     error: int
 
 
-PeerMessage = (
+class RequestPreVote(msgspec.Struct, frozen=True, tag=10, array_like=True):
+    """Asks whether the receiver would vote for the sender in the term after ``term``."""
+
+    round: int
+    term: int
+    last_term: int
+    last_index: int
+
+
+class PreVote(msgspec.Struct, frozen=True, tag=11, array_like=True):
+    """Agrees to a ``RequestPreVote``. A member that disagrees doesn't respond."""
+
+    round: int
+
+
+LibraryMessage = (
     RequestVote | Vote | Append | DumpChunk | Heartbeat | Position | Forward | Placed | Rejected
 )
+PeerMessage = LibraryMessage | RequestPreVote | PreVote
 
 
 _Name = tuple[str, dict[str, str]]
-_NAMES: dict[type[PeerMessage], _Name] = {
+_NAMES: dict[type[LibraryMessage], _Name] = {
     RequestVote: ("request_vote", {"last_index": "last_log_index", "last_term": "last_log_term"}),
     Vote: ("response_vote", {}),
     Append: ("append_entries", {"previous_index": "prevLogIdx", "previous_term": "prevLogTerm"}),
@@ -108,7 +124,7 @@ _NAMES: dict[type[PeerMessage], _Name] = {
 """For each message, the library's type name and any field names that differ from ours."""
 
 
-def to_library(message: PeerMessage) -> dict[str, Any]:
+def to_library(message: LibraryMessage) -> dict[str, Any]:
     """Converts a message to the dictionary that pysyncobj expects."""
     if isinstance(message, DumpChunk | Heartbeat):
         chunk = None
@@ -125,7 +141,7 @@ def to_library(message: PeerMessage) -> dict[str, Any]:
     return {"type": kind, **fields}
 
 
-def from_library(message: dict[str, Any], term: int, dump_end: tuple[int, int]) -> PeerMessage:
+def from_library(message: dict[str, Any], term: int, dump_end: tuple[int, int]) -> LibraryMessage:
     """Converts a pysyncobj message dictionary to the corresponding struct.
 
     The other arguments supply what the library leaves out: ``term`` is the sender's current term,

@@ -35,6 +35,8 @@ class Hello(msgspec.Struct, frozen=True, tag=1, array_like=True):
     # The receiver's connection id, or 0 if the sender doesn't know it yet.
     yours: int
     is_connected: bool
+    # Releases before 0.8.0 omit and ignore this field, and can't decode pre-votes.
+    has_pre_vote: bool = False
 
 
 class Data(msgspec.Struct, frozen=True, tag=2, array_like=True):
@@ -100,6 +102,7 @@ class PeerConnection:
         self._last_frame_at = 0.0
         self._is_rejected = False
         self.is_connected = False
+        self.has_pre_vote = False
 
     def tick(self, now: float) -> None:
         """Sends a periodic Hello, and resets the connection if the peer has gone silent."""
@@ -162,6 +165,7 @@ class PeerConnection:
                 self.reset()
             return
         self._is_rejected = False
+        self.has_pre_vote = hello.has_pre_vote
         is_new = hello.mine != self._theirs
         if is_new:
             if self.is_connected:
@@ -200,5 +204,12 @@ class PeerConnection:
 
     def _send_hello(self) -> None:
         own = self._identity.storages[self._identity.node]
-        hello = Hello(self._identity.cluster, own, self._mine, self._theirs, self.is_connected)
+        hello = Hello(
+            self._identity.cluster,
+            own,
+            self._mine,
+            self._theirs,
+            self.is_connected,
+            has_pre_vote=True,
+        )
         self._send_frame(self._peer, _encoder.encode(hello))

@@ -134,7 +134,9 @@ class SimQuorum:
             Timing(),
             Sizes(),
         )
-        service = MemberService(member, self.clock, self.entropy)
+        service = MemberService(
+            member, self.clock, self.entropy, lambda: fabric.statistics().relayed
+        )
         serve_peers(fabric, service, PeerGenerations(disk))
         self.processes[node] = _Process(service, fabric, network, self.supervisor)
         await fabric.listen()

@@ -149,7 +149,7 @@ MASKED_MUTATIONS = {
     "a dump continues on another connection": _replace(RaftMember, "cancel_dump", _nothing),
     "outcomes of other requests count": _replace(RaftMember, "submit", _submit_without_name),
     "a member that lost its storage is accepted": _replace(PeerConnection, "_is_known", _always),
-    "elections are possible at any time": _replace(MessageFilter, "_has_a_leader", _never),
+    "elections are possible at any time": _replace(MessageFilter, "has_a_leader", _never),
 }
 
 

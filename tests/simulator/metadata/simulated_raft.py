@@ -249,6 +249,7 @@ class SimulatedRaft:
         for _ in range(self.plan.steps):
             self._step()
         self._heal()
+        self._converge()
         if (violation := find_violation(self.history)) is not None:
             raise Violation(violation)
         wrote = sum(isinstance(operation.response, Wrote) for operation in self.history)
@@ -400,13 +401,18 @@ class SimulatedRaft:
                 self._boot(node)
         for pair in self._pairs:
             self._connect(*pair)
+
+    def _turn(self, seconds: float) -> None:
+        self.clock.now += seconds
+        for node in self._nodes:
+            self._tick(node)
+        for pair in list(self.queues):
+            for _ in range(len(self.queues[pair])):
+                self._pass(pair)
+
+    def _converge(self) -> None:
         for turn in range(2_000):
-            self.clock.now += 0.03
-            for node in self._nodes:
-                self._tick(node)
-            for pair in list(self.queues):
-                for _ in range(len(self.queues[pair])):
-                    self._pass(pair)
+            self._turn(0.03)
             if turn > 100 and self._has_converged():
                 break
         else:
