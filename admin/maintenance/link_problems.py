@@ -13,9 +13,22 @@ def link_problems(status: ClusterStatus) -> Iterator[Problem]:
     """
     if (own := status.own) is None:
         return
+    voter_links = {member.name: member.broken_links for member in status.findings.metadata.members}
     for other in status.nodes:
         if other.node in status.broken_links:
             yield _of_link(status, own, other)
+        elif other.value.name in voter_links.get(own.value.name, ()):
+            yield _of_metadata_link(own, other)
+
+
+def _of_metadata_link(own: NodeStatus, other: NodeStatus) -> Problem:
+    first, second = sorted((own.value.name, other.value.name))
+    return Problem(
+        Severity.WARNING,
+        f"the link between the metadata voters {first} and {second} is broken",
+        "both are running: check their logs, and that each can reach the other's metadata port "
+        "(5124 by default)",
+    )
 
 
 def _of_link(status: ClusterStatus, own: NodeStatus, other: NodeStatus) -> Problem:

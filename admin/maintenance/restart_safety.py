@@ -76,6 +76,9 @@ def _of_metadata(status: ClusterStatus) -> Iterator[str]:
     for member in status.findings.metadata.members:
         if member.failure is not None or not member.has_leader:
             yield f"the metadata voter {member.name} has not joined the quorum"
+        for peer in member.broken_links:
+            if member.name < peer:  # Both ends list the link.
+                yield f"the link between the metadata voters {member.name} and {peer} is broken"
 
 
 def _of_replicas(status: ClusterStatus) -> Iterator[str]:

@@ -16,8 +16,10 @@ from perdure.admin.maintenance.cluster_status import (
     NodeStatus,
     Silence,
 )
+from perdure.admin.maintenance.metadata_inspection import MetadataStatus
 from perdure.admin.maintenance.pending_features import HeldBack
 from perdure.admin.maintenance.restart_safety import restart_blockers
+from perdure.cluster.metadata.member_status import MemberStatus
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.leadership import ReplicaState
 from perdure.cluster.protocol.membership import Addresses
@@ -78,6 +80,18 @@ def test_planned_move_is_a_note() -> None:
         (cluster(part=partition(lag=5000)), "node-3 is catching up on partition 0"),
         (cluster(node(ONE), node(TWO)), "would lose the metadata quorum"),
         (cluster(conflicts=1), "a second process"),
+        (
+            cluster(
+                findings=MaintenanceResults(
+                    MetadataStatus(
+                        members=(
+                            MemberStatus(name="node-2", has_leader=True, broken_links=("node-3",)),
+                        )
+                    )
+                )
+            ),
+            "voters node-2 and node-3 is broken",
+        ),
     ],
 )
 def test_restart_blockers(seen: ClusterStatus, blocker: str) -> None:

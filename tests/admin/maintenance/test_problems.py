@@ -203,6 +203,15 @@ def test_healthy_cluster_has_no_problems() -> None:
             "etcd is rejecting metadata changes (alarm NOSPACE)",
         ),
         (
+            cluster(
+                findings=MaintenanceResults(
+                    MetadataStatus(members=(MemberStatus(name="node-1", broken_links=("node-3",)),))
+                )
+            ),
+            1,
+            "the link between the metadata voters node-1 and node-3 is broken",
+        ),
+        (
             cluster(findings=MaintenanceResults(snapshot_failure="the bucket can't be used")),
             1,
             "a problem with snapshots on node-1: the bucket can't be used",
