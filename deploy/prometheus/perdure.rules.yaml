@@ -261,6 +261,13 @@ groups:
         annotations:
           summary: "{{ $labels.node_name }} and another node are rejecting each other's connections"
           description: "Their secret, certificate, cluster or release differs. `perdure cluster status` and the fabric.… log events show which."
+      - alert: PerdureLinkBroken
+        expr: perdure_fabric_link_is_broken > 0
+        for: 2m
+        labels: { severity: warn }
+        annotations:
+          summary: "the link between {{ $labels.node_name }} and {{ $labels.peer }} is broken"
+          description: "Both nodes are running, so check the network between them. `perdure cluster status` shows whether other nodes relay their traffic."
       - alert: PerdureNodeUnreachable
         expr: perdure_fabric_sessions < perdure_fabric_members
         for: 2m

@@ -438,3 +438,23 @@ def test_restart_is_safe_only_while_the_cluster_is_whole(seed: int) -> None:
         cluster.heal()
 
     play(scenario, seed)
+
+
+@pytest.mark.slow
+def test_both_ends_report_a_broken_link_in_the_same_words() -> None:
+    async def scenario(cluster: SimulatedLeadership) -> None:
+        await wait_until_balanced(cluster)
+        _, two, three = cluster.nodes
+        cluster.network.cut(two.host, three.host)
+        await asyncio.sleep(3)  # less than the session timeout
+        link = f"the link between {two.name} and {three.name} is broken"
+        for node in (two, three):
+            view = await Operator(node).get("/perdure/cluster")
+            (problem,) = (each for each in view["problems"] if each["what"].startswith(link))
+            assert problem["severity"] == "warning"
+            assert "start" not in problem["advice"]
+            assert view["restart_blockers"] == [problem["what"]]
+        cluster.heal()
+        await Operator(two).wait_for("/perdure/cluster", lambda s: not s["restart_blockers"])
+
+    play(scenario)

@@ -86,6 +86,19 @@ def narrow() -> ClusterStatus:
 # --- Problems -----------------------------------------------------------------------------------
 
 
+@pytest.mark.parametrize(
+    "metadata",
+    [
+        MetadataStatus(members=(MemberStatus(name="node-2", failure="no response"),)),
+        MetadataStatus(failure="no leader"),
+    ],
+)
+def test_status_does_not_advise_starting_a_running_voter(metadata: MetadataStatus) -> None:
+    (problem,) = problems(cluster(findings=MaintenanceResults(metadata)))
+    assert "start" not in problem.advice
+    assert "network" in problem.advice
+
+
 def test_healthy_cluster_has_no_problems() -> None:
     assert problems(cluster()) == []
 

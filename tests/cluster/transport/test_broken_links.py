@@ -18,7 +18,11 @@ from tests.cluster.transport.fabric_harness import (
     until,
 )
 
-from perdure.cluster.protocol.routes import LINK_FLAPPING_STABLE_S, LINK_STABLE_S
+from perdure.cluster.protocol.routes import (
+    LINK_FLAPPING_STABLE_S,
+    LINK_STABLE_S,
+    LINK_STALLED_HEARTBEATS,
+)
 from perdure.cluster.transport.network import ConnectionBroken
 from perdure.core.errors import NotAuthenticated, Unreachable
 
@@ -117,6 +121,20 @@ def test_link_that_keeps_losing_sessions_is_avoided() -> None:
         assert relayed(two) == {3: (1,)}
         await asyncio.sleep(10)
         assert not relayed(two)
+
+    on_sim(check)
+
+
+@pytest.mark.parametrize("is_cut", [False, True])
+def test_quiet_link_is_given_up_only_if_it_fails_a_check(is_cut: bool) -> None:
+    async def check(harness: FabricHarness) -> None:
+        _, two, three = await start(harness)
+        if is_cut:
+            harness.net.network.cut(host(3), host(2))
+        for _ in range(LINK_STALLED_HEARTBEATS + 2):
+            two.fabric.note_heartbeat(3)
+            await asyncio.sleep(0.05)
+        assert (relayed(two), relayed(three)) == (({3: (1,)}, {2: (1,)}) if is_cut else ({}, {}))
 
     on_sim(check)
 
