@@ -10,7 +10,7 @@ import yaml
 from tests.support.kubernetes_manifests import KUBERNETES, Manifest, check_manifests, documents
 
 CHART = KUBERNETES.with_name("chart")
-_BASE = ("network-policy", "disruptions", "services", "nodes")
+_BASE = ("network-policy", "disruptions", "defaults", "services", "nodes")
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

@@ -53,6 +53,13 @@ def test_kustomizations_list_all_manifests() -> None:
     assert {KUBERNETES / name for name in MANIFESTS} <= listed
 
 
+def test_settings_can_close_the_admin_port() -> None:
+    (container,) = nodes()["spec"]["template"]["spec"]["containers"]
+    assert "PERDURE_ADMIN__ACCESS" not in {each["name"] for each in container["env"]}
+    sources = [each["configMapRef"]["name"] for each in container["envFrom"][:2]]
+    assert sources == ["perdure-defaults", "perdure-settings"]  # the later one takes precedence
+
+
 def test_pods_form_one_cluster() -> None:
     spec = nodes()["spec"]
     (container,) = spec["template"]["spec"]["containers"]
@@ -231,7 +238,7 @@ def test_kustomize_builds_valid_manifests(kustomize: list[str], tmp_path: Path) 
     assert config.tls.key_file == Path(mount["mountPath"], "tls.key")
     names = {item["metadata"]["name"] for item in manifests if item["kind"] == "ConfigMap"}
     assert {
-        source["configMapRef"]["name"] for source in pod["containers"][0]["envFrom"][:1]
+        source["configMapRef"]["name"] for source in pod["containers"][0]["envFrom"][:2]
     } == names
 
 

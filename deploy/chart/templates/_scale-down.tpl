@@ -33,6 +33,9 @@ spec:
           env:
             # Not the Service, which could pick a node that is about to stop.
             - { name: PERDURE_ADMIN_URL, value: "http://perdure-0.perdure-nodes:9070" }
+            - name: PERDURE_AUTH_TOKEN
+              valueFrom:
+                secretKeyRef: { name: perdure-scale-down, key: token, optional: true }
           command:
             - sh
             - -ec

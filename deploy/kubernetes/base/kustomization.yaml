@@ -4,5 +4,6 @@ resources:
   - services.yaml
   - network-policy.yaml
   - update-policy.yaml
+  - defaults.yaml
   - nodes.yaml
   - disruptions.yaml

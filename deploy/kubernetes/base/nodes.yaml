@@ -57,6 +57,7 @@ spec:
             - { name: metadata, containerPort: 5124 }
           # Your settings and credentials, as environment variables: see example/.
           envFrom:
+            - configMapRef: { name: perdure-defaults }
             - configMapRef: { name: perdure-settings, optional: true }
             - secretRef: { name: perdure-credentials, optional: true }
           env:
@@ -80,9 +81,6 @@ spec:
               value: http://perdure.$(NAMESPACE):8080
             - name: PERDURE_CLUSTER__SECRET_FILE
               value: /run/secrets/perdure/secret
-            # The network policy protects the admin port. Without one, set `closed`, and use API keys.
-            - name: PERDURE_ADMIN__ACCESS
-              value: open
             # Kubernetes 1.35 and later set this label. On older versions, add the `zones` component.
             - name: PERDURE_CLUSTER__ZONE
               valueFrom:
