@@ -75,3 +75,14 @@ def draw_outages(
             for outage in outages
         ]
     return outages
+
+
+def find_stranded(
+    outages: list[Outage], hosts: Collection[str], healthy: Collection[str]
+) -> list[str]:
+    """Returns the hosts that no path of intact links connects to the healthy ones."""
+    broken = [set(link) for outage in outages for link in outage.links]
+    reached = set(healthy)
+    for _ in hosts:
+        reached |= {host for host, via in product(hosts, reached) if {host, via} not in broken}
+    return [host for host in hosts if host not in reached]

@@ -12,7 +12,7 @@ from itertools import combinations, product
 
 from tests.simulator.cluster.cluster_clients import ClusterClients
 from tests.simulator.cluster.cluster_machine import ClusterLife, Machine
-from tests.simulator.cluster.permanent_faults import ZONE_KINDS, Outage, draw_outages
+from tests.simulator.cluster.permanent_faults import ZONE_KINDS, Outage, draw_outages, find_stranded
 from tests.simulator.cluster.progress_probes import Probes, is_ready
 from tests.simulator.cluster.simulated_cluster import NoProgress, Omissions, Shape, SimulatedCluster
 from tests.simulator.environment.loop import OWNER, SimLoop
@@ -153,8 +153,11 @@ class DegradedCluster(SimulatedCluster):
 
     def _draw_outages(self) -> list[Outage]:
         zones = {machine.host: machine.zone for machine in self.machines}
-        outages = draw_outages(self._luck, self._kind, zones, [at.host for at in self._healthy])
+        healthy = [machine.host for machine in self._healthy]
+        outages = draw_outages(self._luck, self._kind, zones, healthy)
         self._story += map(str, outages)
+        if stranded := find_stranded(outages, zones, healthy):
+            self._story.append(f"no stable route to the majority: {', '.join(stranded)}")
         if self._luck.choice(self._voters) not in self._healthy:
             self._elected_at = self.loop.time() + _ELECTION_SECONDS
             self._story.append("the metadata voters elect a new leader")
@@ -244,6 +247,6 @@ class DegradedCluster(SimulatedCluster):
 
 
 def _is_relayed(life: ClusterLife, to: Machine) -> bool:
-    if not life.is_up or to.life is None:
+    if not life.is_up or to.life is None or not to.life.is_up:
         return False
     return to.life.fabric.me.node in life.fabric.statistics().relayed
