@@ -208,7 +208,7 @@ class Handshaker:
                 "fabric.dial.failed",
                 address=address,
                 node=node,
-                node_name=name_of(node),
+                node_name=name_of(node) if node is not None else None,
                 reason=reason,
             )
 

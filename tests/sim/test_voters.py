@@ -10,7 +10,7 @@ import pytest
 from tests.simulator import seeds
 from tests.simulator.metadata.simulated_voters import Violation, run_seed
 
-from perdure.cluster.metadata.raft.configuration import Quorum
+from perdure.cluster.metadata.raft.configuration import Quorum, Quorums
 from perdure.cluster.metadata.raft.state_machine import Applied, RegisterMap, encode_registers
 from perdure.node.bootstrap.metadata_quorum import MetadataMember
 
@@ -20,6 +20,26 @@ from perdure.node.bootstrap.metadata_quorum import MetadataMember
 def test_registers_survive_changes_of_voters(seed: int) -> None:
     with seeds.repeatable(seed):
         assert run_seed(seed).acknowledged > 0
+
+
+@pytest.mark.slow
+def test_nodes_report_a_move_until_the_new_voters_respond() -> None:
+    finish_change, switch_to = MetadataMember._finish_change, MetadataMember._switch_to
+    seen: set[tuple[str, bool]] = set()
+
+    async def switch(self: MetadataMember, quorum: Quorum) -> None:
+        await switch_to(self, quorum)
+        seen.add(("switched", self._registers.is_moving()))
+
+    async def finish(self: MetadataMember, quorums: Quorums) -> None:
+        await finish_change(self, quorums)
+        if self.quorums.current is not None:
+            seen.add(("finished", self._registers.is_moving()))
+
+    with patch.multiple(MetadataMember, _switch_to=switch, _finish_change=finish):
+        run_seed(0)
+    assert {("switched", True), ("finished", False)} <= seen
+    assert ("switched", False) not in seen
 
 
 def _never_refuse(self: RegisterMap, command: Any) -> Applied:

@@ -297,6 +297,7 @@ class LeaderForwarder:
                 await self._gateway.confirm(PartitionId(request.partition))
             response = await self._serve(request)
             if len(response.body) > ADMIN_FORWARD_BYTES_MAX:
+                assert self._me is not None
                 raise Unprocessable(
                     f"the response is {len(response.body)} bytes, which exceeds the forwarding "
                     f"limit of {ADMIN_FORWARD_BYTES_MAX}: request less data (limit=1), or send "

@@ -116,12 +116,6 @@ async def run(
     clock, entropy = SystemClock(), SystemEntropy()
     supervisor = Supervisor()
     fabric = _fabric(settings, identity, count_start(disk), supervisor)
-    timing = Timing(
-        election_min=settings.election_ms[0] / 1000,
-        election_max=settings.election_ms[1] / 1000,
-        heartbeat=settings.heartbeat_ms / 1000,
-        leader_fallback=2 * settings.election_ms[1] / 1000,
-    )
     member = RaftMember(
         identity,
         MemberPorts(
@@ -130,7 +124,7 @@ async def run(
             clock=clock,
             entropy=entropy,
         ),
-        timing,
+        _timing(settings),
         Sizes(),
     )
     service = MemberService(member, clock, entropy, lambda: fabric.statistics().relayed)
@@ -205,6 +199,15 @@ async def _serve(
     finally:
         serving.cancel()
         lost.cancel()
+
+
+def _timing(settings: MemberSettings) -> Timing:
+    return Timing(
+        election_min=settings.election_ms[0] / 1000,
+        election_max=settings.election_ms[1] / 1000,
+        heartbeat=settings.heartbeat_ms / 1000,
+        leader_fallback=2 * settings.election_ms[1] / 1000,
+    )
 
 
 def _fabric(
