@@ -21,6 +21,9 @@ from perdure.cluster.protocol.log_types import NodeId
 CLOCK_ERROR_MS_MAX = 10_000
 # The number of recent readings retained per node. The least delayed one is used.
 CLOCK_READINGS = 4
+# A smaller change in a peer's clock waits for the next tick, because comparing all clocks for every
+# report would take quadratic time.
+CLOCK_JUMP_MS = 500
 
 
 class Median(msgspec.Struct, frozen=True):
@@ -59,8 +62,10 @@ class ClockComparison:
     def on_reading(self, node: NodeId, sent_at_ms: int, monotonic_ms: int) -> None:
         """Records a reading of a peer's clock, given a message's send and arrival times."""
         known = self._readings.setdefault(node, deque(maxlen=CLOCK_READINGS))
+        before = max(known, default=None)
         known.append(sent_at_ms - monotonic_ms)
-        self._judge()
+        if before is None or abs(self._clock(node) - before) >= CLOCK_JUMP_MS:
+            self._judge()
 
     def error_ms(self, node: NodeId) -> int | None:
         """Returns how far a node's clock is ahead of the median, or None if it is unknown."""

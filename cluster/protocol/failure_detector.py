@@ -29,7 +29,7 @@ from perdure.core.limits import (
 
 # The minimum gossip fan-out. The fan-out grows by one each time the cluster doubles in size.
 FD_PEERS_PER_TICK = 2
-# Once a second, a heartbeat also reports the replicas that its sender runs.
+# Once a second, a node reports the state of its replicas to every live peer.
 FD_REPORT_TICKS = 4
 # A live node is unreachable after eight seconds without a session, which allows for a dial that
 # times out and the backoff after it.
@@ -116,7 +116,7 @@ class HeartbeatCounter(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Gossip(Message, frozen=True, tag=0x0201):
-    """A message with the sender's heartbeat, followed by the latest known one of each peer."""
+    """A message with the sender's heartbeat, optionally followed by its peers' latest ones."""
 
     beats: tuple[HeartbeatCounter, ...]
     report: Report | None = None
@@ -327,6 +327,11 @@ class FailureDetector:
         beats = self._beats()
         for to in self._choose_recipients(draw):
             effects.append(SendGossip(to, Gossip(beats, self._due_report(to))))
+        # Reports aren't forwarded. In a large cluster, a peer that waited to be chosen at random
+        # could go without one for so long that it would depose a healthy leader.
+        for to, peer in self._peers.items():
+            if peer.state is not NodeState.DEAD and (report := self._due_report(to)) is not None:
+                effects.append(SendGossip(to, Gossip(beats[:1], report)))
         return effects
 
     def on_gossip(self, gossip: Gossip) -> list[Effect]:
@@ -372,7 +377,7 @@ class FailureDetector:
         return effects
 
     def send_report_soon(self) -> None:
-        """Makes the next heartbeat to each peer carry the status report, even if it isn't due."""
+        """Makes the next tick send the status report to every live peer, even if it isn't due."""
         self._reported_at.clear()
 
     def leave(self) -> list[Effect]:

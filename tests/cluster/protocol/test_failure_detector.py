@@ -285,6 +285,18 @@ def test_reports_are_sent_at_intervals() -> None:
     assert any(isinstance(e, SendGossip) and e.gossip.report for e in detector.tick(0))
 
 
+def test_every_peer_of_a_large_cluster_gets_each_report() -> None:
+    detector = _detector(range(1, 101))
+
+    def recipients(ticks: int) -> list[int]:
+        sent = [effect for effect in _tick(detector, ticks) if isinstance(effect, SendGossip)]
+        return sorted(each.to for each in sent if each.gossip.report is not None)
+
+    assert recipients(1) == recipients(FD_REPORT_TICKS) == list(range(2, 101))
+    detector.send_report_soon()
+    assert recipients(1) == list(range(2, 101))
+
+
 def test_report_counts_although_its_heartbeat_was_forwarded_before() -> None:
     detector = _detector()
     detector.on_gossip(_gossip(3, 1, of=_gossip(2, 5)))
