@@ -75,6 +75,13 @@ class Controller:
         """Makes the controller reevaluate the cluster without waiting for the next tick."""
         self._wake_event.set()
 
+    def demote(self, node: NodeId, reason: str) -> None:
+        """Temporarily moves leadership away from a node, if this controller is the active one."""
+        if self.core.demote(round(self._clock.monotonic() * 1000), node, self._detector):
+            name = self._membership.nodes[node].name
+            log.warning("controller.node.demoted", node=node, node_name=name, reason=reason)
+            self.wake()
+
     async def run(self) -> None:
         """Reevaluates the cluster on every tick or wake-up, until cancelled."""
         while True:

@@ -19,7 +19,7 @@ from perdure.cluster.protocol.failure_detector import (
     Role,
 )
 from perdure.cluster.protocol.leader_zones import leader_zones, preference
-from perdure.cluster.protocol.log_types import NodeId
+from perdure.cluster.protocol.log_types import NodeId, Writer
 from perdure.cluster.protocol.membership import ClusterMeta, NodeMeta, NodeRole, Nodes, Partitions
 from perdure.cluster.protocol.nodeset_renewal import NodesetRenewal, has_outdated_zones
 from perdure.cluster.protocol.placement import WorkerCandidate, place_leaders, place_replicas
@@ -41,6 +41,8 @@ SEGMENT_RENEWALS_MAX = 32
 BALANCE_SETTLE_MS = 10_000
 # How long rebalancing is suspended after a failover.
 BALANCE_PAUSE_MS = 60_000
+# How long a demoted node is passed over as a leader. Only leading again shows if it has recovered.
+DEMOTION_MS = 3_600_000
 
 
 class View(msgspec.Struct, frozen=True):
@@ -50,6 +52,8 @@ class View(msgspec.Struct, frozen=True):
     nodes: Nodes
     partitions: Partitions
     detector: FailureDetector
+    # Nodes that should lead only if no other replica can. ``ControllerCore`` fills this in.
+    demoted: frozenset[NodeId] = frozenset()
 
 
 class Nominate(msgspec.Struct, frozen=True):
@@ -159,6 +163,7 @@ class ControllerCore:
         self._dead_since: dict[NodeId, int] = {}
         self._moved_at: dict[NodeId, int] = {}
         self._nominated: dict[int, _Nomination] = {}
+        self._demoted_at: dict[Writer, int] = {}
         self._renewal = NodesetRenewal()
         self._last_placement: tuple[_PlacementInput, dict[int, tuple[NodeId, ...]]] | None = None
 
@@ -185,6 +190,7 @@ class ControllerCore:
         if not self._is_active:
             self._is_active = True
             self.postpone_balancing(now)
+        view = msgspec.structs.replace(view, demoted=self._demoted(now, view.detector))
         decisions = self._set_replicas(now, view)
         vacant = self._nominate(now, view, decisions)
         if not vacant:
@@ -193,6 +199,28 @@ class ControllerCore:
         if (cluster := zone_quorum.advance(view.cluster, view.nodes, view.detector)) is not None:
             decisions.append(SetCluster(view.cluster, cluster))
         return decisions
+
+    def demote(self, now: int, node: NodeId, detector: FailureDetector) -> bool:
+        """Keeps leaders off a node for ``DEMOTION_MS``, or until it restarts.
+
+        Returns whether the node was newly demoted. Only a minority of the live nodes can be
+        demoted: a more widespread problem wouldn't be solved by overloading the remaining nodes.
+        """
+        writer, demoted = detector.writer(node), self._demoted(now, detector)
+        is_minority = 2 * (len(demoted) + 1) < len(detector.alive())
+        if not self.is_active or writer is None or node in demoted or not is_minority:
+            return False
+        self._demoted_at[writer] = now
+        return True
+
+    def _demoted(self, now: int, detector: FailureDetector) -> frozenset[NodeId]:
+        """Discards expired demotions, and returns the nodes that are still demoted."""
+        self._demoted_at = {
+            writer: since
+            for writer, since in self._demoted_at.items()
+            if now - since < DEMOTION_MS and detector.writer(writer.node) == writer
+        }
+        return frozenset(writer.node for writer in self._demoted_at)
 
     def _track_dead(self, now: int, view: View) -> None:
         for node in view.nodes:
@@ -353,8 +381,8 @@ class ControllerCore:
     ) -> None:
         """Adds decisions that move leadership off nodes that are leaving or unhealthy.
 
-        A node is unhealthy if it has a bad disk or clock. These moves skip the rebalancing
-        cooldown, but are limited to ``LEADER_MOVES_MAX`` per leader in each round.
+        A node is unhealthy if it has a bad disk or clock, or is demoted. These moves skip the
+        rebalancing cooldown, but are limited to ``LEADER_MOVES_MAX`` per leader in each round.
         """
         moved = Counter[NodeId]()
         led = _count_leaders(view)
@@ -481,8 +509,8 @@ def _report(view: View, node: NodeId, partition: int) -> ReplicaReport | None:
 
 
 def _may_work(view: View, node: NodeId) -> bool:
-    """Returns whether the node accepts partitions and has a healthy disk and clock."""
-    is_fit = not view.detector.report_of(node).is_disk_unfit
+    """Returns whether a node takes partitions, has a good disk and clock, and isn't demoted."""
+    is_fit = not view.detector.report_of(node).is_disk_unfit and node not in view.demoted
     return _is_worker(view, node) and is_fit and not view.detector.clocks.is_wrong(node)
 
 

@@ -43,6 +43,8 @@ from perdure.node.snapshots.snapshot_format import SetMember
 from perdure.node.snapshots.writer import SnapshotWriter
 
 HOLD, PAUSE, FREEZE = "hold", "pause", "freeze"
+# Coordinators, which may run another release, recognize a busy node by this exact text.
+BUSY = "another snapshot is in progress: this one will be retried"
 
 
 class _Cut(msgspec.Struct, eq=False):
@@ -148,7 +150,7 @@ class SnapshotBarrier:
     async def _hold(self, token: int, partitions: Sequence[int]) -> tuple[MessageCounters, ...]:
         self._check_open()
         if self._writer.is_busy:
-            raise SnapshotsUnavailable("another snapshot is in progress: this one will be retried")
+            raise SnapshotsUnavailable(BUSY)
         led = [self._led_partition(partition) for partition in partitions]
         cut = self._cut = _Cut(token, led)
         self._writer.is_busy = True

@@ -4,6 +4,7 @@
 """
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TypeVar
 
@@ -15,11 +16,16 @@ from perdure.cluster.protocol import segment_chain
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.transport.interface import Transport
 from perdure.core.entropy import Entropy
-from perdure.core.errors import PartitionUnavailable, SnapshotsUnavailable, Unreachable
+from perdure.core.errors import (
+    PartitionUnavailable,
+    PerdureError,
+    SnapshotsUnavailable,
+    Unreachable,
+)
 from perdure.core.ids import PartitionId
-from perdure.core.limits import ROUTE_REQUEST_TIMEOUT_MS, SNAPSHOT_CUT_MS
+from perdure.core.limits import ROUTE_REQUEST_TIMEOUT_MS, SNAPSHOT_CUT_MS, SNAPSHOT_PAUSE_MS
 from perdure.core.task_set import cancel_and_wait
-from perdure.node.snapshots.cluster_barrier import FREEZE, HOLD, PAUSE, SnapshotBarrier
+from perdure.node.snapshots.cluster_barrier import BUSY, FREEZE, HOLD, PAUSE, SnapshotBarrier
 from perdure.node.snapshots.consistent_cut import MessageCounters, check_cut
 from perdure.node.snapshots.messages import CutStep, ReleaseCut, StoreCut
 from perdure.node.snapshots.saved_registers import ReadRegisters
@@ -31,6 +37,8 @@ SNAPSHOT_LEADER_WAIT_MS = 10_000
 SNAPSHOT_LEADER_RETRY_MS = 500
 # Timeout for a node to copy and upload the partitions that it leads.
 SNAPSHOT_STORE_MS = 6 * 3_600_000
+# A leader that has failed this many sets since the last complete one loses its partitions.
+SNAPSHOT_FAILURES_MAX = 3
 
 
 T = TypeVar("T")
@@ -57,6 +65,7 @@ class ClusterSnapshots:
 
     def __init__(self, ports: ClusterSnapshotPorts) -> None:
         self._ports = ports
+        self._failures = Counter[NodeId]()
 
     @property
     def is_responsible(self) -> bool:
@@ -127,6 +136,7 @@ class ClusterSnapshots:
             for node in leaders:
                 self._release(node, token)
             raise
+        self._failures.clear()
         return sorted(members, key=lambda member: member.partition), registers
 
     def _leaders(self) -> dict[NodeId, list[int]]:
@@ -160,9 +170,23 @@ class ClusterSnapshots:
         ]
         try:
             responses = await asyncio.gather(*requests)
+        except PerdureError as error:
+            for node, request in zip(leaders, requests, strict=True):
+                if request.done() and not request.cancelled() and request.exception() is error:
+                    self._count_failure(node, error)
+            raise
         finally:
             await cancel_and_wait(*requests)
         return [item for response in responses for item in response]
+
+    def _count_failure(self, node: NodeId, error: PerdureError) -> None:
+        """Demotes a leader that keeps failing, because it would otherwise block every set."""
+        # A change of leader or an upload that is still running says nothing about a node's health.
+        if isinstance(error, PartitionUnavailable | Unreachable) or BUSY in error.message:
+            return
+        self._failures[node] += 1
+        if self._failures[node] >= SNAPSHOT_FAILURES_MAX:
+            self._ports.plane.controller.demote(node, f"its snapshots keep failing: {error}")
 
     async def _request_step(
         self, node: NodeId, token: int, step: str, partitions: Sequence[int]
@@ -171,7 +195,13 @@ class ClusterSnapshots:
         if node == ports.transport.me.node:
             return await ports.barrier.step(token, step, partitions)
         request = CutStep(token, step, tuple(partitions))
+        loop = asyncio.get_running_loop()
+        sent_at = loop.time()
         done = await ports.transport.request(node, request, _STEP_MS[step] / 1000)
+        # The punctual leaders have resumed by now, and would be blamed for failing the next step.
+        if step == PAUSE and loop.time() - sent_at >= SNAPSHOT_PAUSE_MS / 1000:
+            name = ports.plane.membership.nodes[node].name
+            raise SnapshotsUnavailable(f"snapshot aborted: {name} took too long to pause")
         return done.counters
 
     async def _store(self, node: NodeId, token: int, pinned: frozenset[str]) -> Sequence[SetMember]:

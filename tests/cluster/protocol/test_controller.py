@@ -10,6 +10,7 @@ from perdure.cluster.protocol import segment_chain
 from perdure.cluster.protocol.controller import (
     BALANCE_PAUSE_MS,
     BALANCE_SETTLE_MS,
+    DEMOTION_MS,
     LEADER_MOVE_PAUSE_MS,
     LEADER_MOVES_MAX,
     REPLICA_CHANGES_MAX,
@@ -343,6 +344,25 @@ def test_leaders_leave_node_with_full_disk() -> None:
     for node in (1, 2, 3):
         harness.receive_gossip(node)
     assert harness.decide() == []
+
+
+def test_leaders_leave_demoted_node_and_return_later() -> None:
+    harness = _balanced()
+    harness.decide()
+    assert harness.core.demote(harness.now, NodeId(2), harness.detector)
+    (move,) = harness.decide()
+    assert (move.partition, move.leader) == (1, 2)
+    harness.set_report(2, ReplicaReport(1, Role.FOLLOWER, 1, 100, 100))
+    harness.lead(1, move.to)
+    assert harness.decide(DEMOTION_MS - 1) == []
+    assert [move.to for move in harness.decide(1)] == [2]
+
+
+def test_only_a_minority_is_demoted() -> None:
+    harness = ControllerHarness(5)
+    harness.decide()
+    demoted = [n for n in harness.nodes if harness.core.demote(harness.now, n, harness.detector)]
+    assert demoted == [1, 2]
 
 
 def test_leaders_move_away_from_wrong_clock() -> None:

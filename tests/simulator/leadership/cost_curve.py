@@ -92,7 +92,7 @@ def measure(nodes: int, partitions: int) -> Costs:
         await world.end()
 
     with (
-        patch.object(FakeReplica, "_keep_writing", _announce_and_write_seldom),
+        patch.object(FakeReplica, "_keep_writing", announce_and_write_seldom),
         patch.object(controller, "REPLICA_REPAIR_MS", REPAIR_AFTER_MS),
     ):
         run(1, main)
@@ -114,7 +114,7 @@ async def _measure(world: SimulatedLeadership, meters: Meters) -> Costs:
     each = [size for key, size in values.items() if key.startswith("p/")]
     gossip = list(meters.gossip_bytes)
     quiet_ms, ticks_ms, wire = median(meters.passes_ms), mean(meters.ticks_ms), meters.wire_bytes
-    lost = max(world.nodes, key=_led_count)
+    lost = max(world.nodes, key=led_count)
     recovered, replaced = await _lose_node(world, lost, meters)
     return Costs(
         nodes=len(world.nodes),
@@ -161,7 +161,7 @@ async def _start(world: SimulatedLeadership, number: int) -> None:
     await world.nodes[number].start()
 
 
-def _led_count(node: SimNode) -> int:
+def led_count(node: SimNode) -> int:
     assert node.life is not None
     return len(node.life.plane.leaderships.led())
 
@@ -191,7 +191,7 @@ def _is_complete(world: SimulatedLeadership, without: NodeId | None = None) -> b
     )
 
 
-async def _announce_and_write_seldom(self: FakeReplica, epoch: int) -> None:
+async def announce_and_write_seldom(self: FakeReplica, epoch: int) -> None:
     await asyncio.sleep(0.005 * self.life.node.world.dice.random())
     while True:
         outcome = self._try_commit(epoch)
