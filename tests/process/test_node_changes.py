@@ -82,6 +82,7 @@ class _Operator:
         shutil.rmtree(node.data)
         node.start()
         await node.wait_logged(f"`perdure nodes replace {node.node_name}`", _SECONDS)
+        await node.wait_logged("cluster.replacement.awaited", _SECONDS)
         assert b"nodes replace" in (await request(node.own_port, "GET", "/ready")).body
         for field in ("node_name", "peer_name"):  # The second comes from the metadata member.
             await via.wait_logged(f"{field}={node.node_name}", _SECONDS)
