@@ -83,7 +83,7 @@ class DegradedCluster(SimulatedCluster):
                 await self._require_progress()
                 for fault in faults:
                     fault.cancel()
-        except* NoProgress as failures:
+        except ExceptionGroup as failures:
             failure: BaseException = failures
             while isinstance(failure, BaseExceptionGroup):
                 failure = failure.exceptions[0]
