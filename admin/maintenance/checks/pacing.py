@@ -11,6 +11,8 @@ from perdure.core.clock import Clock
 CORE_SHARE = 0.08
 # A check may run ahead of its schedule by this much, so that a small one never has to rest.
 _CREDIT_S = 1.0
+# Working in bursts disturbs fewer calls than spreading the same work evenly.
+_REST_S_MIN = 0.5
 # A longer measurement means that the process was stalled, not that it was working.
 _MEASURED_S_MAX = 0.25
 
@@ -36,4 +38,5 @@ class Pace:
 
     async def rest(self) -> None:
         """Waits until the budget allows more work. It always lets other tasks run."""
-        await asyncio.sleep(max(self._paid_at - _CREDIT_S - self._clock.monotonic(), 0))
+        debt_s = self._paid_at - _CREDIT_S - self._clock.monotonic()
+        await asyncio.sleep(max(debt_s, _REST_S_MIN) if debt_s > 0 else 0)
