@@ -5,6 +5,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from statistics import median, quantiles
 from typing import Any
@@ -36,6 +37,7 @@ async def signal(number: int) -> None:
 """
 _WAITS = ("timer", "signal")
 _RARE_COUNT = 10
+_ROUNDS = 3
 _MONTH_SECONDS = 30 * 86_400
 _FILL_CLIENTS = 500
 _WINDOW_SECONDS = 10
@@ -52,29 +54,34 @@ def measure_check(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
         _write(program)
         with nodes.start(program=program) as node:
             _fill(node, size)
-            yield _deploy_twice(nodes, node, program)
+            yield _deploy_repeatedly(nodes, node, program)
 
 
-def _deploy_twice(nodes: Nodes, node: Node, program: Path) -> Figures:
-    normal, during, seconds = _call(nodes, node, _WINDOW_SECONDS / 2), list[float](), {}
-    for broken in _WAITS:
+def _deploy_repeatedly(nodes: Nodes, node: Node, program: Path) -> Figures:
+    """Compares each check with the periods before and after it, because machines drift."""
+    normal, during = [_call(nodes, node, _WINDOW_SECONDS / 2)], list[list[float]]()
+    seconds, percentages = dict.fromkeys(_WAITS, 0.0), list[float]()
+    for broken in _WAITS * _ROUNDS:
         _reload(node, program, broken)
         with ThreadPoolExecutor() as threads:
             naming = threads.submit(_seconds_until, node, partial(_is_named, broken))
-            during += _call(nodes, node, _WINDOW_SECONDS)
-        seconds[broken] = naming.result()
-        if broken == _WAITS[-1]:
+            during.append(_call(nodes, node, _WINDOW_SECONDS))
+        seconds[broken] = max(seconds[broken], naming.result())
+        if len(during) == 1:
             replays = _measure_replays(node)
         _reload(node, program)
         _seconds_until(node, lambda check: check["state"] == "done")
-        normal += _call(nodes, node, _WINDOW_SECONDS / 2)
+        normal.append(_call(nodes, node, _WINDOW_SECONDS / 2))
+        percentages.append(100 * median(during[-1]) / median(normal[-2] + normal[-1]))
     return {
         _NAMED.figure: seconds["timer"],
         "ten that await a signal: seconds until named": seconds["signal"],
-        "median latency, ms": median(normal) * 1e3,
-        _SLOWDOWN.figure: 100 * median(during) / median(normal),
-        "p99 latency, ms": quantiles(normal, n=100)[-1] * 1e3,
-        "p99 latency during the check, ms": quantiles(during, n=100)[-1] * 1e3,
+        "median latency, ms": median(chain(*normal)) * 1e3,
+        _SLOWDOWN.figure: median(percentages),
+        "the same in the best deploy": min(percentages),
+        "the same in the worst deploy": max(percentages),
+        "p99 latency, ms": quantiles(chain(*normal), n=100)[-1] * 1e3,
+        "p99 latency during the check, ms": quantiles(chain(*during), n=100)[-1] * 1e3,
     } | replays
 
 
