@@ -19,6 +19,7 @@ KINDS = {
     "services/{service}/handlers": "handler",
     "perdure/deployments": "deployment",
     "perdure/objects": "service",
+    "perdure/state": "service",
     "perdure/objects/{service}": "object",
     "perdure/state/{service}": "object",
     "perdure/schedules": "schedule",
