@@ -93,7 +93,7 @@ def routes_among(
     """
     target, pin, known = row.spec.target, row.progress.pin, catalogue.registry.deployments
     own = known[preferred.deployment_id if pin is None else pin.deployment_id].metadata.get(PROGRAM)
-    programs = (own, program_of(catalogue.registry, target.service)) if own else ()
+    programs = (own, program_of(catalogue.registry, target.service)) if own else (None,)
     versions = sorted(
         (known[id] for id in deployments if id in known),
         key=lambda each: (each.id != preferred.deployment_id, -each.created_at_ms, each.id),
