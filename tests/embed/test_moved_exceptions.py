@@ -15,7 +15,8 @@ from perdure.sdk.serving.replay import Recording
 
 pytestmark = pytest.mark.slow
 
-DECLINED = "class Declined(Exception): ..."
+# The check looks for namesakes in the whole process, so no other test may use this name.
+BOUNCED = "class Bounced(Exception): ..."
 fines = Service("MovedFines", elsewhere=True)
 release = {}
 
@@ -26,15 +27,15 @@ async def debit() -> None:
 
 
 @fines.handler
-async def collect(waits_if_declined: bool = False) -> bool:
+async def collect(waits_if_bounced: bool = False) -> bool:
     try:
         await debit()
     except StepFailed as error:
-        is_declined = error.caused_by(release["error"])
-    if is_declined and waits_if_declined:
+        is_bounced = error.caused_by(release["error"])
+    if is_bounced and waits_if_bounced:
         await asyncio.sleep(3600)
     await signal("due", object)
-    return is_declined
+    return is_bounced
 
 
 class Modules:
@@ -49,7 +50,7 @@ class Modules:
 
     def unload(self, module):
         del sys.modules[module.__name__]
-        module.Declined.__qualname__ = "Unloaded"  # a new process wouldn't have the class
+        module.Bounced.__qualname__ = "Unloaded"  # a new process wouldn't have the class
 
     def delete(self, module):
         self.unload(module)
@@ -64,10 +65,10 @@ def modules(tmp_path, monkeypatch):
         sys.modules.pop(path.stem, None)
 
 
-def start(durable, module, waits_if_declined=False):
-    release["error"] = module.Declined
+def start(durable, module, waits_if_bounced=False):
+    release["error"] = module.Bounced
     durable.serve(fines, replay="each")
-    run = durable.run(collect, waits_if_declined)
+    run = durable.run(collect, waits_if_bounced)
     durable.settle()
     return run
 
@@ -83,26 +84,26 @@ def check(durable, run, error):
 
 @pytest.mark.parametrize("edit", ["rename the file", "move the class", "move and import it"])
 def test_caused_by_follows_a_class_to_another_module(durable, modules, edit):
-    old, new = modules.add(DECLINED), modules.add(DECLINED)
+    old, new = modules.add(BOUNCED), modules.add(BOUNCED)
     run = start(durable, old)
     if edit == "rename the file":
         modules.delete(old)
     elif edit == "move the class":
-        del old.Declined
+        del old.Bounced
     else:
-        old.Declined = new.Declined
-    release["error"] = new.Declined
+        old.Bounced = new.Bounced
+    release["error"] = new.Bounced
     run.signal("due")
     assert run.result is True
-    assert check(durable, run, new.Declined) is None
+    assert check(durable, run, new.Bounced) is None
 
 
 def test_namesakes_are_distinct(modules):
-    other, own = modules.add(DECLINED), modules.add(DECLINED)
-    assert not has_moved(f"{other.__name__}:Declined", own.Declined)
+    other, own = modules.add(BOUNCED), modules.add(BOUNCED)
+    assert not has_moved(f"{other.__name__}:Bounced", own.Bounced)
     modules.unload(other)  # as if only a step imported it
-    assert not has_moved(f"{other.__name__}:Declined", own.Declined)
-    assert not has_moved("json:Declined", own.Declined)  # as if a library created it dynamically
+    assert not has_moved(f"{other.__name__}:Bounced", own.Bounced)
+    assert not has_moved("json:Bounced", own.Bounced)  # as if a library created it dynamically
     assert not has_moved("json.decoder.removed:TimeoutError", TimeoutError)
 
 
@@ -111,12 +112,12 @@ def test_namesakes_are_distinct(modules):
     [
         ("Refused", Modules.delete, "warning"),
         ("Refused", Modules.delete, "error"),
-        ("Declined", Modules.unload, "warning"),
+        ("Bounced", Modules.unload, "warning"),
     ],
 )
 def test_check_reports_an_unrecognized_class(durable, modules, name, remove, severity):
-    old = modules.add(DECLINED)
-    run = start(durable, old, waits_if_declined=severity == "error")
+    old = modules.add(BOUNCED)
+    run = start(durable, old, waits_if_bounced=severity == "error")
     remove(modules, old)
     finding = check(durable, run, getattr(modules.add(f"class {name}(Exception): ..."), name))
     assert finding.severity == severity
