@@ -73,7 +73,7 @@ async def read_replay(
     offered = capabilities_of(route.is_perdure_sdk, store.apply_version)
     parts = []
     if not first:
-        extra = _describe_for_check(row, catalogue.registry, idle_wait)
+        extra = _describe_for_check(row, catalogue.registry, route.deployment_id, idle_wait)
         start = start_frame(
             target,
             row,
@@ -98,12 +98,12 @@ async def read_replay(
 
 
 def _describe_for_check(
-    row: Started | Completed, registry: Registry, idle_wait: Future | None
+    row: Started | Completed, registry: Registry, routed_to: str, idle_wait: Future | None
 ) -> pb.StartMessage:
     """Returns the fields of the Start message that a check needs, but an attempt doesn't."""
     start = pb.StartMessage(
-        superseded_at_start=list_declared_at_start(registry, row, PREVIOUS_METADATA),
-        guards_at_start=list_declared_at_start(registry, row, GUARDS_METADATA),
+        superseded_at_start=list_declared_at_start(registry, row, routed_to, PREVIOUS_METADATA),
+        guards_at_start=list_declared_at_start(registry, row, routed_to, GUARDS_METADATA),
     )
     if idle_wait is not None:
         add_idle_wait(start, idle_wait, row.progress.journal_length)

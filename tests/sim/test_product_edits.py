@@ -100,3 +100,12 @@ def test_moving_a_wait_past_a_guard_skips_nothing(wait: Receive | Sleep, style: 
         Release((Move(1, index=1),), caution="if needed", after=1),
     )
     _play(Scenario((wait,), (Story(at=1),), releases))
+
+
+def test_an_invocation_that_began_after_a_rollback_gets_no_warning_about_older_code() -> None:
+    actions = (
+        Release((Move(1),), "helper", after=1),
+        RollBack(caution="if needed", after=1),
+        RollBack(after=1),
+    )
+    _play(Scenario((Receive(1),), (Story(at=3),), actions))
