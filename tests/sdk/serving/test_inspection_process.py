@@ -6,6 +6,7 @@ import subprocess
 import sys
 import textwrap
 from importlib import import_module
+from importlib.machinery import FileFinder, SourceFileLoader
 
 import pytest
 from tests.support.polling import wait_for
@@ -43,6 +44,9 @@ def load(tmp_path, monkeypatch):
     def write_and_import(source, tail="app = App(shop)"):
         (tmp_path / "inspected.py").write_text(f"{HEAD}{textwrap.dedent(source)}\n{tail}\n")
         monkeypatch.syspath_prepend(tmp_path)
+        # Bypass any import hook that another test's library has installed.
+        finder = FileFinder(str(tmp_path), (SourceFileLoader, [".py"]))
+        monkeypatch.setitem(sys.path_importer_cache, str(tmp_path), finder)
         return import_module("inspected")
 
     yield write_and_import
