@@ -176,10 +176,10 @@ async def _replace_beyond_the_log(via: ClusterNode, lost: list[ClusterNode]) -> 
     async def plan() -> str:
         return str(await succeed(via, f"nodes replace {name} --dry-run"))
 
+    await until(plan, lambda text: "may exist only on" in text, timeout=SECONDS)
+    commands = (f"nodes replace {node.node_name} --yes --accept-data-loss" for node in lost)
+    replacing = [asyncio.create_task(succeed(via, each)) for each in commands]
     await until(plan, lambda text: "`perdure cluster recover`" in text, timeout=SECONDS)
-    replacing = [
-        asyncio.create_task(succeed(via, f"nodes replace {node.node_name} --yes")) for node in lost
-    ]
     code, _, messages = await run_on(via, "cluster recover --yes")
     assert code == 1 and "may be forgotten" in messages, messages
     await succeed(via, "cluster recover --yes --accept-data-loss")
