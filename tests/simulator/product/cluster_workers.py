@@ -65,7 +65,9 @@ class WorkerProcess:
     def is_connected(self) -> bool:
         """Returns whether every running node can send attempts to this worker."""
         lives = [each.life for each in self._machines if each.life is not None and each.is_up]
-        return all(life.node.programs.processes.has_capacity(self.name) for life in lives)
+        # The first access starts a task, which must die with the node.
+        programs = (life.context.copy().run(getattr, life.node, "programs") for life in lives)
+        return all(each.processes.has_capacity(self.name) for each in programs)
 
     def drain(self) -> None:
         """Lets the running steps finish, and then exits."""
