@@ -1,6 +1,7 @@
 """The check finds what new code can't read, and passes once its remedy has been applied."""
 
-import runpy
+import sys
+from importlib.util import module_from_spec, spec_from_file_location
 from itertools import count
 from textwrap import dedent
 
@@ -90,7 +91,13 @@ class Releases:
         self.file = next(self._files)
         parts = {**FIRST_RELEASE, **edits, "body": body.replace("\n", "\n    ")}
         self.file.write_text(SOURCE.format(**parts))
-        return runpy.run_path(str(self.file))
+        # With `runpy`, Python 3.15 would warn about the missing loader in every traceback.
+        spec = spec_from_file_location("checked_shop", self.file)
+        module = module_from_spec(spec)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setitem(sys.modules, spec.name, module)
+            spec.loader.exec_module(module)
+        return vars(module)
 
     def serve(self, purchases=1, carts=0, **edits):
         program = self.load(**edits)
