@@ -153,6 +153,13 @@ class SetMember(msgspec.Struct, frozen=True):
     snapshot: Retained
 
 
+class ChainPosition(msgspec.Struct, frozen=True, order=True):
+    """Identifies an increment (see ``increment_format.py``). Numbers start at 0 in each chain."""
+
+    chain: str
+    number: int
+
+
 class SnapshotSet(Document, frozen=True, kw_only=True):
     """A complete backup: a consistent snapshot of every partition, plus the metadata."""
 
@@ -167,6 +174,8 @@ class SnapshotSet(Document, frozen=True, kw_only=True):
     registers: dict[str, bytes] | None = None
     # True once the set has been pinned automatically, so that it isn't pinned again.
     was_pinned: bool = False
+    # The first increment after this set, which may not exist yet. None without continuous backup.
+    log: ChainPosition | None = None
 
     @property
     def name(self) -> str:
