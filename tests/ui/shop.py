@@ -63,6 +63,8 @@ async def print_label(order: str, address: str) -> str:
 async def send_mail(to: str, subject: str) -> str:
     if to.endswith("@bounced.example"):
         raise PauseForPeople(f"the mail server rejects {to}: mailbox unavailable")
+    if to.endswith("@full.example"):
+        raise PauseForPeople(f"the mailbox of {to} is full")
     return "250 queued"
 
 

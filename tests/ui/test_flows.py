@@ -93,9 +93,10 @@ def test_bulk_retry_explains_its_skips(visitor: Visitor) -> None:
 
 
 def test_one_tap_resumes_a_single_invocation(visitor: Visitor, running: RunningShop) -> None:
-    sent = running.shop.send("Mails/confirm/send", {"customer": "lea@bounced.example", "order": ""})
+    # Failures are grouped by line, and no other invocation fails on this one.
+    sent = running.shop.send("Mails/confirm/send", {"customer": "lea@full.example", "order": ""})
     page = visitor.open("", width=390)
-    row = page.get_by_role("row").filter(has_text="lea@bounced.example")
+    row = page.get_by_role("row").filter(has_text="lea@full.example")
     with page.expect_response(re.compile(f"/invocations/{sent}/resume")) as response:
         row.get_by_role("button", name="Resume").click()
     assert response.value.ok
