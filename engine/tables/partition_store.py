@@ -53,7 +53,7 @@ from perdure.engine.tables.timer_table import TimerTable
 from perdure.engine.tables.timers import Outgoing
 from perdure.engine.tables.unique import KeyHolder
 from perdure.engine.tables.workflow_uses import Use
-from perdure.storage.kv_store import KeyValueStore
+from perdure.storage.kv_store import KeyValueStore, MapFull
 
 _ENCODE = msgspec.msgpack.Encoder().encode
 _GROUPED = (TableId.STATE, TableId.PROMISES)
@@ -292,6 +292,21 @@ class PartitionStore(Layers):
         self.kv_store.refresh()
         self.frozen = None
         self.durable_lsn = flush.meta.applied_lsn
+
+    def flush_inline(self) -> None:
+        """Flushes the memtable on the calling thread, growing the store as needed.
+
+        Raises:
+            OSError: The disk failed or is full.
+        """
+        flush = self.freeze()
+        while True:
+            try:
+                flush.run()
+                break
+            except MapFull:
+                self.kv_store.grow()
+        self.finish(flush)
 
     def scan_statuses(
         self, first: Status, last: Status, lower: bytes, limit: int

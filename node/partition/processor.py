@@ -177,8 +177,7 @@ class Processor:
                 break
             count += 1
             if self.store.active.bytes > MEMTABLE_FLUSH_BYTES:
-                flush = self.store.freeze()
-                self._run_flush_inline(flush)
+                self._flush_inline()
         return count
 
     def on_committed(self, epoch: int, records: list[CommittedRecord[Proposed]]) -> None:
@@ -531,20 +530,15 @@ class Processor:
         else:
             self._on_failure(error)
 
-    def _run_flush_inline(self, flush: Flush) -> None:
-        while True:
-            try:
-                flush.run()
-                break
-            except MapFull:
-                self.store.kv_store.grow()
-            except OSError as error:
-                raise DiskFull(
-                    f"the tables of partition {self.partition} can't be written ({error}): free "
-                    "some space, then start the node again; nothing is lost, because the changes "
-                    "are in the log"
-                ) from error
-        self.store.finish(flush)
+    def _flush_inline(self) -> None:
+        try:
+            self.store.flush_inline()
+        except OSError as error:
+            raise DiskFull(
+                f"the tables of partition {self.partition} can't be written ({error}): free some "
+                "space, then start the node again; nothing is lost, because the changes are in the "
+                "log"
+            ) from error
 
 
 def _origin(producer_kind: int, producer_id: int, producer_seq: int) -> Origin | None:

@@ -47,7 +47,7 @@ from perdure.node.snapshots.table_backup import (
     read_meta,
 )
 from perdure.node.streams.follower_split import divide_followers
-from perdure.storage.kv_store import LmdbStore, MapFull
+from perdure.storage.kv_store import LmdbStore
 from perdure.storage.madvise import release_mapped_pages
 from perdure.storage.object_store import ObjectStore
 
@@ -121,6 +121,7 @@ def split_set(
         id=job.id,
         software=owner.software,
         members=tuple(members),
+        log=None,  # The increments refer to the old partitions.
     )
     put_set(target.store, result)
     return result
@@ -196,7 +197,7 @@ class _Job:
             record_count += 1
             self._progress(f"delivering messages between partitions: {record_count:,} records")
             if store.active.bytes * self._parent_count > SPLIT_BUFFER_BYTES:
-                _flush(store)
+                store.flush_inline()
 
         with ExitStack() as stack:
             stores: list[PartitionStore] = []
@@ -205,7 +206,7 @@ class _Job:
                 stores.append(PartitionStore(tables, fingerprint, partition))
             deliver_messages(stores, self._document.created_ms, on_applied)
             for store in stores:
-                _flush(store)
+                store.flush_inline()
 
     def split(self, parent: int) -> list[SetMember]:
         """Splits the partition ``parent`` into child partitions.
@@ -273,14 +274,3 @@ class _Job:
 
     def _child(self, partition: int) -> Path:
         return self._folder / f"new-{partition}"
-
-
-def _flush(store: PartitionStore) -> None:
-    flush = store.freeze()
-    while True:
-        try:
-            flush.run()
-            break
-        except MapFull:
-            store.kv_store.grow()
-    store.finish(flush)

@@ -1,8 +1,8 @@
-"""Restores a single node's data directory from a snapshot set.
+"""Restores a single node's data directory from a snapshot set and its increments.
 
-The result is a new cluster with the old state. Each log starts right after its partition's
-snapshot. The cluster gets a new fingerprint, which distinguishes it from any old nodes that are
-still running.
+The result is a new cluster with the old state. Each log starts right after its partition's last
+restored record. The cluster gets a new fingerprint, which distinguishes it from any old nodes that
+are still running.
 
 A restore only reads from the snapshot destination. The restored node takes over the destination
 later (see ``takeover.py``).
@@ -10,9 +10,10 @@ later (see ``takeover.py``).
 
 import asyncio
 import shutil
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterable
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -32,6 +33,7 @@ from perdure.core.failpoint import failpoint
 from perdure.core.invariant import invariant
 from perdure.core.limits import LMDB_MAP_BYTES_INITIAL
 from perdure.engine.tables.meta import META_KEY, Meta
+from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.snapshots.generations import (
     Generation,
     list_all_sets,
@@ -59,6 +61,9 @@ from perdure.storage.data_directory import (
 from perdure.storage.disk import sync_path
 from perdure.storage.kv_store import LmdbStore
 from perdure.storage.object_store import ObjectStore
+
+if TYPE_CHECKING:
+    from perdure.node.snapshots.increment_format import Increment
 
 _NODE_ID = 1
 _LOCK = "LOCK"
@@ -154,8 +159,9 @@ def restore(
     target: Target,
     entropy: Entropy,
     progress: Callable[[SetMember], None],
+    increments: "Iterable[Increment] | None" = None,
 ) -> None:
-    """Atomically creates a data directory from a snapshot set.
+    """Atomically creates a data directory from a snapshot set, and replays ``increments``.
 
     Raises:
         DataDirectoryForeign: The folder already contains data.
@@ -175,6 +181,8 @@ def restore(
             _restore_partition(store, document, member, partial, bytes.fromhex(fingerprint))
             failpoint("restore.partition.done")
             progress(member)
+        if increments is not None and document.log is not None:
+            document = _replay(document, increments, partial, bytes.fromhex(fingerprint))
         asyncio.run(_write_registers(document, target, partial, fingerprint))
         _write_marker(target, partial, fingerprint, f"{entropy.bits(128):032x}")
         failpoint("restore.ready")
@@ -242,6 +250,20 @@ def _restore_partition(
         env.close()
 
 
+def _replay(
+    document: SnapshotSet, increments: "Iterable[Increment]", partial: Path, fingerprint: bytes
+) -> SnapshotSet:
+    from perdure.node.snapshots.log_replay import replay
+
+    with ExitStack() as stack:
+        stores: list[PartitionStore] = []
+        for partition in range(len(document.members)):
+            folder = partial / PARTITIONS_FOLDER / str(partition)
+            tables = stack.enter_context(closing(LmdbStore(folder)))
+            stores.append(PartitionStore(tables, fingerprint, partition))
+        return replay(document, increments, stores)
+
+
 async def _write_registers(
     document: SnapshotSet, target: Target, partial: Path, fingerprint: str
 ) -> None:
@@ -254,10 +276,14 @@ async def _write_registers(
     cluster = ClusterMeta(
         CLUSTER_FORMAT_VERSION, target.cluster, fingerprint, len(document.members)
     )
+    takeover = target.takeover
+    if takeover is not None:  # The new generation records the LSNs after the replay.
+        source = msgspec.structs.replace(takeover.source, members=document.members)
+        takeover = msgspec.structs.replace(takeover, source=source)
     values = {
         **registers_to_restore(document),
         CLUSTER_KEY: msgspec.msgpack.encode(cluster),
-        TAKEOVER_KEY: msgspec.msgpack.encode(target.takeover),
+        TAKEOVER_KEY: msgspec.msgpack.encode(takeover),
         **partition_registers(document),
     }
     for key, value in values.items():
