@@ -228,6 +228,10 @@ SNAPSHOT_TRANSFERS_MAX = 2
 SNAPSHOTS_RETAINED_MAX = 1_000
 # Timeout for flushing all partitions to create a consistent cut.
 SNAPSHOT_CUT_MS = 30_000
+# Continuous backup uploads an increment early once it reaches this size.
+INCREMENT_BYTES = 8 * MIB
+# If more than this is waiting for the object store, it is dropped in favour of a new snapshot set.
+INCREMENTS_WAITING_BYTES_MAX = 64 * MIB
 # Maximum time for which a cluster's partitions are paused for the cut.
 SNAPSHOT_PAUSE_MS = 1_000
 # How long a node retains the cut while waiting for the request to upload it.

@@ -447,8 +447,14 @@ class Startup:
         )
         opening = open_snapshots(config, metadata.registers, context)
         snapshots = await self._wait_for_cluster(opening)
-        self._shutdown.add(StopStep.SNAPSHOT_SCHEDULER, snapshots.stop)
-        self._shutdown.add(StopStep.SNAPSHOT_STORE, snapshots.close)
+        self._shutdown.add(
+            StopStep.SNAPSHOT_SCHEDULER, snapshots.stop, after_failure=snapshots.abandon
+        )
+        self._shutdown.add(
+            StopStep.SNAPSHOT_STORE,
+            snapshots.close,
+            after_failure=partial(snapshots.close, is_clean=False),
+        )
         return snapshots
 
     def _open_tracing(self, identity: Identity) -> "tuple[Tracing | None, Tracer | None]":

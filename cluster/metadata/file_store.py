@@ -9,7 +9,7 @@ fail.
 import asyncio
 import errno
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 
 from perdure.cluster.metadata.register_store import (
@@ -53,6 +53,10 @@ class FileMetadata:
     async def scan(self, prefix: str) -> dict[str, Versioned]:
         self._check_failure()
         return {key: at for key, at in sorted(self._values.items()) if key.startswith(prefix)}
+
+    def current(self) -> Mapping[str, Versioned]:
+        """Returns the last acknowledged value of every register, without yielding."""
+        return self._values
 
     async def cas(self, key: str, expected: int | None, value: bytes) -> CasOutcome:
         """Performs a compare-and-set, as described in ``MetadataStore.cas``.

@@ -155,6 +155,8 @@ invocation, and whether any at-most-once step has started.
 """
 FAILURE_DEPLOYMENTS = 8
 """A failed attempt records the deployment that it ran on."""
+CONTINUOUS_BACKUP = 8
+"""Every release that can restore the tables also replays the increments that follow a set."""
 HOST_WAITS = 8
 """An invocation can release its slots in pools and scopes while its host is missing."""
 

@@ -20,7 +20,7 @@ KEY_USE_POLL_MS = 60_000
 KEY_USE_WRITE_MS = 3_600_000
 
 
-_PREFIX = "access-used/"
+PREFIX = "access-used/"
 Times = dict[bytes, int]
 """Maps the digest of an API key secret to its last use, in milliseconds since the epoch."""
 
@@ -33,7 +33,7 @@ class KeyUse:
 
     def __init__(self, registers: Registers, node: str, clock: Clock) -> None:
         self._registers = registers
-        self._key = f"{_PREFIX}{node}"
+        self._key = f"{PREFIX}{node}"
         self._clock = clock
         self._recent = set[bytes]()
         self._times: Times = {}
@@ -47,7 +47,7 @@ class KeyUse:
         self._poll()
         node_times = [self._times]
         with suppress(MetadataUnavailable):
-            registers = await self._registers.scan(_PREFIX)
+            registers = await self._registers.scan(PREFIX)
             node_times += [_decode(each.value) for each in registers.values()]
         return _merge(node_times)
 

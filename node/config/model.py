@@ -267,8 +267,18 @@ class SnapshotsConfig(msgspec.Struct, frozen=True, kw_only=True):
         15 * _MINUTE_MS,
         optional(duration(_SECOND_MS), "never"),
         _WRITING,
-        "Time between snapshots. No snapshot is taken if there are no new records. With `never`, "
-        "snapshots are taken only on request or when `snapshots.records` is reached.",
+        "Time between snapshots. No snapshot is taken if nothing has changed. With `never`, "
+        "snapshots are taken only on request, when `snapshots.records` is reached, or when "
+        "continuous backup needs one.",
+    )
+    log_interval_ms: int | None = setting(
+        _SECOND_MS,
+        optional(duration(100), "never"),
+        _WRITING,
+        "Continuous backup: how often a single node uploads its latest changes, and so about how "
+        "much work is lost with its disk. The node also takes a snapshot whenever it starts. "
+        "`never` turns both off. Clusters and nodes with several engine processes only take "
+        "snapshots.",
     )
     records: int | None = setting(
         100_000,

@@ -98,6 +98,21 @@ class LeaderDuties(Protocol):
     def on_halted(self, error: PerdureError) -> None: ...
 
 
+class Backup(Protocol):
+    """A partition's view of ``ContinuousBackup``, which documents these methods."""
+
+    @property
+    def is_active(self) -> bool: ...
+
+    def add(
+        self, partition: int, lsn: int, epoch: int, now_ms: int, origin: Origin | None, raw: bytes
+    ) -> None: ...
+
+    def is_restorable(self, partition: int, lsn: int) -> bool: ...
+
+    async def wait_restorable(self, partition: int, lsn: int) -> None: ...
+
+
 class Processor:
     """Applies log records to one partition replica's tables.
 
@@ -127,6 +142,7 @@ class Processor:
         )
         self.store = store
         self.leader: LeaderDuties | None = None
+        self.backup: Backup | None = None
         self.on_comparison: Callable[[int, Snapshot], None] | None = None
         self.halted: InvariantViolation | None = None
         self.is_replicated = False  # If true, damaged tables are replaced, and the node stays up.
@@ -309,6 +325,10 @@ class Processor:
         except DataDirectoryTooNew as error:
             self.stop_node(error)
             return
+        if self.backup is not None:  # first, because a callback may apply dependent records
+            self.backup.add(
+                self.partition, lsn, epoch, record.created_at_ms, origin, record.payload
+            )
         if context.on_applied is not None:
             context.on_applied(outcome)
         if self.leader is not None:

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 import perdure
 from perdure.cluster.control.register_cache import retry_until_available
+from perdure.cluster.metadata.file_store import FileMetadata
 from perdure.cluster.metadata.register_store import MetadataStore, Registers
 from perdure.cluster.protocol.trim_policy import DurabilityMode, TrimPolicy
 from perdure.core.clock import Clock
@@ -30,6 +31,7 @@ from perdure.node.partition.processor import Processor
 from perdure.node.runtime.base import Runtime
 from perdure.node.runtime.compaction_policy import reserve_bytes
 from perdure.node.runtime.identity import Identity
+from perdure.node.snapshots.continuous_backup import ContinuousBackup, ContinuousBackupPorts
 from perdure.node.snapshots.generations import OwnGeneration, open_folder
 from perdure.node.snapshots.policy import SnapshotPolicy
 from perdure.node.snapshots.repository import RepositoryPorts, SnapshotRepository
@@ -60,6 +62,8 @@ log = logger("snapshots")
 
 # Retry delay while a starting node waits for the object store.
 STORE_AWAITED_RETRY_MS = 1_000
+# The last increments get this long after a failure, or if `shutdown-timeout` leaves them less.
+BACKUP_STOP_MS_MIN = 5_000
 
 
 T = TypeVar("T")
@@ -232,6 +236,9 @@ class NodeSnapshots:
         self._transfer_threads = PoolExecutor("snapshots", SNAPSHOT_TRANSFERS_MAX + 1)
         self._copy_thread = PoolExecutor("copies", 1)
         self._scan_thread = PoolExecutor("downloads", 1)
+        self._backup_thread = PoolExecutor("backup", 1)
+        self._backup: ContinuousBackup | None = None
+        self._stop_deadline = 0.0
         self._unpack_numbers = count(1)
         self._tasks = TaskSet()
         self._store: OwnGeneration | None = None
@@ -274,6 +281,10 @@ class NodeSnapshots:
                 local.processor for local in runtime.partitions if is_all or local.leader.is_leading
             ]
 
+        if cluster is None and not self._is_copy:
+            self._backup = self._make_backup(processors(), registers)
+        if self._backup is not None:
+            self._tasks.add(supervisor.start("backup", self._backup.run()))
         ports = SnapshotSchedulerPorts(
             writer=self._writer,
             processors=processors,
@@ -281,6 +292,7 @@ class NodeSnapshots:
             clock=self._context.clock,
             entropy=self._context.entropy,
             coordinator=cluster.snapshot_coordinator() if cluster is not None else None,
+            backup=self._backup,
         )
         config = self._config.snapshots
         policy = SnapshotPolicy(interval_ms=config.interval_ms, records=config.records)
@@ -289,16 +301,30 @@ class NodeSnapshots:
             self._tasks.add(supervisor.start("snapshots", self.scheduler.run()))
 
     async def stop(self) -> None:
+        """Stops taking snapshots, once the set that continuous backup needs has been saved."""
+        timeout_s = self._config.shutdown_timeout_ms / 1000
+        self._stop_deadline = self._context.clock.monotonic() + timeout_s
+        if self.scheduler is not None:
+            with suppress(TimeoutError):  # ``close`` reports what the backup lacks
+                async with asyncio.timeout(timeout_s):
+                    await self.scheduler.ensure_chain()
+        await self.abandon()
+
+    async def abandon(self) -> None:
         """Stops taking snapshots, and abandons any snapshot in progress."""
         await self._tasks.aclose()
         if self.scheduler is not None:
             await self.scheduler.aclose()
 
-    def close(self) -> None:
-        """Stops the threads that copy and transfer snapshots.
+    async def close(self, *, is_clean: bool = True) -> None:
+        """Uploads the last increments, and stops the threads that copy and transfer snapshots.
 
         Close the runtime first, because its replicas may still be using these threads.
         """
+        if self._backup is not None:
+            left_s = self._stop_deadline - self._context.clock.monotonic()
+            await self._backup.finish(max(left_s, BACKUP_STOP_MS_MIN / 1000), is_clean=is_clean)
+        self._backup_thread.close()
         self._transfer_threads.close()
         self._copy_thread.close()
         self._scan_thread.close()
@@ -330,6 +356,23 @@ class NodeSnapshots:
                 is_single_node=not config.is_clustered,
             )
         )
+
+    def _make_backup(
+        self, processors: list[Processor], registers: Registers
+    ) -> ContinuousBackup | None:
+        context, interval_ms = self._context, self._config.snapshots.log_interval_ms
+        if self._store is None or interval_ms is None:
+            return None
+        assert isinstance(registers, FileMetadata)
+        ports = ContinuousBackupPorts(
+            store=self._store,
+            thread=self._backup_thread,
+            processors=processors,
+            current_registers=registers.current,
+            clock=context.clock,
+            entropy=context.entropy,
+        )
+        return ContinuousBackup(ports, context.identity.fingerprint.hex(), interval_ms)
 
     def _make_source(self) -> SnapshotSource | None:
         sources: list[SnapshotStore] = []

@@ -36,10 +36,13 @@ class HeldPartition(msgspec.Struct, frozen=True):
     tables: TableBackup
 
 
-async def take_cut(processors: Sequence[Processor], hold: Hold) -> list[HeldPartition]:
+async def take_cut(
+    processors: Sequence[Processor], hold: Hold, on_cut: Callable[[], None] = lambda: None
+) -> list[HeldPartition]:
     """Flushes the given partitions at the same moment, and returns fixed views of their tables.
 
     The views can be copied while the partitions keep running. The caller must release them.
+    ``on_cut`` is called at the moment that the views capture.
 
     Raises:
         SnapshotsUnavailable: A partition can't be flushed.
@@ -50,6 +53,7 @@ async def take_cut(processors: Sequence[Processor], hold: Hold) -> list[HeldPart
     try:
         async with asyncio.timeout(SNAPSHOT_CUT_MS / 1000):
             await all_called([processor.hold_flushes for processor in processors])
+            on_cut()
             await all_called([processor.flush_held for processor in processors])
         return hold_all(processors, hold)
     except TimeoutError as error:

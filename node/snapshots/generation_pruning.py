@@ -20,6 +20,8 @@ from perdure.node.snapshots.generations import (
     open_folder,
     read_generations,
 )
+from perdure.node.snapshots.increment_format import LOG_PREFIX, parse_increment_key
+from perdure.node.snapshots.increment_pruning import has_erased_data, list_increments
 from perdure.node.snapshots.pins import read_pinned_keys, read_pins
 from perdure.node.snapshots.snapshot_files import has_objects_before, list_sets
 from perdure.node.snapshots.snapshot_format import SETS_PREFIX, Pin
@@ -33,6 +35,7 @@ GENERATION_RETENTION_MS = 7 * 24 * 3_600_000
 
 # The first generation shares the destination with whatever else is stored there.
 _SNAPSHOT_KEY = re.compile(r"sets/[^/]+\.json|p/\d+/(latest\.json|s/.+|packs/.+)")
+_PREFIXES = (SETS_PREFIX, "p/", LOG_PREFIX)
 _FOLDER = re.compile(FOLDERS_PREFIX + r"[0-9a-f]{32}-\d+/")
 
 
@@ -89,15 +92,15 @@ def read_erased_pins(own: OwnGeneration, lsns: Mapping[int, int]) -> list[Pin]:
 
 
 def delete_generation(destination: ObjectStore, folder: str) -> bool:
-    """Deletes a generation's sets and snapshots, except for those that are pinned manually.
+    """Deletes a generation's sets, snapshots and increments, except for manually pinned sets.
 
     Returns True if nothing is left to delete. ``cluster.json`` is kept, so that a cluster running
     an earlier release can't claim the folder.
     """
     store = open_folder(destination, folder)
     count = 0
-    # Delete the sets first. None can be pinned after that, so the second pass sees every pin.
-    for prefix in (SETS_PREFIX, "p/"):
+    # Delete the sets first. None can be pinned after that, so the later passes see every pin.
+    for prefix in _PREFIXES:
         for key in _snapshot_keys(store, prefix):
             store.delete(key)
             count += 1
@@ -108,12 +111,12 @@ def delete_generation(destination: ObjectStore, folder: str) -> bool:
 
 
 def _snapshot_keys(store: ObjectStore, *prefixes: str) -> list[str]:
-    """Lists the object keys of sets and snapshots, excluding manually pinned ones.
+    """Lists the object keys of sets, snapshots and increments, excluding manually pinned sets.
 
     If ``prefixes`` are given, only keys under those prefixes are listed.
     """
-    listed = (item.key for each in prefixes or (SETS_PREFIX, "p/") for item in store.list(each))
-    keys = [key for key in listed if _SNAPSHOT_KEY.fullmatch(key)]
+    listed = (item.key for each in prefixes or _PREFIXES for item in store.list(each))
+    keys = [key for key in listed if _SNAPSHOT_KEY.fullmatch(key) or parse_increment_key(key)]
     pinned = read_pinned_keys(store)
     return [key for key in keys if key not in pinned]
 
@@ -143,13 +146,15 @@ def _is_clean(
     if generation.fingerprint != current.source:
         return False
     store, restored = open_folder(destination, generation.folder), current.source_lsns
-    newest = next(list_sets(store, generation.fingerprint), None)
-    factor = len(restored) // len(newest.members) if newest is not None else 0
+    sets = list(list_sets(store, generation.fingerprint))
+    factor = len(restored) // len(sets[0].members) if sets else 0
     if not factor:  # partly deleted, or split after the restored set was taken
         return False
+    increments = list_increments(store)
     return all(
         partition < len(restored)
         and lsn <= restored[partition]
         and not has_objects_before(store, partition // factor, lsn)
+        and not has_erased_data(increments, sets, {partition // factor: lsn})
         for partition, lsn in lsns.items()
     )

@@ -18,7 +18,12 @@ import zstandard
 
 from perdure.core.errors import SnapshotDamaged, SnapshotForeign
 from perdure.engine.state_machine import Origin
-from perdure.node.snapshots.snapshot_format import ChainPosition, Document, check_owner
+from perdure.node.snapshots.snapshot_format import (
+    ChainPosition,
+    Document,
+    SavedRegisters,
+    check_owner,
+)
 
 INCREMENT_FORMAT_VERSION = 1
 """The newest format of increments that this release can read."""
@@ -48,7 +53,7 @@ class Increment(Document, frozen=True, kw_only=True):
     closed_ms: int
     records: tuple[AppliedRecord, ...]
     # Replaces a set's ``registry`` and ``registers``. None if neither has changed.
-    registers: tuple[bytes, dict[str, bytes]] | None = None
+    registers: SavedRegisters | None = None
     # True if the node then stopped cleanly.
     is_final: bool = False
 

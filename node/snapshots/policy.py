@@ -6,7 +6,8 @@ the file lists either the new snapshot or one at least as recent (invariant I-25
 response, the file is read again, because the write may have succeeded.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from itertools import pairwise
 
 import msgspec
 
@@ -18,7 +19,7 @@ from perdure.core.limits import (
     SNAPSHOT_ORPHAN_MS,
 )
 from perdure.core.retry import Backoff
-from perdure.node.snapshots.snapshot_format import Latest, Retained, parse_snapshot_key
+from perdure.node.snapshots.snapshot_format import Latest, Retained, SnapshotSet, parse_snapshot_key
 from perdure.storage.object_store import ListedObject
 
 # --- Scheduling -----------------------------------------------------------------------------------
@@ -230,6 +231,29 @@ def check_successor(before: Latest | None, after: Latest) -> None:
 
 
 # --- Deleting -------------------------------------------------------------------------------------
+
+
+def series_of(policy: SnapshotPolicy, newest: SnapshotSet | None, now_ms: int) -> int | None:
+    """Returns ``series_ms`` for a set that is taken only to begin a chain.
+
+    A series lasts one interval, and only its last set is retained. A crash loop therefore evicts
+    older sets no faster than the schedule does.
+    """
+    if newest is None:
+        return None
+    since_ms, interval_ms = newest.series_ms, policy.interval_ms
+    if since_ms is None or (interval_ms is not None and now_ms - since_ms >= interval_ms):
+        return now_ms
+    return since_ms
+
+
+def find_replaced(sets: Sequence[SnapshotSet]) -> list[SnapshotSet]:
+    """Returns the sets that have a successor in their series. ``sets`` is sorted newest first."""
+    return [
+        older
+        for newer, older in pairwise(sets)
+        if older.series_ms is not None and older.series_ms == newer.series_ms
+    ]
 
 
 def find_orphans(

@@ -11,11 +11,11 @@ import msgspec
 from perdure.cluster.metadata.raft.configuration import QUORUM_KEY
 from perdure.cluster.metadata.register_store import Versioned
 from perdure.cluster.protocol.membership import CLUSTER_KEY, NODES_PREFIX
-from perdure.node.access import register, sessions
+from perdure.node.access import last_used, register, sessions
 from perdure.node.registry import registry_store
 from perdure.node.registry.model import Registry
 from perdure.node.ruleset import register as ruleset
-from perdure.node.snapshots.snapshot_format import SnapshotSet
+from perdure.node.snapshots.snapshot_format import SavedRegisters, SnapshotSet
 
 ReadRegisters = Callable[[], Awaitable[dict[str, Versioned]]]
 
@@ -46,7 +46,7 @@ PORTS_CLOSED = (
 """The warning shown after restoring a snapshot set that is too old to include access settings."""
 
 
-def registers_to_save(registers: Mapping[str, Versioned]) -> tuple[bytes, dict[str, bytes]]:
+def registers_to_save(registers: Mapping[str, Versioned]) -> SavedRegisters:
     """Selects the metadata registers to save in a snapshot set.
 
     Returns ``(registry, others)``. The first item is the encoded deployment registry. The second
@@ -54,6 +54,13 @@ def registers_to_save(registers: Mapping[str, Versioned]) -> tuple[bytes, dict[s
     """
     saved = {key: each.value for key, each in registers.items() if _is_saved(key)}
     return saved.pop(registry_store.KEY, msgspec.msgpack.encode(Registry())), saved
+
+
+def is_worth_saving(current: SavedRegisters, saved: SavedRegisters) -> bool:
+    """Returns whether the registers differ in more than when API keys were last used."""
+    (registry, others), (saved_registry, saved_others) = current, saved
+    keys = (key for key in (*others, *saved_others) if not key.startswith(last_used.PREFIX))
+    return registry != saved_registry or any(others.get(k) != saved_others.get(k) for k in keys)
 
 
 def registers_to_restore(document: SnapshotSet) -> dict[str, bytes]:

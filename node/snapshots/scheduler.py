@@ -16,6 +16,7 @@ The destination is in one of four states:
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Protocol
 
 import msgspec
@@ -34,18 +35,29 @@ from perdure.core.invariant import invariant
 from perdure.core.structured_logging import logger
 from perdure.core.task_set import cancel_and_wait
 from perdure.node.partition.processor import Processor
+from perdure.node.snapshots.backup_queue import Cut
 from perdure.node.snapshots.consistent_cut import take_cut
+from perdure.node.snapshots.continuous_backup import BackupStatistics, ContinuousBackup
+from perdure.node.snapshots.increment_pruning import (
+    delete_increments,
+    find_unreachable,
+    has_erased_data,
+    list_increments,
+)
 from perdure.node.snapshots.key_rotation import reencrypt_documents
 from perdure.node.snapshots.pin_keeper import PinKeeper
-from perdure.node.snapshots.policy import Progress, SnapshotPolicy, is_due
-from perdure.node.snapshots.saved_registers import ReadRegisters, registers_to_save
-from perdure.node.snapshots.snapshot_format import SetMember, SnapshotSet, pin_of
+from perdure.node.snapshots.policy import Progress, SnapshotPolicy, find_replaced, is_due, series_of
+from perdure.node.snapshots.saved_registers import ReadRegisters, is_worth_saving, registers_to_save
+from perdure.node.snapshots.snapshot_format import SavedRegisters, SetMember, SnapshotSet, pin_of
 from perdure.node.snapshots.writer import SnapshotWriter, discard_images, pinned_by
 
 log = logger("snapshots")
 
 # How often a node checks whether a snapshot is due.
 SNAPSHOT_CHECK_MS = 1_000
+# The first set waits this long after all partitions have started. New partitions are still raising
+# their apply version, and a set from before that would be pinned as if for an upgrade.
+SNAPSHOT_FIRST_MS = 3_000
 # After this many intervals without a set, leaders snapshot their partitions individually.
 SNAPSHOT_ALONE_FACTOR = 2
 # How often a node checks for sets that other nodes have taken.
@@ -96,6 +108,8 @@ class SnapshotSchedulerPorts(msgspec.Struct, frozen=True, kw_only=True):
     entropy: Entropy
     # None on a single node.
     coordinator: SnapshotCoordinator | None = None
+    # None in a cluster, or if continuous backup is turned off.
+    backup: ContinuousBackup | None = None
 
 
 class SnapshotStatistics(msgspec.Struct, frozen=True, kw_only=True):
@@ -114,6 +128,8 @@ class SnapshotStatistics(msgspec.Struct, frozen=True, kw_only=True):
     stored_bytes: int
     # Each partition's archived LSN, up to which snapshots can replace its log.
     archived: dict[int, int]
+    # None unless continuous backup is active.
+    backup: BackupStatistics | None = None
 
 
 class SnapshotScheduler:
@@ -137,7 +153,9 @@ class SnapshotScheduler:
         self._applied_at_start: dict[int, int] = {}
         self._started_at = self._taken_at = ports.clock.monotonic()
         self._tested_at: float | None = None
-        self._sets_read_at = self._started_at
+        self._sets_read_at = self._registers_read_at = self._incomplete_at = self._started_at
+        self._last_saved: str | None = None  # the name of the last set that this process saved
+        self._is_pruning_due = False
         self._is_sound: bool | None = None
         self._fault: str | None = None
         self._failures = 0
@@ -150,11 +168,14 @@ class SnapshotScheduler:
 
     async def run(self) -> None:
         """Takes snapshots when they are due, until cancelled."""
-        await asyncio.sleep(self._ports.entropy.jitter(SNAPSHOT_CHECK_MS) / 1000)
+        if self._ports.backup is None:
+            await asyncio.sleep(self._ports.entropy.jitter(SNAPSHOT_CHECK_MS) / 1000)
         while True:
             pause_ms = SNAPSHOT_CHECK_MS
             try:
                 await self._take_due()
+                if self._is_pruning_due:
+                    await self._prune_increments()
             except PerdureError as error:
                 self._note_failure(error)
                 pause_ms = OBJECT_STORE_RETRY_MS
@@ -179,6 +200,17 @@ class SnapshotScheduler:
         task.add_done_callback(self._on_created)
         return await asyncio.shield(task)
 
+    async def ensure_chain(self) -> None:
+        """Takes the set that continuous backup needs, if it is missing. A failure is logged."""
+        if self._needs_chain:
+            async with self._lock:
+                try:
+                    await self._prepare()
+                    if self._needs_chain:
+                        await self._take("chain")
+                except PerdureError as error:
+                    self._note_failure(error)
+
     @property
     def retain(self) -> int:
         """The number of snapshot sets to retain."""
@@ -202,6 +234,8 @@ class SnapshotScheduler:
             is_gone = all([await self._repository.delete_before(*each) for each in lsns.items()])
             if not (is_gone or (pinned and await self.pins.are_published_clean(lsns))):
                 return False
+            if not await self._delete_erased_increments(lsns):
+                return False
             # Older generations go last, once a set without the erased data can take their place.
             if not await self._repository.delete_erased_generations(lsns):
                 return False
@@ -218,6 +252,14 @@ class SnapshotScheduler:
     def _recent(self) -> list[SnapshotSet]:
         """The newest snapshot sets, which are retained whether or not they are pinned."""
         return self.sets[: max(2, self.retain)]
+
+    @property
+    def _newest(self) -> SnapshotSet | None:
+        return self.sets[0] if self.sets else None
+
+    @property
+    def _needs_chain(self) -> bool:
+        return self._ports.backup is not None and self._ports.backup.needs_set(self._newest)
 
     def _on_created(self, task: "asyncio.Task[SnapshotSet]") -> None:
         self._requests.discard(task)
@@ -247,7 +289,7 @@ class SnapshotScheduler:
         return max(latest.archived_lsn, min(named))
 
     def statistics(self) -> SnapshotStatistics:
-        known = self._writer.latest
+        known, backup = self._writer.latest, self._ports.backup
         retained = [item for latest in known.values() for item in latest.retained]
         return SnapshotStatistics(
             destination=self.destination,
@@ -260,6 +302,7 @@ class SnapshotScheduler:
             newest_ms=self.sets[0].created_ms if self.sets else None,
             stored_bytes=sum(item.size for item in retained),
             archived={partition: self.archived_lsn(partition) or 0 for partition in known},
+            backup=backup.statistics() if backup is not None and backup.is_active else None,
         )
 
     @property
@@ -285,12 +328,14 @@ class SnapshotScheduler:
                 await self.pins.update(self._recent)
             coordinator = self._ports.coordinator
             if coordinator is None:
-                if any(map(self._is_due, self._ports.processors())) or self._is_set_incomplete():
+                if self._needs_chain:
+                    await self._take("chain")
+                elif await self._is_set_due():
                     await self._take("due")
                 return
-            if coordinator.is_responsible and self._is_set_due(coordinator):
+            if coordinator.is_responsible and await self._is_set_due():
                 await self._read_sets()  # the previous controller may have taken it
-                if self._is_set_due(coordinator):
+                if await self._is_set_due():
                     await self._take("due")
             elif self._age_ms(self._sets_read_at) >= SNAPSHOT_SETS_READ_MS:
                 await self._read_sets()
@@ -307,6 +352,37 @@ class SnapshotScheduler:
             except PerdureError as error:
                 self._note_failure(error)
                 raise
+
+    async def _is_set_due(self) -> bool:
+        if (coordinator := self._ports.coordinator) is not None:
+            is_behind = self._is_cluster_due(coordinator)
+        else:
+            processors = self._ports.processors()
+            is_behind = any(map(self._is_due, processors)) or self._is_set_incomplete()
+        return is_behind or self._is_first_set_due() or await self._are_registers_due()
+
+    def _is_first_set_due(self) -> bool:
+        if self.sets or self._policy.interval_ms is None:
+            return False
+        if (coordinator := self._ports.coordinator) is not None:
+            started = sum(lsn > 0 for lsn in coordinator.applied().values())
+            if started < self._repository.owner.partition_count:
+                self._incomplete_at = self._ports.clock.monotonic()
+        return self._age_ms(self._incomplete_at) >= SNAPSHOT_FIRST_MS
+
+    async def _are_registers_due(self) -> bool:
+        """Checks, once per interval, whether the newest set's registers are out of date."""
+        newest, interval_ms = self._newest, self._policy.interval_ms
+        if newest is None or interval_ms is None:
+            return False
+        since_ms = min(self._since_ms(newest.created_ms), self._age_ms(self._registers_read_at))
+        if since_ms < interval_ms:
+            return False
+        current = registers_to_save(await self._ports.read_registers())
+        if is_worth_saving(current, (newest.registry, newest.registers or {})):
+            return True
+        self._registers_read_at = self._ports.clock.monotonic()
+        return False
 
     def _is_due(self, processor: Processor, policy: SnapshotPolicy | None = None) -> bool:
         partition, applied = processor.partition, processor.store.applied_lsn
@@ -335,7 +411,7 @@ class SnapshotScheduler:
         latest = self._writer.latest.items()
         return any(item.newest_lsn > lsns_in_set.get(partition, 0) for partition, item in latest)
 
-    def _is_set_due(self, coordinator: SnapshotCoordinator) -> bool:
+    def _is_cluster_due(self, coordinator: SnapshotCoordinator) -> bool:
         """Returns True if the cluster is due for a new snapshot set.
 
         A set is due as soon as any partition meets the snapshot policy. Elapsed time and new
@@ -392,6 +468,7 @@ class SnapshotScheduler:
         for processor in self._ports.processors():
             await repository.collect(processor.partition, pinned_by(self.sets))
         await repository.delete_expired_generations()
+        self._is_pruning_due = True
 
     async def _load_latest(self) -> None:
         """Loads the list of published snapshots for each partition that this node newly leads."""
@@ -413,6 +490,29 @@ class SnapshotScheduler:
             log.error("snapshots.failed", destination=self.destination, reason=str(error))
         self._last_failure = str(error)
 
+    # --- Increments -----------------------------------------------------------------------------
+
+    async def _prune_increments(self) -> None:
+        """Deletes the increments that follow no recent set.
+
+        A stale listing may hide the newest set, whose increments would then seem unused. Nothing is
+        therefore deleted unless this process has saved the newest set itself.
+        """
+        self._is_pruning_due = False
+        stored = await self._repository.call(list_increments)
+        if self.sets and self.sets[0].name == self._last_saved and not self._needs_chain:
+            unused = find_unreachable(stored, self._recent)
+            await self._repository.call(partial(delete_increments, positions=unused))
+
+    async def _delete_erased_increments(self, lsns: Mapping[int, int]) -> bool:
+        """Returns True once no increment from before an erasure is stored or on its way."""
+        # Look at the queue first, so that an upload can't slip between the two checks.
+        backup = self._ports.backup
+        pending = backup.pending_positions() if backup is not None else []
+        await self._prune_increments()
+        stored = await self._repository.call(list_increments)
+        return not has_erased_data([*pending, *stored], self._recent, lsns)
+
     # --- Taking ---------------------------------------------------------------------------------
 
     async def _take(self, reason: str) -> SnapshotSet:
@@ -421,13 +521,14 @@ class SnapshotScheduler:
         # Sets are ordered by this timestamp, so it must increase even if the clock was set back.
         newest_ms = self.sets[0].created_ms if self.sets else 0
         created_ms = max(ports.clock.now_ms(), newest_ms + 1)
+        series_ms = series_of(self._policy, self._newest, created_ms) if reason == "chain" else None
         if ports.coordinator is None:
-            members, current_registers = await self._take_local()
+            members, (registry, registers), cut = await self._take_local(series_ms)
         else:
             pinned = await self._retire_sets()
             members, current_registers = await ports.coordinator.take(pinned, ports.read_registers)
             await self._check_retained(members)
-        registry, registers = registers_to_save(current_registers)
+            (registry, registers), cut = registers_to_save(current_registers), None
         document = SnapshotSet(
             fingerprint=owner.fingerprint,
             id=f"{ports.entropy.bits(64):016x}",
@@ -437,31 +538,45 @@ class SnapshotScheduler:
             members=tuple(members),
             registry=registry,
             registers=registers,
+            log=cut.position if cut is not None else None,
+            series_ms=series_ms,
         )
         await self._finish(document)
+        if ports.backup is not None and cut is not None:
+            ports.backup.on_set_saved(cut)
+        await self._delete_unpinned(find_replaced(self.sets))
         took_ms = round((ports.clock.monotonic() - began) * 1000)
         log.info("snapshots.taken", set=document.name, reason=reason, took_ms=took_ms)
         return document
 
-    async def _take_local(self) -> tuple[list[SetMember], dict[str, Versioned]]:
+    async def _take_local(
+        self, series_ms: int | None
+    ) -> tuple[list[SetMember], SavedRegisters, Cut | None]:
         """Takes and publishes a consistent snapshot of every partition on a standalone node.
 
-        Also deletes old sets. Returns the snapshots and the metadata registers.
+        Also deletes old sets. Returns the snapshots, the registers and their place in the chain.
         """
-        held = await take_cut(self._ports.processors(), self._writer.ports.hold)
+        ports = self._ports
+        cut: Cut | None = None
+
+        def on_cut() -> None:
+            nonlocal cut
+            cut = ports.backup.cut() if ports.backup is not None else None
+
+        held = await take_cut(ports.processors(), self._writer.ports.hold, on_cut)
         try:
-            registers = await self._ports.read_registers()
+            registers = cut.registers if cut else registers_to_save(await ports.read_registers())
         except BaseException:  # bulkhead: releases all tables, then raises the error again
             for item in held:
                 item.tables.release()
             raise
         images = await self._writer.copy(held)
         try:
-            retained = await self._retire_sets()
+            retained = await self._retire_sets(series_ms)
         except BaseException:  # bulkhead: deletes the copies, then raises the error again
             discard_images(images)
             raise
-        return await self._writer.store(held, images, retained), registers
+        return await self._writer.store(held, images, retained), registers, cut
 
     async def _check_retained(self, members: Sequence[SetMember]) -> None:
         """Checks that a new set's snapshots are all still published.
@@ -509,7 +624,7 @@ class SnapshotScheduler:
         self._taken_at = self._ports.clock.monotonic()
         log.info("snapshots.taken.alone", partition=processor.partition, lsn=held[0].lsn)
 
-    async def _retire_sets(self) -> frozenset[str]:
+    async def _retire_sets(self, series_ms: int | None = None) -> frozenset[str]:
         """Deletes old snapshot sets to make room for a new one.
 
         Pinned sets are kept. So is at least one recent set, in case the new one fails.
@@ -518,7 +633,10 @@ class SnapshotScheduler:
         Older pinned sets are left out, because the log can't be trimmed past a published snapshot.
         """
         kept = max(1, self._repository.retain - 1)
+        if series_ms is not None and self.sets[0].series_ms == series_ms:
+            kept += 1  # The new set replaces the newest one instead of the oldest.
         await self.pins.update(self._recent)
+        await self._delete_unpinned(find_replaced(self.sets))
         await self._delete_unpinned(self.sets[kept:])
         return pinned_by(self.sets[:kept])
 
@@ -539,6 +657,7 @@ class SnapshotScheduler:
         if self._ports.coordinator is not None:
             await self._repository.withdraw_if_overtaken(document)
         self.sets.insert(0, document)
+        self._last_saved, self._is_pruning_due = document.name, True
         self._sets_taken += 1
         self._taken_at = self._ports.clock.monotonic()
         self._last_failure = None

@@ -40,6 +40,9 @@ release treats pins as the oldest sets.
 PinKind = Literal["manual", "upgrade"]
 PIN_KINDS: tuple[PinKind, ...] = ("manual", "upgrade")
 
+SavedRegisters = tuple[bytes, dict[str, bytes]]
+"""The encoded deployment registry, and the values of the other saved registers by key."""
+
 D = TypeVar("D", bound="Document")
 
 
@@ -176,6 +179,9 @@ class SnapshotSet(Document, frozen=True, kw_only=True):
     was_pinned: bool = False
     # The first increment after this set, which may not exist yet. None without continuous backup.
     log: ChainPosition | None = None
+    # Present if the set was taken only to begin a chain. Such sets replace each other if they have
+    # the same value, which is the time of the first one.
+    series_ms: int | None = None
 
     @property
     def name(self) -> str:

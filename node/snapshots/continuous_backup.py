@@ -1,0 +1,246 @@
+"""Continuous backup, which uploads a single node's records in between snapshot sets.
+
+One event loop applies all partitions, so every prefix of the uploaded records leads to a state that
+the node has been in. Nothing waits for an upload: if the object store falls too far behind, the
+queue is dropped, and the scheduler takes a new set instead.
+"""
+
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import count
+
+import msgspec
+
+from perdure.cluster.metadata.register_store import Versioned
+from perdure.core.clock import Clock
+from perdure.core.durations import format_duration
+from perdure.core.entropy import Entropy
+from perdure.core.errors import ObjectStoreUnavailable, SnapshotForeign
+from perdure.core.executor import Executor, run_in_executor
+from perdure.core.retry import Backoff
+from perdure.core.structured_logging import logger
+from perdure.engine.commands.apply_version import CONTINUOUS_BACKUP
+from perdure.engine.state_machine import Origin
+from perdure.node.partition.processor import Processor
+from perdure.node.snapshots.backup_queue import BackupQueue, Cut
+from perdure.node.snapshots.increment_format import (
+    AppliedRecord,
+    Increment,
+    chain_name,
+    encode_increment,
+    increment_key,
+)
+from perdure.node.snapshots.saved_registers import is_worth_saving, registers_to_save
+from perdure.node.snapshots.snapshot_format import ChainPosition, SnapshotSet
+from perdure.storage.object_store import Contended, ObjectStore
+
+log = logger("snapshots")
+
+# Retry delays after a failed upload.
+INCREMENT_RETRY_INITIAL_MS = 100
+INCREMENT_RETRY_MS_MAX = 5_000
+
+
+class ContinuousBackupPorts(msgspec.Struct, frozen=True, kw_only=True):
+    """The dependencies of continuous backup."""
+
+    store: ObjectStore
+    # Compresses and uploads increments. It isn't shared with sets, which would delay them.
+    thread: Executor
+    # The processors of all partitions.
+    processors: Sequence[Processor]
+    # Returns all metadata registers. It is synchronous, so that they match the records.
+    current_registers: Callable[[], Mapping[str, Versioned]]
+    clock: Clock
+    entropy: Entropy
+
+
+class BackupStatistics(msgspec.Struct, frozen=True, kw_only=True):
+    """The status of continuous backup."""
+
+    # The age of the oldest change that a restore would lose, or 0 if there is none.
+    lag_ms: int
+    # False until the chain's first set is saved.
+    has_set: bool
+    waiting_bytes: int
+    increments_stored: int
+    # Why the last upload failed, or None if it succeeded.
+    failure: str | None
+
+
+class ContinuousBackup:
+    """Collects the records that the processors apply, and uploads them every ``interval_ms``."""
+
+    def __init__(self, ports: ContinuousBackupPorts, fingerprint: str, interval_ms: int) -> None:
+        self._ports = ports
+        self._clock = ports.clock
+        self._interval_s = interval_ms / 1000
+        registers = registers_to_save(ports.current_registers())
+        self._queue = BackupQueue(fingerprint, registers, ports.clock.monotonic())
+        self._cut_numbers = count()
+        self._uploading: ChainPosition | None = None
+        self._stored_count = 0
+        self._failure: str | None = None
+        self._increment_closed = asyncio.Event()
+        self._progressed = asyncio.Event()
+        for processor in ports.processors:
+            processor.backup = self
+
+    # --- Status ---------------------------------------------------------------------------------
+
+    @property
+    def is_active(self) -> bool:
+        """False while an upgrade is held, because the previous release would ignore increments."""
+        return all(each.store.apply_version >= CONTINUOUS_BACKUP for each in self._ports.processors)
+
+    def is_restorable(self, partition: int, lsn: int) -> bool:
+        """Returns whether a restore would recover a partition's records up to ``lsn``."""
+        return lsn <= self._queue.restorable.lsns.get(partition, 0)
+
+    async def wait_restorable(self, partition: int, lsn: int) -> None:
+        """Waits until ``is_restorable`` is true, which takes as long as the store is down."""
+        while not self.is_restorable(partition, lsn):
+            self._progressed.clear()
+            await self._progressed.wait()
+
+    def statistics(self) -> BackupStatistics:
+        self._check_registers()
+        queue, now = self._queue, self._clock.monotonic()
+        since = queue.restorable.ended_at
+        return BackupStatistics(
+            lag_ms=0 if since is None else max(1, round((now - since) * 1000)),
+            has_set=queue.chain is not None and queue.chain.has_set,
+            waiting_bytes=queue.waiting_bytes,
+            increments_stored=self._stored_count,
+            failure=self._failure,
+        )
+
+    def pending_positions(self) -> list[ChainPosition]:
+        """Returns the increments that are being uploaded, queued or filled."""
+        chain = self._queue.chain
+        queued = (each.increment.position for each in self._queue.closed)
+        positions = (self._uploading, *queued, chain.next_position if chain else None)
+        return [each for each in positions if each is not None]
+
+    # --- Sets -----------------------------------------------------------------------------------
+
+    def needs_set(self, newest: SnapshotSet | None) -> bool:
+        """Returns whether new records can't be restored until another set is taken."""
+        chain, position = self._queue.chain, newest.log if newest else None
+        is_linked = chain and position and chain.has_set and position.chain == chain.name
+        return self.is_active and not is_linked
+
+    def cut(self) -> Cut | None:
+        """Marks the place of a set, whose tables must be frozen before the next record is applied.
+
+        Returns None unless continuous backup is active.
+        """
+        if not self.is_active:
+            return None
+        ports = self._ports
+        self._close_increment()
+        epoch = ports.processors[0].store.applied_epoch
+        name = chain_name(epoch, next(self._cut_numbers), ports.entropy.bits(64))
+        return self._queue.cut(name, registers_to_save(ports.current_registers()))
+
+    def on_set_saved(self, cut: Cut) -> None:
+        self._queue.on_set_saved(cut)
+        self._progressed.set()
+
+    # --- Increments -----------------------------------------------------------------------------
+
+    def add(
+        self, partition: int, lsn: int, epoch: int, now_ms: int, origin: Origin | None, raw: bytes
+    ) -> None:
+        """Adds a record that has just been applied. ``raw`` is its encoded command."""
+        record = AppliedRecord(partition, lsn, epoch, now_ms, origin, raw)
+        self._queue.add_record(record, self._clock.monotonic())
+        if self._queue.is_increment_full:
+            self._close_increment()
+
+    async def run(self) -> None:
+        """Uploads increments until cancelled.
+
+        The timer closes none during an upload, so a slow store gets fewer and larger ones.
+        """
+        while True:
+            began = self._clock.monotonic()
+            self._close_increment()
+            await self._upload_closed(retried=(Exception,))
+            self._increment_closed.clear()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(began + self._interval_s - self._clock.monotonic()):
+                    await self._increment_closed.wait()
+
+    async def finish(self, timeout_s: float, *, is_clean: bool = True) -> None:
+        """Uploads the remaining changes, and logs an error if a restore would lose any.
+
+        Stop the partitions and cancel ``run`` first.
+        """
+        self._close_increment(is_final=is_clean)
+        if self.statistics().has_set:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(timeout_s):
+                    await self._upload_closed(retried=(ObjectStoreUnavailable, Contended))
+        if self.is_active and (lag_ms := self.statistics().lag_ms):
+            log.error(
+                "snapshots.backup.incomplete",
+                missing=f"the last {format_duration(lag_ms)}",
+                advice="keep the data directory, and start the node again to complete the backup",
+            )
+
+    def _check_registers(self) -> None:
+        registers = registers_to_save(self._ports.current_registers())
+        if is_worth_saving(registers, self._queue.registers):
+            self._queue.change_registers(registers, self._clock.monotonic())
+
+    def _close_increment(self, *, is_final: bool = False) -> None:
+        self._check_registers()
+        lsns = {int(each.partition): each.store.applied_lsn for each in self._ports.processors}
+        self._queue.close_increment(lsns, self._clock.now_ms(), is_final=is_final)
+        if self._queue.is_overflowing and not is_final:
+            self._abandon_chain("the object store is too slow, or can't be reached")
+        if self._queue.closed:
+            self._increment_closed.set()
+
+    def _abandon_chain(self, reason: str) -> None:
+        log.error("snapshots.backup.interrupted", reason=reason)
+        self._queue.abandon_chain()
+        self._failure = None  # The scheduler reports why it can't take the next set.
+
+    async def _upload_closed(self, retried: tuple[type[Exception], ...]) -> None:
+        """Uploads the closed increments in order, until an error occurs that isn't ``retried``."""
+        backoff = Backoff(INCREMENT_RETRY_INITIAL_MS, INCREMENT_RETRY_MS_MAX)
+        while self._queue.closed:
+            try:
+                await self._upload_oldest()
+                backoff.reset()
+            except SnapshotForeign as error:
+                self._abandon_chain(str(error))
+            except Exception as error:  # bulkhead: a failing backup must not stop the partitions
+                if self._failure is None:
+                    log.warning("snapshots.backup.failed", reason=str(error))
+                self._failure = str(error)
+                if not isinstance(error, retried):
+                    return
+                await asyncio.sleep(backoff.next_delay_ms() / 1000)
+
+    async def _upload_oldest(self) -> None:
+        queued = self._queue.closed[0]
+        self._uploading = queued.increment.position
+        try:
+            await run_in_executor(self._ports.thread, partial(self._put, queued.increment))
+        finally:
+            self._uploading = None
+        self._queue.on_stored(queued)
+        self._stored_count += 1
+        self._progressed.set()
+        if self._failure is not None:
+            self._failure = None
+            log.info("snapshots.backup.recovered")
+
+    def _put(self, increment: Increment) -> None:
+        # Every write to this key has the same content, so it needs no condition.
+        self._ports.store.put(increment_key(increment.position), encode_increment(increment))
