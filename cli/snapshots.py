@@ -12,24 +12,40 @@ from typing import TYPE_CHECKING
 import click
 
 from perdure.admin.api.cluster.snapshot_json import set_json
-from perdure.admin.api.http.json_types import to_document
+from perdure.admin.api.http.json_types import format_time, to_document
 from perdure.cli.admin_client import Document, rows_of
 from perdure.cli.config_options import settings_options
 from perdure.cli.options import CliContext, CommandGroup, admin_options
 from perdure.cli.output import emit_facts, emit_json, emit_rows, print_message, print_warning, style
 from perdure.cli.snapshot_destination import open_destination
 from perdure.cli.snapshot_pins import describe_pin, pin, unpin
-from perdure.core.errors import ObjectStoreRefused
+from perdure.core.errors import (
+    NewerSnapshotsExist,
+    ObjectStoreRefused,
+    SnapshotDamaged,
+    SnapshotForeign,
+)
 from perdure.node.config.resolution import ResolvedConfig
 from perdure.node.snapshots.snapshot_format import SetMember, SnapshotSet
 from perdure.storage.object_store import ObjectStore
 
 if TYPE_CHECKING:
     from perdure.node.snapshots.generations import Generation
+    from perdure.node.snapshots.log_tail import Tail
+    from perdure.node.snapshots.restore import Backup
     from perdure.node.snapshots.takeover import Takeover
 
 _POLL_SECONDS = 0.5
 _PROGRESS_INTERVAL_MS = 2_000
+_WOULD_RESTORE = (
+    "Would restore {folder} to the state of {time} (set {name}). Anything recorded after that time "
+    "would be lost."
+)
+_RESTORED = (
+    "Restored {folder} to the state of {time}. Nothing recorded after that time is included. Make "
+    "sure that the old node never runs again, then start this one with its usual settings. To "
+    "inspect the data before anything runs, add --set read-only=true."
+)
 
 
 @click.group(cls=CommandGroup)
@@ -73,18 +89,20 @@ def list_(store: ObjectStore, loaded: ResolvedConfig, as_json: bool) -> None:
     """List all snapshot sets at the destination, newest first.
 
     The BYTES column shows how much a restore would download. Creating a set usually uploads much
-    less.
+    less. The recovery point is the time of the newest state that can be restored.
     """
     from perdure.node.snapshots.generations import read_generations
 
     generations = read_generations(store)
     rows = [row for generation in generations for row in _list_generation(store, generation)]
+    recovery = _find_recovery(store) if rows else {}
     if as_json:
         emit_json(
             {
                 "cluster": _cluster_name(store, generations[0]) if generations else None,
                 "fingerprint": generations[0].fingerprint if generations else None,
                 "sets": rows,
+                **recovery,
             }
         )
     elif rows:
@@ -101,6 +119,8 @@ def list_(store: ObjectStore, loaded: ResolvedConfig, as_json: bool) -> None:
                 "PINNED": describe_pin,
             },
         )
+        if recovery:
+            print_message(f"The recovery point is {_describe_recovery(recovery)}.")
     else:
         print_message("There are no snapshot sets at this destination.")
 
@@ -163,14 +183,20 @@ def create(context: CliContext, final: bool) -> None:
 def verify(store: ObjectStore, loaded: ResolvedConfig, set_name: str | None, as_json: bool) -> None:
     """Read a whole snapshot set and verify its integrity.
 
-    SET defaults to the newest set.
+    Without SET, this checks the newest set and the increments that continuous backup has saved
+    since.
     """
     from perdure.node.snapshots.restore import find_backup, verify_set
+    from perdure.node.snapshots.restore_loss import open_tail
 
     backup = find_backup(store, set_name)
-    document = backup.document
+    document, tail = backup.document, open_tail(backup) if set_name is None else None
     verify_set(backup.store, document, _progress(document, "checked"))
-    _emit_result(document, as_json, f"{document.name} is complete and intact.")
+    for _ in tail.read(_throttled_progress("checked ")) if tail else ():
+        pass  # Increments are verified while they are read.
+    recovery = _report_recovery(backup, tail)
+    words = f"is complete and intact, and restores the state of {_describe_recovery(recovery)}."
+    _emit_result(document, as_json, f"{document.name} {words}", recovery)
 
 
 @snapshots.command()
@@ -178,7 +204,7 @@ def verify(store: ObjectStore, loaded: ResolvedConfig, set_name: str | None, as_
 @click.option(
     "--accept-data-loss",
     is_flag=True,
-    help="Restore the set even though the node's destination holds a newer one.",
+    help="Restore even though the destination holds newer state, or an increment is damaged.",
 )
 @click.option("--dry-run", is_flag=True, help="Show what would be restored, and change nothing.")
 @destination_options
@@ -193,13 +219,17 @@ def restore(
 ) -> None:
     """Restore a snapshot set to a single node's data directory.
 
-    SET defaults to the newest set. Select the directory with --base-dir and --node-name; it must be
-    empty. This command only reads the destination. The node takes it over when it first starts
-    without `read-only`, and continues there in a new generation.
+    By default, this restores the newest set and the increments that continuous backup has saved
+    since. If you name a SET, it restores exactly that set.
+
+    Select the directory with --base-dir and --node-name; it must be empty. This command only reads
+    the destination. The node takes it over when it first starts without `read-only`, and continues
+    there in a new generation.
     """
     from perdure.core.entropy import SystemEntropy
     from perdure.node.snapshots.restore import Target, check_empty, check_members, find_backup
     from perdure.node.snapshots.restore import restore as restore_set
+    from perdure.node.snapshots.restore_loss import open_tail
     from perdure.node.snapshots.saved_registers import PORTS_CLOSED
     from perdure.server.engine_processes.config import check_not_for_engine_processes
 
@@ -207,27 +237,29 @@ def restore(
     folder = config.base_dir / config.node_name
     check_not_for_engine_processes(config.base_dir)  # a single node couldn't start there
     check_empty(folder.absolute())
-    backup = find_backup(store, set_name or config.cluster.restore_set)
-    document, created_at = backup.document, set_json(backup.document).created_at
+    set_name = set_name or config.cluster.restore_set
+    backup = find_backup(store, set_name)
+    document, replays = backup.document, set_name is None
     check_members(document)
-    takeover = _plan_takeover(store, loaded, document, accepts_loss=accept_data_loss)
+    takeover = _plan_takeover(store, loaded, backup, replays=replays, accepts_loss=accept_data_loss)
     if document.registers is None:
         print_message(f"{style('note:', 'yellow', bold=True)} {PORTS_CLOSED}.")
+    tail = open_tail(backup) if replays else None
+    report = _throttled_progress("checked " if dry_run else "replayed ")
+    increments = tail.read(report, accepts_loss=accept_data_loss) if tail else None
     if dry_run:
-        words = f"Would restore {folder} to the state of {created_at} (set {document.name})."
-        _emit_result(document, as_json, f"{words} Anything recorded after that time would be lost.")
-        return
-    target = Target(
-        folder=folder, cluster=config.cluster_name, node=config.node_name, takeover=takeover
-    )
-    restore_set(backup.store, document, target, SystemEntropy(), _progress(document, "restored"))
-    _emit_result(
-        document,
-        as_json,
-        f"Restored {folder} to the state of {created_at}. Nothing recorded after that time is "
-        "included. Make sure that the old node never runs again, then start this one with its "
-        "usual settings. To inspect the data before anything runs, add --set read-only=true.",
-    )
+        for _ in increments or ():
+            pass  # Damage would change the recovery point.
+    else:
+        target = Target(
+            folder=folder, cluster=config.cluster_name, node=config.node_name, takeover=takeover
+        )
+        progress = _progress(document, "restored")
+        restore_set(backup.store, document, target, SystemEntropy(), progress, increments)
+    recovery = _report_recovery(backup, tail)
+    words = _WOULD_RESTORE if dry_run else _RESTORED
+    words = words.format(folder=folder, time=_describe_recovery(recovery), name=document.name)
+    _emit_result(document, as_json, words, recovery)
 
 
 @snapshots.command()
@@ -249,14 +281,21 @@ def restore(
     show_default=True,
     help="Directory for temporary files. Needs enough space for all tables.",
 )
+@click.option(
+    "--accept-data-loss",
+    is_flag=True,
+    help="Split the set even though continuous backup has saved later changes.",
+)
 @destination_options
 def split(
     store: ObjectStore,
     loaded: ResolvedConfig,
     set_name: str | None,
+    *,
     partitions: int,
     to: str,
     work_dir: Path,
+    accept_data_loss: bool,
     as_json: bool,
 ) -> None:
     """Copy a snapshot set into a new set with more partitions.
@@ -268,8 +307,11 @@ def split(
     from perdure.core.entropy import SystemEntropy
     from perdure.node.runtime.snapshot_split import SplitTarget, split_set
     from perdure.node.snapshots.restore import find_backup
+    from perdure.node.snapshots.restore_loss import check_nothing_follows
 
     backup = find_backup(store, set_name)
+    if not accept_data_loss:
+        check_nothing_follows(backup, "--accept-data-loss")
     target = SplitTarget(
         store=open_destination(loaded, to, "--to"), partition_count=partitions, work_folder=work_dir
     )
@@ -323,29 +365,70 @@ def _cluster_name(destination: ObjectStore, generation: "Generation") -> str | N
 
 
 def _plan_takeover(
-    source: ObjectStore, loaded: ResolvedConfig, document: SnapshotSet, *, accepts_loss: bool
+    source: ObjectStore,
+    loaded: ResolvedConfig,
+    backup: "Backup",
+    *,
+    replays: bool,
+    accepts_loss: bool,
 ) -> "Takeover":
-    """Decides where a node restored from the snapshot set ``document`` may write new snapshots.
+    """Decides where a node restored from ``backup`` may write new snapshots.
 
-    The candidates are ``source``, which holds the set, and the node's configured destination.
-    Writing to either would supersede any newer set there. Unless ``accepts_loss`` is true, a newer
-    set in the destination is therefore an error, and one in ``source`` rules out that store with a
-    warning.
+    The candidates are ``source``, which holds the backup, and the node's configured destination.
+    Writing to either would supersede any newer state there. Unless ``accepts_loss`` is true, such
+    state is therefore an error in the destination, and rules out ``source`` with a warning.
     """
-    from perdure.node.snapshots import takeover
+    from perdure.node.snapshots.restore_loss import survey_loss
+    from perdure.node.snapshots.takeover import plan_takeover
 
-    surveys = [takeover.survey(source)]
+    found, loss = survey_loss(source, backup, replays=replays)
+    replaced = [found] if accepts_loss or not loss else []
     if (url := loaded.config.snapshots.destination) is not None:
-        surveys.append(takeover.survey(open_destination(loaded, None)))
-        if not accepts_loss:
-            advice = "Restore the newer set, or repeat the command with --accept-data-loss"
-            takeover.check_nothing_newer(document, surveys[-1], url, advice)
-    replaced = [each for each in surveys if accepts_loss or not each.newer_than(document)]
-    if newer := surveys[-1].newer_than(document) or surveys[0].newer_than(document):
+        found, own_loss = survey_loss(open_destination(loaded, None), backup, replays=replays)
+        if own_loss and not accepts_loss:
+            raise NewerSnapshotsExist(
+                f"{url} holds newer state: {own_loss}. Restore from there without naming a set, "
+                "or repeat the command with --accept-data-loss"
+            )
+        replaced.append(found)
+        loss = own_loss or loss
+    if loss:
         consequence = "Without --accept-data-loss, the node will need another snapshots.destination"
-        loss = takeover.describe_loss(document, newer)
         print_warning(loss if accepts_loss else f"{loss}. {consequence}")
-    return takeover.plan_takeover(document, replaced)
+    return plan_takeover(backup.document, replaced)
+
+
+def _find_recovery(destination: ObjectStore) -> Document:
+    """Returns a destination's recovery point, or warns and returns nothing if it is unknown."""
+    from perdure.node.snapshots.restore import find_backup
+    from perdure.node.snapshots.restore_loss import open_tail
+
+    try:
+        backup = find_backup(destination, None)
+        tail = open_tail(backup)
+        tail.skip_to_end()
+    except (SnapshotDamaged, SnapshotForeign, ObjectStoreRefused) as error:
+        print_warning(f"the recovery point is unknown: {error.message}")
+        return {}
+    return _report_recovery(backup, tail)
+
+
+def _report_recovery(backup: "Backup", tail: "Tail | None") -> Document:
+    """Warns about any work that is missing from a backup, and returns its recovery point."""
+    from perdure.node.snapshots.restore_loss import describe_gaps
+
+    gaps = describe_gaps(backup, tail) if tail else []
+    for gap in gaps:
+        print_warning(gap)
+    return {
+        "recovery_point": format_time(tail.recovery_ms if tail else backup.document.created_ms),
+        "is_final": tail is not None and tail.is_final and not gaps,
+    }
+
+
+def _describe_recovery(recovery: Document) -> str:
+    ending = ", when the node stopped cleanly" if recovery["is_final"] else ""
+    return f"{recovery['recovery_point']}{ending}"
 
 
 def _progress(document: SnapshotSet, done: str) -> Callable[[SetMember], None]:
@@ -358,7 +441,7 @@ def _progress(document: SnapshotSet, done: str) -> Callable[[SetMember], None]:
     return report
 
 
-def _throttled_progress() -> Callable[[str], None]:
+def _throttled_progress(prefix: str = "") -> Callable[[str], None]:
     from perdure.core.clock import SystemClock
 
     clock = SystemClock()
@@ -368,7 +451,7 @@ def _throttled_progress() -> Callable[[str], None]:
         nonlocal due_ms
         if (now_ms := clock.now_ms()) >= due_ms:
             due_ms = now_ms + _PROGRESS_INTERVAL_MS
-            print_message(step)
+            print_message(prefix + step)
 
     return report
 
@@ -389,9 +472,11 @@ def _check_read_only(context: CliContext) -> None:
         )
 
 
-def _emit_result(document: SnapshotSet, as_json: bool, words: str) -> None:
+def _emit_result(
+    document: SnapshotSet, as_json: bool, words: str, recovery: Document | None = None
+) -> None:
     if as_json:
-        emit_json(to_document(set_json(document)))
+        emit_json({**to_document(set_json(document)), **(recovery or {})})
     print_message(words)
 
 

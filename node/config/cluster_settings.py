@@ -183,14 +183,16 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
         None,
         optional(NAME, "newest"),
         SERVERS.given("cluster.restore-from").guarding(Risk.DATA),
-        "The name of the snapshot set that `cluster.restore-from` restores.",
+        "The name of the snapshot set that `cluster.restore-from` restores. A named set is "
+        "restored without the increments that follow it.",
     )
     restore_discard: str | None = setting(
         None,
         optional(NAME, "none"),
         SERVERS.given("cluster.restore-from"),
-        "Accept the data loss of restoring an older set, by naming the newest set in "
-        "`snapshots.destination`. The setting has no effect once there is a newer one.",
+        "Accept the data loss of restoring an older set or leaving out increments, by naming the "
+        "newest set in `snapshots.destination`. The setting has no effect once there is a newer "
+        "one.",
     )
 
 

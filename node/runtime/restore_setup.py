@@ -8,13 +8,13 @@ import shlex
 
 from msgspec.structs import replace
 
-from perdure.core.errors import DataDirectoryEmpty
+from perdure.core.errors import DataDirectoryEmpty, NewerSnapshotsExist
 from perdure.core.structured_logging import logger
 from perdure.node.config.model import Config
 from perdure.node.runtime.snapshot_setup import open_store
 from perdure.node.snapshots.restore import Backup, check_members, find_backup
 from perdure.node.snapshots.saved_registers import PORTS_CLOSED
-from perdure.node.snapshots.takeover import Takeover, check_nothing_newer, plan_takeover, survey
+from perdure.node.snapshots.takeover import Takeover, plan_takeover, survey
 
 log = logger("cluster")
 
@@ -48,9 +48,12 @@ def plan_restore(config: Config) -> tuple[Backup, Takeover]:
     predecessor's snapshot destination.
 
     Raises:
-        NewerSnapshotsExist: The node's destination holds a newer snapshot set.
+        NewerSnapshotsExist: The node's destination holds newer state, or a cluster would have to
+            replay increments.
         SnapshotNotFound, SnapshotDamaged, SnapshotForeign: The snapshot set is unusable.
     """
+    from perdure.node.snapshots.restore_loss import check_nothing_follows, survey_loss
+
     cluster, url = config.cluster, config.snapshots.destination
     source = open_store(replace(config.snapshots, destination=cluster.restore_from))
     assert source is not None
@@ -58,18 +61,23 @@ def plan_restore(config: Config) -> tuple[Backup, Takeover]:
     document = backup.document
     check_members(document)
     # Without a destination, survey the source, which may be configured as the destination later.
-    found = survey(open_store(config.snapshots) or source)
-    newer = found.newer_than(document)
-    if newer is None or newer.name == cluster.restore_discard:
-        replaced = [found]
-    else:
-        replaced = []
-        if url is not None:
-            advice = (
-                f"To restore the newer set, use cluster.restore-from={url} without "
-                "cluster.restore-set. To accept the loss, set cluster.restore-discard={newer}"
-            )
-            check_nothing_newer(document, found, url, advice)
+    destination = open_store(config.snapshots) or source
+    replays = cluster.restore_set is None and not config.is_clustered
+    found, loss = survey_loss(destination, backup, replays=replays)
+    newest = found.newest if found.newest and loss else document
+    is_accepted = cluster.restore_discard == newest.name
+    option = f"cluster.restore-discard={newest.name}"
+    if config.is_clustered and not is_accepted:
+        check_nothing_follows(backup, option)
+    if loss and url is not None and not is_accepted:
+        raise NewerSnapshotsExist(
+            f"{url} holds newer state: {loss}. To restore that state, use "
+            f"cluster.restore-from={url} without cluster.restore-set. To accept the loss, set "
+            f"{option}"
+        )
+    if not replays and (omitted := loss or survey_loss(source, backup, replays=False)[1]):
+        log.warning("snapshots.restore.incomplete", reason=omitted)
+    replaced = [found] if is_accepted or not loss else []
     if document.registers is None:
         log.warning("cluster.restored.closed", reason=PORTS_CLOSED)
     return backup, plan_takeover(document, replaced)

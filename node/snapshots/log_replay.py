@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from perdure.core.errors import SnapshotDamaged, SnapshotsUnavailable
 from perdure.core.invariant import InvariantViolation
 from perdure.core.limits import MEMTABLE_FLUSH_BYTES
+from perdure.engine.commands.apply_version import APPLY_VERSION, check_known
 from perdure.engine.commands.commands import decode_command
 from perdure.engine.state_machine import StateMachine
 from perdure.engine.tables.partition_store import PartitionStore
@@ -32,6 +33,8 @@ def replay(
         SnapshotDamaged: The increments don't continue the set.
         DataDirectoryTooNew: They need a later release.
     """
+    for number, store in enumerate(stores):
+        check_known(number, store.apply_version, store.apply_release, APPLY_VERSION)
     machines = [StateMachine(store, number, len(stores)) for number, store in enumerate(stores)]
     for increment in increments:
         for record in increment.records:

@@ -90,6 +90,8 @@ class Backup(msgspec.Struct, frozen=True):
     store: ObjectStore
     generation: Generation
     document: SnapshotSet
+    # True if a restored cluster has since started another generation.
+    has_successor: bool = False
 
 
 def find_backup(destination: ObjectStore, name: str | None) -> Backup:
@@ -111,7 +113,7 @@ def find_backup(destination: ObjectStore, name: str | None) -> Backup:
         else:
             document = read_set(store, name, fingerprint)
         if document is not None:
-            return Backup(store, generation, document)
+            return Backup(store, generation, document, generation != generations[0])
     if name is None:
         raise SnapshotNotFound("the destination has no complete set of snapshots yet")
     names = [document.name for _, document in list_all_sets(destination, generations)]

@@ -13,7 +13,7 @@ Functions that access the store do blocking I/O.
 import msgspec
 
 from perdure.core.durations import format_duration
-from perdure.core.errors import NewerSnapshotsExist, SnapshotForeign
+from perdure.core.errors import SnapshotForeign
 from perdure.node.snapshots.generations import (
     Generation,
     find_own,
@@ -110,21 +110,6 @@ def describe_loss(document: SnapshotSet, newer: SnapshotSet) -> str:
         f"the set {newer.name} was taken {later} {document.name}. Restoring the older set loses "
         "the calls accepted in between, and runs their finished steps again"
     )
-
-
-def check_nothing_newer(document: SnapshotSet, found: Survey, url: str, advice: str) -> None:
-    """Checks that a destination holds no set newer than ``document``.
-
-    ``advice`` is appended to the error, with ``{newer}`` replaced by the newer set's name.
-
-    Raises:
-        NewerSnapshotsExist: The destination holds a newer set.
-    """
-    if (newer := found.newer_than(document)) is not None:
-        raise NewerSnapshotsExist(
-            f"{url} holds newer state: {describe_loss(document, newer)}. "
-            + advice.replace("{newer}", newer.name)
-        )
 
 
 def take_over(

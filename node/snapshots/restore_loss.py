@@ -1,0 +1,78 @@
+"""Determines what a restore would lose, so that nothing is left out silently.
+
+These functions do blocking I/O.
+"""
+
+from perdure.core.errors import NewerSnapshotsExist
+from perdure.node.snapshots.generations import open_folder
+from perdure.node.snapshots.log_tail import Tail
+from perdure.node.snapshots.restore import Backup
+from perdure.node.snapshots.takeover import Survey, describe_loss, survey
+from perdure.storage.object_store import ObjectStore
+
+
+def survey_loss(
+    destination: ObjectStore, backup: Backup, *, replays: bool
+) -> tuple[Survey, str | None]:
+    """Surveys a destination, and describes any state there that is newer than ``backup``.
+
+    If ``replays`` is true, the backup's own increments will be restored. Call this before
+    ``open_tail``, so that an increment that arrives too late for the replay prevents the takeover.
+    """
+    found, document = survey(destination), backup.document
+    if (newer := found.newer_than(document)) is not None:
+        return found, describe_loss(document, newer)
+    if (newest := found.newest) is None or newest.log is None:
+        return found, None
+    folder = next(g.folder for g in found.generations if g.fingerprint == newest.fingerprint)
+    tail = Tail(open_folder(destination, folder), newest)
+    if newest.name != document.name:  # The backup comes from another destination.
+        is_lost = tail.has_changes(after_ms=document.created_ms)
+    else:  # The backup may be an outdated copy of this destination.
+        is_lost = tail.has_changes(skip=len(Tail(backup.store, document).numbers) if replays else 0)
+    if not is_lost:
+        return found, None
+    return found, (
+        f"continuous backup saved further changes after the set {newest.name}. Leaving them out "
+        "loses the calls accepted since, and runs their finished steps again"
+    )
+
+
+def open_tail(backup: Backup) -> Tail:
+    """Returns the increments that follow a destination's newest set.
+
+    Raises:
+        SnapshotDamaged: The set has just been replaced.
+    """
+    tail = Tail(backup.store, backup.document)
+    tail.check_newest()
+    return tail
+
+
+def check_nothing_follows(backup: Backup, option: str) -> None:
+    """Checks that a set can be used without its increments. ``option`` overrides this check.
+
+    Raises:
+        NewerSnapshotsExist: Records or register changes follow the set.
+    """
+    document = backup.document
+    if document.log is not None and Tail(backup.store, document).has_changes():
+        raise NewerSnapshotsExist(
+            f"continuous backup saved further changes after the set {document.name}, which only a "
+            "single node with one engine process can restore. Run `perdure snapshots restore`, "
+            "start that node with read-only=true and a new snapshots.destination, run `perdure "
+            f"snapshots create --final`, and use that set instead. To accept the loss, use {option}"
+        )
+
+
+def describe_gaps(backup: Backup, tail: Tail) -> list[str]:
+    """Describes the work after the recovery point of ``tail``, which has been read to its end."""
+    gaps: list[str] = []
+    if tail.damage is not None:
+        gaps.append(f"{tail.damage.message}. That increment and all later ones are left out")
+    if tail.has_later_chain or backup.has_successor:
+        gaps.append(
+            "a node kept working after the recovery point, but hasn't saved the snapshot set that "
+            "its changes build on, so they can't be restored"
+        )
+    return gaps
