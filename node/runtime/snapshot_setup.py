@@ -62,8 +62,9 @@ log = logger("snapshots")
 
 # Retry delay while a starting node waits for the object store.
 STORE_AWAITED_RETRY_MS = 1_000
-# The last increments get this long after a failure, or if `shutdown-timeout` leaves them less.
-BACKUP_STOP_MS_MIN = 5_000
+# However short `shutdown-timeout` is, a stopping node allows this long for its first set, and as
+# long again for its last increments.
+BACKUP_STOP_MS_MIN = 10_000
 
 
 T = TypeVar("T")
@@ -302,7 +303,7 @@ class NodeSnapshots:
 
     async def stop(self) -> None:
         """Stops taking snapshots, once the set that continuous backup needs has been saved."""
-        timeout_s = self._config.shutdown_timeout_ms / 1000
+        timeout_s = max(self._config.shutdown_timeout_ms, BACKUP_STOP_MS_MIN) / 1000
         self._stop_deadline = self._context.clock.monotonic() + timeout_s
         if self.scheduler is not None:
             with suppress(TimeoutError):  # ``close`` reports what the backup lacks

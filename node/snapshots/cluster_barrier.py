@@ -40,11 +40,9 @@ from perdure.node.snapshots.consistent_cut import (
 )
 from perdure.node.snapshots.messages import CutDone, CutStep, CutStored, ReleaseCut, StoreCut
 from perdure.node.snapshots.snapshot_format import SetMember
-from perdure.node.snapshots.writer import SnapshotWriter
+from perdure.node.snapshots.writer import BUSY, SnapshotWriter
 
 HOLD, PAUSE, FREEZE = "hold", "pause", "freeze"
-# Coordinators, which may run another release, recognize a busy node by this exact text.
-BUSY = "another snapshot is in progress: this one will be retried"
 
 
 class _Cut(msgspec.Struct, eq=False):

@@ -25,11 +25,12 @@ from perdure.core.errors import (
 from perdure.core.ids import PartitionId
 from perdure.core.limits import ROUTE_REQUEST_TIMEOUT_MS, SNAPSHOT_CUT_MS, SNAPSHOT_PAUSE_MS
 from perdure.core.task_set import cancel_and_wait
-from perdure.node.snapshots.cluster_barrier import BUSY, FREEZE, HOLD, PAUSE, SnapshotBarrier
+from perdure.node.snapshots.cluster_barrier import FREEZE, HOLD, PAUSE, SnapshotBarrier
 from perdure.node.snapshots.consistent_cut import MessageCounters, check_cut
 from perdure.node.snapshots.messages import CutStep, ReleaseCut, StoreCut
 from perdure.node.snapshots.saved_registers import ReadRegisters
 from perdure.node.snapshots.snapshot_format import SetMember
+from perdure.node.snapshots.writer import BUSY
 
 # How long a cluster's snapshot waits for all partitions to have a leader, and the delay between
 # attempts. A hand-over takes less than a second, and a failover a few seconds.

@@ -49,7 +49,7 @@ from perdure.node.snapshots.pin_keeper import PinKeeper
 from perdure.node.snapshots.policy import Progress, SnapshotPolicy, find_replaced, is_due, series_of
 from perdure.node.snapshots.saved_registers import ReadRegisters, is_worth_saving, registers_to_save
 from perdure.node.snapshots.snapshot_format import SavedRegisters, SetMember, SnapshotSet, pin_of
-from perdure.node.snapshots.writer import SnapshotWriter, discard_images, pinned_by
+from perdure.node.snapshots.writer import BUSY, SnapshotWriter, discard_images, pinned_by
 
 log = logger("snapshots")
 
@@ -62,6 +62,8 @@ SNAPSHOT_FIRST_MS = 3_000
 SNAPSHOT_ALONE_FACTOR = 2
 # How often a node checks for sets that other nodes have taken.
 SNAPSHOT_SETS_READ_MS = 60_000
+# How long a requested set waits for one that another node is taking.
+SNAPSHOT_BUSY_WAIT_MS = 15_000
 # Retry delay after a failed snapshot.
 OBJECT_STORE_RETRY_MS = 30_000
 # How often to test the store's conditional writes, which some stores silently ignore.
@@ -203,6 +205,7 @@ class SnapshotScheduler:
     async def ensure_chain(self) -> None:
         """Takes the set that continuous backup needs, if it is missing. A failure is logged."""
         if self._needs_chain:
+            log.info("snapshots.backup.finishing", destination=self.destination)
             async with self._lock:
                 try:
                     await self._prepare()
@@ -343,15 +346,19 @@ class SnapshotScheduler:
 
     async def _create(self) -> SnapshotSet:
         async with self._lock:
-            try:
-                await self._prepare()
-                await self._load_latest()
-                if self._ports.coordinator is not None:
-                    await self._read_sets()
-                return await self._take("requested")
-            except PerdureError as error:
-                self._note_failure(error)
-                raise
+            began = self._ports.clock.monotonic()
+            while True:
+                try:
+                    await self._prepare()
+                    await self._load_latest()
+                    if self._ports.coordinator is not None:
+                        await self._read_sets()
+                    return await self._take("requested")
+                except PerdureError as error:
+                    if BUSY not in error.message or self._age_ms(began) >= SNAPSHOT_BUSY_WAIT_MS:
+                        self._note_failure(error)
+                        raise
+                await asyncio.sleep(self._ports.entropy.jitter(2 * SNAPSHOT_CHECK_MS) / 1000)
 
     async def _is_set_due(self) -> bool:
         if (coordinator := self._ports.coordinator) is not None:
@@ -362,7 +369,12 @@ class SnapshotScheduler:
         return is_behind or self._is_first_set_due() or await self._are_registers_due()
 
     def _is_first_set_due(self) -> bool:
-        if self.sets or self._policy.interval_ms is None:
+        """Returns True if there is no set, or only one whose chain this node doesn't continue.
+
+        Such a chain may end with a clean stop, so a restore would wrongly appear to be complete.
+        """
+        is_covered = self.sets and (self.sets[0].log is None or self._ports.backup is not None)
+        if is_covered or self._policy.interval_ms is None:
             return False
         if (coordinator := self._ports.coordinator) is not None:
             started = sum(lsn > 0 for lsn in coordinator.applied().values())

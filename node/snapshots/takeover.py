@@ -1,7 +1,7 @@
 """Lets a restored cluster take over the old cluster's snapshot destination.
 
 Each cluster writes to its own namespace in a destination, called a *generation*. The newest
-generation and snapshot set together form the destination's *head*.
+generation, snapshot set and increment together form the destination's *head*.
 
 A restore only records the head, and doesn't write to the destination. When the new cluster first
 starts without the ``read-only`` setting, it begins its own generation. The takeover is refused if
@@ -10,24 +10,29 @@ the head has moved, because the old cluster may still be running and saving back
 Functions that access the store do blocking I/O.
 """
 
+from contextlib import suppress
+
 import msgspec
 
 from perdure.core.durations import format_duration
-from perdure.core.errors import SnapshotForeign
+from perdure.core.errors import SnapshotDamaged, SnapshotForeign
 from perdure.node.snapshots.generations import (
     Generation,
     find_own,
     list_all_sets,
+    open_folder,
     read_generations,
     start_generation,
 )
+from perdure.node.snapshots.increment_format import decode_increment, increment_key
+from perdure.node.snapshots.increment_pruning import list_increments
 from perdure.node.snapshots.snapshot_files import SnapshotOwner
-from perdure.node.snapshots.snapshot_format import SnapshotSet
+from perdure.node.snapshots.snapshot_format import ChainPosition, SnapshotSet
 from perdure.storage.object_store import ObjectStore
 
 
 class Head(msgspec.Struct, frozen=True):
-    """A destination's newest generation and snapshot set, recorded to detect later writes.
+    """A destination's newest generation, set and increment, recorded to detect later writes.
 
     ``set_name`` is empty if that generation has no set yet.
     """
@@ -35,6 +40,8 @@ class Head(msgspec.Struct, frozen=True):
     fingerprint: str
     generation: int
     set_name: str
+    # The position after the last increment that holds a change.
+    log_end: ChainPosition | None = None
 
     def covers(self, other: "Head") -> bool:
         """Returns whether ``other`` shows no writes since this head was recorded.
@@ -43,7 +50,8 @@ class Head(msgspec.Struct, frozen=True):
         an object store's listings can be stale.
         """
         is_same = (other.fingerprint, other.generation) == (self.fingerprint, self.generation)
-        return is_same and other.set_name <= self.set_name
+        has_more = other.log_end and (self.log_end is None or other.log_end > self.log_end)
+        return is_same and other.set_name <= self.set_name and not has_more
 
 
 class Takeover(msgspec.Struct, frozen=True):
@@ -63,6 +71,7 @@ class Survey(msgspec.Struct, frozen=True):
 
     generations: list[Generation]
     newest: SnapshotSet | None
+    log_end: ChainPosition | None = None
 
     @property
     def head(self) -> Head | None:
@@ -70,7 +79,7 @@ class Survey(msgspec.Struct, frozen=True):
             return None
         generation, newest = self.generations[0], self.newest
         name = newest.name if newest and newest.fingerprint == generation.fingerprint else ""
-        return Head(generation.fingerprint, generation.number, name)
+        return Head(generation.fingerprint, generation.number, name, self.log_end)
 
     def newer_than(self, document: SnapshotSet) -> SnapshotSet | None:
         """Returns the destination's newest snapshot set if it is newer than ``document``.
@@ -86,10 +95,13 @@ class Survey(msgspec.Struct, frozen=True):
 
 
 def survey(destination: ObjectStore) -> Survey:
-    """Reads a destination's generations and its newest snapshot set."""
+    """Reads a destination's generations, its newest set and the end of its increments."""
     generations = read_generations(destination)
-    sets = (document for _, document in list_all_sets(destination, generations))
-    return Survey(generations, next(sets, None))
+    if not generations:
+        return Survey([], None)
+    generation, newest = next(list_all_sets(destination, generations), (None, None))
+    start = newest.log if newest is not None and generation == generations[0] else None
+    return Survey(generations, newest, _find_log_end(destination, generations[0], start))
 
 
 def plan_takeover(document: SnapshotSet, replaced: list[Survey]) -> Takeover:
@@ -135,11 +147,29 @@ def take_over(
     return start_generation(destination, owner, found.generations[0], takeover.source, now_ms)
 
 
+def _find_log_end(
+    destination: ObjectStore, generation: Generation, start: ChainPosition | None
+) -> ChainPosition | None:
+    """Returns a generation's ``Head.log_end``. ``start`` is the position of its newest set."""
+    store = open_folder(destination, generation.folder)
+    end = max(filter(None, (start, *list_increments(store))), default=None)
+    # The listing may be stale, so count up from its end.
+    while end is not None and (stored := store.get(increment_key(end))) is not None:
+        with suppress(SnapshotDamaged):
+            increment = decode_increment(stored.content, end, generation.fingerprint)
+            if not increment.records and increment.registers is None:
+                break  # Stopping an idle node doesn't make a restored copy out of date.
+        end = ChainPosition(end.chain, end.number + 1)
+    return end
+
+
 def _explain_refusal(head: Head, takeover: Takeover) -> str:
     if any(each.fingerprint == head.fingerprint for each in takeover.heads):
-        cause = f"the old cluster is still running, and has since saved the set {head.set_name}"
+        cause = "the old cluster is still running, or has backed up more work since the restore"
     elif head.fingerprint == takeover.source.fingerprint:
-        cause = f"it holds the newer set {head.set_name}, whose loss wasn't accepted"
+        cause = (
+            f"it holds newer work, in or after the set {head.set_name}, whose loss wasn't accepted"
+        )
     else:
         cause = f"it belongs to another cluster, with fingerprint {head.fingerprint}"
     return (

@@ -25,6 +25,8 @@ from perdure.node.snapshots.table_backup import TableImage
 
 # Shortest interval between searches for unused packs. Each reads all manifests of a partition.
 SNAPSHOT_PRUNE_MS = 15 * 60_000
+# Coordinators, which may run another release, recognize a busy node by this exact text.
+BUSY = "another snapshot is in progress: this one will be retried"
 
 
 class SnapshotWriterPorts(msgspec.Struct, frozen=True, kw_only=True):

@@ -111,6 +111,8 @@ def run_cluster(
     async def run() -> None:
         store = tmp_path / "snapshots"
         settings = {"PERDURE_SNAPSHOTS__DESTINATION": store.as_uri()} if has_snapshots else {}
+        if has_snapshots:  # A scheduled set could collide with the requested ones.
+            settings["PERDURE_SNAPSHOTS__INTERVAL"] = "never"
         cluster, service = ClusterServers(tmp_path, settings), InterpreterProcess(tmp_path)
         try:
             service.start()

@@ -1,7 +1,7 @@
 """The procedures of docs/nodes.md, on real processes under the load of the crash test.
 
-One cluster goes through all of them. It takes snapshots, so its log isn't trimmed during the test
-and has to be copied.
+One cluster goes through all of them. It has a snapshot destination but takes no snapshots, so its
+log isn't trimmed and has to be copied.
 """
 
 import asyncio
@@ -38,6 +38,7 @@ class _Servers(ClusterServers):
         members = ", ".join(f"n{number}=127.0.0.1:{bases[number]}" for number in (1, 2, 3))
         settings = {
             "PERDURE_SNAPSHOTS__DESTINATION": (folder / "snapshots").as_uri(),
+            "PERDURE_SNAPSHOTS__INTERVAL": "never",
             "PERDURE_WORKER__PARTITION_COUNT": str(self.partition_count),
         }
         self.all_nodes = [ClusterNode(folder, n, at, members, settings) for n, at in bases.items()]

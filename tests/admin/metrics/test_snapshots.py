@@ -15,14 +15,14 @@ from tests.admin.metrics.metrics_harness import (
 def test_snapshots_are_counted_and_dated(runner: ScenarioRunner) -> None:
     async def scenario() -> None:
         harness = runner.harness
-        await harness.wait_scrape(lambda scrape: scrape.total("perdure_snapshots_is_sound") == 1)
+        taken = "perdure_snapshots_sets_taken_total"
+        await harness.wait_scrape(lambda scrape: scrape.total(taken) == 1)
         before = await harness.scrape()
-        assert before.total("perdure_snapshots_newest_timestamp_seconds") == 0
+        assert before.total("perdure_snapshots_is_sound") == 1
         async with asyncio.timeout(DEADLINE_SECONDS):
             answer = await ask(harness.info.admin_url, "POST", "/perdure/snapshots")
         assert answer.status == 200, answer
         after = await harness.scrape()
-        taken = "perdure_snapshots_sets_taken_total"
         assert after.total(taken) - before.total(taken) == 1
         assert after.total("perdure_snapshots_failures_total") == 0
         assert after.total("perdure_snapshots_is_taking") == 0

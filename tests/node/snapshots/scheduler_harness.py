@@ -16,6 +16,7 @@ from perdure.cluster.metadata.register_store import Versioned
 from perdure.core.ids import PartitionId, make_invocation_id, partition_key_of
 from perdure.engine.commands.commands import Invoke
 from perdure.node.runtime.scrubber import schedule_scrub
+from perdure.node.snapshots.continuous_backup import ContinuousBackup, ContinuousBackupPorts
 from perdure.node.snapshots.policy import SnapshotPolicy
 from perdure.node.snapshots.repository import RepositoryPorts, SnapshotRepository
 from perdure.node.snapshots.scheduler import SnapshotScheduler, SnapshotSchedulerPorts
@@ -53,6 +54,12 @@ class SchedulerHarness:
         self.is_single_node = True
         self.software = "sim"
         self.archived: dict[int, int] = {}
+        self.has_backup = False
+        self.registers = {
+            "schema": Versioned(3, b"registered"),
+            "access": Versioned(1, b"keys"),
+            "access-sessions": Versioned(1, b"secret"),
+        }
 
     async def open(self, policy: SnapshotPolicy = NEVER, retain: int = 2) -> SnapshotScheduler:
         await self.life.boot()
@@ -103,16 +110,26 @@ class SchedulerHarness:
             read_registers=self._read_registers,
             clock=self.life.clock,
             entropy=entropy,
+            backup=self._make_backup(sealed, owner.fingerprint) if self.has_backup else None,
         )
         self.scheduler = SnapshotScheduler(ports, policy, "sim")
         return self.scheduler
 
     async def _read_registers(self) -> dict[str, Versioned]:
-        return {
-            "schema": Versioned(3, b"registered"),
-            "access": Versioned(1, b"keys"),
-            "access-sessions": Versioned(1, b"secret"),
-        }
+        return dict(self.registers)
+
+    def _make_backup(self, store: SealedStore, fingerprint: str) -> ContinuousBackup:
+        self.backup_thread = SimExecutor(random.Random(5), delay_ms_max=1)
+        ports = ContinuousBackupPorts(
+            store=store,
+            thread=self.backup_thread,
+            processors=[led.processor for led in self.life.host.partitions],
+            current_registers=lambda: self.registers,
+            clock=self.life.clock,
+            entropy=self._entropy,
+        )
+        self.backup = ContinuousBackup(ports, fingerprint, 1_000)
+        return self.backup
 
     def _hold(self, partition: PartitionId) -> SimHeldTables:
         harness = self

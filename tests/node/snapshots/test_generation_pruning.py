@@ -18,6 +18,9 @@ from perdure.node.snapshots.generations import (
     open_folder,
     read_generations,
 )
+from perdure.node.snapshots.increment_format import chain_name, increment_key
+from perdure.node.snapshots.snapshot_files import put_set
+from perdure.node.snapshots.snapshot_format import ChainPosition
 from perdure.storage.object_store import DirectoryStore, ObjectStore
 
 
@@ -49,7 +52,7 @@ def test_only_backup_is_never_deleted(destination: ObjectStore) -> None:
 
 
 def test_erasure_deletes_snapshots_and_nothing_else(destination: ObjectStore) -> None:
-    unrelated = ["g/notes", "other/p/0/latest.json", "p/notes", "sets/other/sets/1.json"]
+    unrelated = ["g/notes", "log/a/1", "other/p/0/latest.json", "p/notes", "sets/other/sets/1.json"]
     second = restored(destination, SECOND, save_set(destination, FIRST, 10))
     save_set(second, SECOND, 20)
     save_set(open_folder(destination, folder_of(THIRD)), THIRD, 20)  # never became a generation
@@ -87,6 +90,20 @@ def test_erasure_after_a_split_looks_at_the_parent_partition(
     save_set(split, FIRST, 40)
     assert prune_erased(split, {1: erased_lsn})
     assert times(destination) == expected
+
+
+@pytest.mark.parametrize(("number", "is_spared"), [(2, False), (3, True)])
+def test_erasure_deletes_a_generation_with_an_increment_from_before_its_sets(
+    destination: ObjectStore, number: int, is_spared: bool
+) -> None:
+    chain = chain_name(1, 0, 0)
+    source = replace(save_set(destination, FIRST, 10), id="f" * 16, log=ChainPosition(chain, 3))
+    put_set(destination, source)
+    destination.put(key := increment_key(ChainPosition(chain, number)), b"records")
+    second = restored(destination, SECOND, source)
+    save_set(second, SECOND, 20)
+    assert prune_erased(second, {0: 5})
+    assert (destination.get(key) is not None) == is_spared
 
 
 def test_replaced_cluster_deletes_nothing(destination: ObjectStore) -> None:

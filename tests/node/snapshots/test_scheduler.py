@@ -8,6 +8,7 @@ import pytest
 from tests.node.snapshots.scheduler_harness import SchedulerHarness, fresh_id, ids, play
 from tests.simulator.node.simulated_node import PARTITIONS
 
+from perdure.cluster.metadata.register_store import Versioned
 from perdure.core.errors import SnapshotForeign, SnapshotsUnavailable
 from perdure.core.limits import SNAPSHOT_GRACE_MS
 from perdure.node.snapshots.policy import SnapshotPolicy
@@ -72,11 +73,29 @@ def test_sets_are_due_by_time() -> None:
     async def body(harness: SchedulerHarness) -> None:
         scheduler = await harness.open(SnapshotPolicy(interval_ms=900_000, records=None))
         running = asyncio.ensure_future(scheduler.run())
+        await asyncio.sleep(10)
+        assert len(scheduler.sets) == 1
         await harness.work()
         await asyncio.sleep(800)
-        assert scheduler.sets == []
-        await asyncio.sleep(120)
         assert len(scheduler.sets) == 1
+        await asyncio.sleep(120)
+        assert len(scheduler.sets) == 2
+        running.cancel()
+
+    play(body)
+
+
+@pytest.mark.parametrize(
+    ("key", "sets"), [("access", 2), ("schema", 2), ("access-used/n1", 1), ("access-sessions", 1)]
+)
+def test_idle_node_saves_changed_registers(key: str, sets: int) -> None:
+    async def body(harness: SchedulerHarness) -> None:
+        scheduler = await harness.open(SnapshotPolicy(interval_ms=10_000, records=None))
+        running = asyncio.ensure_future(scheduler.run())
+        await asyncio.sleep(30)
+        harness.registers[key] = Versioned(9, b"changed")
+        await asyncio.sleep(30)
+        assert scheduler.statistics().sets_taken == sets
         running.cancel()
 
     play(body)

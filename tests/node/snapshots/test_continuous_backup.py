@@ -1,0 +1,278 @@
+"""What a simulated node uploads in between sets, what it reports, and what it deletes."""
+
+import asyncio
+
+import pytest
+from tests.node.snapshots.scheduler_harness import SchedulerHarness
+from tests.simulator.environment.loop import SimLoop, run
+from tests.simulator.environment.object_store import BucketFaults
+
+from perdure.cluster.metadata.register_store import Versioned
+from perdure.core.task_set import cancel_and_wait
+from perdure.engine.commands.apply_version import APPLY_VERSION
+from perdure.node.runtime.scrubber import schedule_scrub
+from perdure.node.snapshots import backup_queue, continuous_backup
+from perdure.node.snapshots.increment_format import Increment, decode_increment, increment_key
+from perdure.node.snapshots.increment_pruning import list_increments
+from perdure.node.snapshots.policy import SnapshotPolicy
+from perdure.node.snapshots.snapshot_format import set_key
+from perdure.node.snapshots.takeover import survey
+
+_POLICY = SnapshotPolicy(interval_ms=900_000, records=None)
+_DOWN = BucketFaults(lost_request=1)
+
+
+class Node(SchedulerHarness):
+    tasks: tuple[asyncio.Task[None], ...] = ()
+
+    async def restart(self, *, has_backup: bool = True) -> None:
+        await cancel_and_wait(*self.tasks)
+        self.has_backup = has_backup
+        parts = [self.reopen(_POLICY), *[self.backup] * has_backup]
+        self.tasks = tuple(asyncio.ensure_future(each.run()) for each in parts)
+        await asyncio.sleep(0.5)
+
+    async def stop(self, *, is_clean: bool = True) -> None:
+        await self.scheduler.ensure_chain()
+        await cancel_and_wait(*self.tasks)
+        await self.backup.finish(10, is_clean=is_clean)
+
+    async def change(self, wait_s: float = 1.1) -> None:
+        """Appends a record to every partition."""
+        await schedule_scrub(self.life.host.gateway, None)
+        await asyncio.sleep(wait_s)
+
+    def applied(self) -> dict[int, int]:
+        return dict(enumerate(p.processor.store.applied_lsn for p in self.life.host.partitions))
+
+    def increments(self) -> list[Increment]:
+        fingerprint = self.life.host.identity.fingerprint.hex()
+        return [
+            decode_increment(self.bucket.objects[increment_key(each)][0], each, fingerprint)
+            for each in list_increments(self.store)
+        ]
+
+    def assert_backed_up(self, set_index: int = 0) -> None:
+        """Checks that a set and its increments hold every applied record exactly once."""
+        document = self.scheduler.sets[set_index]
+        lsns = {member.partition: member.snapshot.lsn for member in document.members}
+        for increment in self.increments():
+            for record in increment.records if increment.position >= document.log else ():
+                lsns[record.partition] += 1
+                assert record.lsn == lsns[record.partition]
+        assert lsns == self.applied()
+        assert all(self.backup.is_restorable(*each) for each in lsns.items())
+        assert self.backup.statistics().lag_ms == 0
+
+
+def play(body) -> None:
+    async def main(loop: SimLoop) -> None:
+        node = Node(loop)
+        await node.life.boot()
+        await asyncio.sleep(1)
+        await node.restart()
+        await body(node)
+        await cancel_and_wait(*node.tasks)
+
+    run(1, main)
+
+
+def test_no_increment_straddles_a_set() -> None:
+    async def body(node: Node) -> None:
+        await asyncio.gather(node.accept(), node.scheduler.create())
+        await node.stop()
+        node.assert_backed_up(0)
+        node.assert_backed_up(1)
+
+    play(body)
+
+
+def test_idle_node_uploads_only_changed_registers() -> None:
+    async def body(node: Node) -> None:
+        node.registers["access-used/n1"] = Versioned(1, b"today")
+        await asyncio.sleep(10)
+        assert node.increments() == []
+        del node.registers["access"]
+        assert node.backup.statistics().lag_ms > 0
+        await asyncio.sleep(10)
+        (increment,) = node.increments()
+        assert increment.registers == (b"registered", {"access-used/n1": b"today"})
+
+    play(body)
+
+
+def test_outage_is_reported_and_caught_up_in_one_increment() -> None:
+    async def body(node: Node) -> None:
+        node.store.faults = _DOWN
+        for _ in range(10):
+            await node.change(1)
+        waiting = asyncio.ensure_future(node.backup.wait_restorable(0, node.applied()[0]))
+        await asyncio.sleep(1)
+        status = node.scheduler.statistics().backup
+        assert 11_000 <= status.lag_ms < 12_000
+        assert status.failure and status.waiting_bytes and not waiting.done()
+        node.store.faults = BucketFaults()
+        await asyncio.wait_for(waiting, 10)
+        node.assert_backed_up()
+        assert len(node.increments()) == 2
+
+    play(body)
+
+
+def test_hanging_store_leads_to_a_new_chain(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(backup_queue, "INCREMENT_BYTES", 1_000)
+    monkeypatch.setattr(backup_queue, "INCREMENTS_WAITING_BYTES_MAX", 4_000)
+
+    async def body(node: Node) -> None:
+        first = node.scheduler.sets[0]
+        node.backup_thread.hang()
+        for _ in range(20):
+            await node.change(0.1)
+            assert node.backup.statistics().waiting_bytes <= 5_000
+        node.backup_thread.resume()
+        await node.change(3)
+        node.assert_backed_up()
+        assert node.scheduler.sets[0].log.chain > first.log.chain
+
+    play(body)
+
+
+def test_increments_count_only_once_their_set_is_saved() -> None:
+    async def body(node: Node) -> None:
+        await node.change()
+        node.free_bytes = 0
+        await node.restart()
+        await node.change()
+        assert len({each.position.chain for each in node.increments()}) == 2
+        assert not node.backup.is_restorable(0, node.applied()[0])
+        node.free_bytes = 1 << 40
+        await node.stop()
+        node.assert_backed_up()
+
+    play(body)
+
+
+@pytest.mark.parametrize("is_clean", [True, False])
+def test_stop_uploads_the_rest(is_clean: bool) -> None:
+    async def body(node: Node) -> None:
+        await node.change(0)
+        await node.stop(is_clean=is_clean)
+        node.assert_backed_up()
+        assert node.increments()[-1].is_final == is_clean
+
+    play(body)
+
+
+def test_stop_gives_up_on_a_hanging_store(caplog: pytest.LogCaptureFixture) -> None:
+    async def body(node: Node) -> None:
+        node.backup_thread.hang()
+        await node.change()
+        await node.stop()
+
+    play(body)
+    assert "snapshots.backup.incomplete" in caplog.text
+
+
+def test_record_that_halts_its_partition_is_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def body(node: Node) -> None:
+        processor = node.life.host.partitions[0].processor
+        monkeypatch.setattr(processor, "_machine", None)
+        await asyncio.gather(node.change(), asyncio.sleep(2), return_exceptions=True)
+        assert processor.halted is not None
+        assert node.increments()
+        node.assert_backed_up()
+
+    play(body)
+
+
+def test_crash_loop_evicts_older_sets_only_after_an_interval() -> None:
+    async def body(node: Node) -> None:
+        good = await node.take_changed()
+        for _ in range(4):
+            await node.change()
+            await node.restart()
+            assert node.scheduler.sets[1:] == [good]
+            node.assert_backed_up()
+        assert [each.position for each in node.increments()] == [good.log]
+        node.life.clock.offset_ms += _POLICY.interval_ms
+        await node.restart()
+        assert good not in node.scheduler.sets
+
+    play(body)
+
+
+def test_increments_are_retained_by_recent_sets_but_not_by_pins() -> None:
+    async def body(node: Node) -> None:
+        await node.scheduler.pins.pin("newest")
+        await node.take_changed(3)
+        await node.change(2)
+        assert node.increments()[0].position == node.scheduler.sets[1].log
+        node.assert_backed_up(1)
+
+    play(body)
+
+
+def test_increments_of_an_unlisted_set_are_not_deleted() -> None:
+    async def body(node: Node) -> None:
+        await node.restart()
+        await node.change()
+        node.bucket.delete(set_key(node.scheduler.sets[0].name))
+        await node.restart(has_backup=False)
+        await asyncio.sleep(1)
+        assert node.scheduler.sets and node.increments()
+
+    play(body)
+
+
+def test_erasure_waits_for_an_upload_from_before_it() -> None:
+    async def body(node: Node) -> None:
+        node.backup_thread.hang()
+        await schedule_scrub(node.life.host.gateway, 0)
+        erased = node.applied()
+        await node.take_changed(2)
+        assert not await node.scheduler.delete_before(erased)
+        node.backup_thread.resume()
+        await asyncio.sleep(0.1)
+        assert await node.scheduler.delete_before(erased)
+        assert all(r.lsn > erased[r.partition] for each in node.increments() for r in each.records)
+
+    play(body)
+
+
+def test_chain_is_superseded_and_deleted_once_backup_is_off() -> None:
+    async def body(node: Node) -> None:
+        await node.stop()
+        await node.restart(has_backup=False)
+        await asyncio.sleep(10)
+        assert node.scheduler.sets[0].log is None and node.increments()
+        await node.take_changed()
+        await asyncio.sleep(2)
+        assert node.increments() == []
+
+    play(body)
+
+
+def test_chain_waits_for_its_apply_version(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(continuous_backup, "CONTINUOUS_BACKUP", APPLY_VERSION + 1)
+
+    async def body(node: Node) -> None:
+        assert (await node.scheduler.create()).log is None
+        await node.change()
+        assert (node.increments(), node.scheduler.statistics().backup) == ([], None)
+        monkeypatch.setattr(continuous_backup, "CONTINUOUS_BACKUP", APPLY_VERSION)
+        await node.change(2)
+        node.assert_backed_up()
+
+    play(body)
+
+
+def test_head_moves_with_changes_but_not_with_an_idle_stop() -> None:
+    async def body(node: Node) -> None:
+        before = survey(node.store).head
+        await node.change()
+        after = survey(node.store).head
+        assert after.covers(before) and not before.covers(after)
+        await node.stop()
+        assert survey(node.store).head == after
+
+    play(body)
