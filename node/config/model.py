@@ -571,10 +571,11 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     shutdown_timeout_ms: int = setting(
         _MINUTE_MS,
         duration(0, _DAY_MS),
-        Applies(SERVERS.modes, with_program=False),
+        Applies(SERVERS.modes, program_needs="snapshots.destination"),
         "How long to wait for in-flight requests during shutdown. The node needs another 30 "
         "seconds to hand over its partitions and flush its tables, so allow for both in your "
-        "service manager's stop timeout.",
+        "service manager's stop timeout. A standalone node with `snapshots.destination` may wait "
+        "as long again to complete its backup.",
     )
     read_only: bool = setting(
         False,

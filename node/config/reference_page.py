@@ -133,8 +133,9 @@ def _limitations(applies: Applies) -> str:
         cases.append(f"without {describe_conditions(applies.needs)}")
     if applies.unless:
         cases.append(f"with {describe_conditions(applies.unless)}")
-    if not applies.with_program:
-        cases.append("on a node that runs a program")
+    if applies.program_needs:
+        condition = describe_conditions((applies.program_needs,))
+        cases.append(f"on a node that runs a program without {condition}")
     return f"No effect {'; '.join(cases)}.\n\n" if cases else ""
 
 

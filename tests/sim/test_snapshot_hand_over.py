@@ -71,6 +71,17 @@ def test_snapshot_waits_for_the_new_leader() -> None:
     _play(body)
 
 
+def test_requested_snapshot_waits_for_a_busy_node() -> None:
+    async def body(world: QuietCluster, leader: ClusterLife, other: ClusterLife) -> None:
+        writer = world.snapshotters[leader]._writer
+        writer.is_busy = True
+        asyncio.get_running_loop().call_later(5, setattr, writer, "is_busy", False)
+        await other.run_inside(world.snapshotters[other].create())
+        assert not writer.is_busy and world.snapshotters[other].sets
+
+    _play(body)
+
+
 def test_snapshot_fails_if_a_partition_stays_unavailable() -> None:
     async def body(world: QuietCluster, leader: ClusterLife, other: ClusterLife) -> None:
         async def create() -> None:

@@ -20,6 +20,9 @@ def read_unpacked(path: Path) -> bytes:
     content = path.read_bytes()
     with suppress(zlib.error):
         content = zlib.decompress(content)
+    if path.parent.parent.name == "log":  # an increment of continuous backup
+        with suppress(zstandard.ZstdError):
+            content = zstandard.decompress(content)
     parts, decompressor = [content], zstandard.ZstdDecompressor()
     for block in _BLOCK.finditer(content):
         with suppress(zstandard.ZstdError):  # partly overwritten

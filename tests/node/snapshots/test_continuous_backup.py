@@ -1,8 +1,11 @@
 """What a simulated node uploads in between sets, what it reports, and what it deletes."""
 
 import asyncio
+from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
+from tests.admin.api.running_node import RunningNode
 from tests.node.snapshots.scheduler_harness import SchedulerHarness
 from tests.simulator.environment.loop import SimLoop, run
 from tests.simulator.environment.object_store import BucketFaults
@@ -10,6 +13,7 @@ from tests.simulator.environment.object_store import BucketFaults
 from perdure.cluster.metadata.register_store import Versioned
 from perdure.core.task_set import cancel_and_wait
 from perdure.engine.commands.apply_version import APPLY_VERSION
+from perdure.node.config.model import Config, SnapshotsConfig
 from perdure.node.runtime.scrubber import schedule_scrub
 from perdure.node.snapshots import backup_queue, continuous_backup
 from perdure.node.snapshots.increment_format import Increment, decode_increment, increment_key
@@ -17,6 +21,7 @@ from perdure.node.snapshots.increment_pruning import list_increments
 from perdure.node.snapshots.policy import SnapshotPolicy
 from perdure.node.snapshots.snapshot_format import set_key
 from perdure.node.snapshots.takeover import survey
+from perdure.storage.object_store import DirectoryStore
 
 _POLICY = SnapshotPolicy(interval_ms=900_000, records=None)
 _DOWN = BucketFaults(lost_request=1)
@@ -57,7 +62,9 @@ class Node(SchedulerHarness):
         document = self.scheduler.sets[set_index]
         lsns = {member.partition: member.snapshot.lsn for member in document.members}
         for increment in self.increments():
-            for record in increment.records if increment.position >= document.log else ():
+            if increment.position.chain != document.log.chain or increment.position < document.log:
+                continue
+            for record in increment.records:
                 lsns[record.partition] += 1
                 assert record.lsn == lsns[record.partition]
         assert lsns == self.applied()
@@ -276,3 +283,23 @@ def test_head_moves_with_changes_but_not_with_an_idle_stop() -> None:
         assert survey(node.store).head == after
 
     play(body)
+
+
+@pytest.mark.slow
+def test_real_node_completes_its_backup_when_it_stops(tmp_path: Path) -> None:
+    def configure(config: Config) -> Config:
+        snapshots = SnapshotsConfig(destination=(tmp_path / "bucket").as_uri())
+        return replace(config, snapshots=snapshots)
+
+    node = RunningNode(tmp_path / "data", configure=configure)
+    node.start()
+    try:
+        assert node.admin("POST", "/deployments", {"uri": node.service}).status == 201
+        node.send("/Keyed/a/put/send", "value")
+    finally:
+        node.stop()
+    store = DirectoryStore(tmp_path / "bucket")
+    newest, last = survey(store).newest, list_increments(store)[-1]
+    content = store.get(increment_key(last)).content
+    assert newest.log.chain == last.chain
+    assert decode_increment(content, last, newest.fingerprint).is_final
