@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 import yaml
+from tests.support.conda import find_program
 from tests.support.kubernetes_manifests import KUBERNETES, Manifest, check_manifests, documents
 
 CHART = KUBERNETES.with_name("chart")
@@ -17,18 +18,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 @pytest.fixture(scope="module")
 def helm(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The installed program, or one of conda-forge."""
-    if path := shutil.which("helm"):
-        return Path(path)
-    if (path := shutil.which("micromamba")) is None:
-        pytest.skip("needs helm, or micromamba to install it")
-    folder = tmp_path_factory.mktemp("helm")
-    command = [path, "create", "--yes", "--quiet", "--prefix", folder / "programs"]
-    command += ["--root-prefix", folder / "packages", "--override-channels"]
-    command += ["--channel", "conda-forge", "kubernetes-helm"]
-    made = subprocess.run(command, capture_output=True, text=True)
-    assert made.returncode == 0, made.stderr
-    return folder / "programs" / "bin" / "helm"
+    return find_program("helm", "kubernetes-helm", tmp_path_factory.mktemp("helm"))
 
 
 def render(

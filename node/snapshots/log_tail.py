@@ -47,7 +47,7 @@ class Tail:
         self._document = document
         self._downloads_max = downloads_max
         # A set without a chain sorts before the chains of its own epoch.
-        epoch = max((member.snapshot.epoch for member in document.members), default=0)
+        epoch = document.members[0].snapshot.epoch if document.members else 0
         first = document.log or ChainPosition(chain_name(epoch, 0, 0), 0)
         self._chain = first.chain
         listed = [at for item in store.list(LOG_PREFIX) if (at := parse_increment_key(item.key))]

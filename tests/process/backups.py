@@ -14,7 +14,7 @@ from tests.support.child_process import ROOT
 from tests.support.polling import DEADLINE_SECONDS, until
 from tests.support.server_process import ServerProcess
 
-_UNFINISHED = "scheduled,pending,ready,running,backing-off,suspended,paused"
+UNFINISHED = "scheduled,pending,ready,running,backing-off,suspended,paused"
 
 
 def perdure(*arguments: str, environment: dict[str, str] | None = None) -> str:
@@ -69,7 +69,7 @@ async def wait_ended(run: CrashRun) -> None:
     async with asyncio.timeout(DEADLINE_SECONDS):
         while True:
             response = await request(
-                run.server.admin_port, "GET", f"/perdure/invocations?status={_UNFINISHED}"
+                run.server.admin_port, "GET", f"/perdure/invocations?status={UNFINISHED}"
             )
             assert response.status == 200, response
             if not response.json()["invocations"] and "cursor" not in response.json():
