@@ -149,7 +149,9 @@ def test_cluster(tmp_path: Path) -> None:
 
 def test_stream_subscription_from_a_node_into_a_cluster(tmp_path: Path) -> None:
     old, split = f"file://{tmp_path}/old", f"file://{tmp_path}/split"
-    server = ServerProcess(tmp_path, flags=("--set", f"snapshots.destination={old}"))
+    # The set isn't a final one, so increments could follow it, which a split would refuse.
+    flags = ("--set", f"snapshots.destination={old}", "--set", "snapshots.log-interval=never")
+    server = ServerProcess(tmp_path, flags=flags)
     cluster = ClusterServers(tmp_path, {"PERDURE_CLUSTER__RESTORE_FROM": split})
     cluster.partition_count = _PARTITIONS  # the set decides, not the settings
 

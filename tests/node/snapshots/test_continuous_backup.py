@@ -297,7 +297,7 @@ def test_real_node_completes_its_backup_when_it_stops(tmp_path: Path) -> None:
         assert node.admin("POST", "/deployments", {"uri": node.service}).status == 201
         node.send("/Keyed/a/put/send", "value")
     finally:
-        node.stop()
+        node.stop(is_clean=True)
     store = DirectoryStore(tmp_path / "bucket")
     newest, last = survey(store).newest, list_increments(store)[-1]
     content = store.get(increment_key(last)).content
