@@ -154,8 +154,10 @@ def _find_log_end(
     store = open_folder(destination, generation.folder)
     end = max(filter(None, (start, *list_increments(store))), default=None)
     # The listing may be stale, so count up from its end.
-    while end is not None and (stored := store.get(increment_key(end))) is not None:
-        with suppress(SnapshotDamaged):
+    while end is not None:
+        with suppress(SnapshotDamaged):  # An encrypted store detects damage in ``get``.
+            if (stored := store.get(increment_key(end))) is None:
+                break
             increment = decode_increment(stored.content, end, generation.fingerprint)
             if not increment.records and increment.registers is None:
                 break  # Stopping an idle node doesn't make a restored copy out of date.

@@ -183,7 +183,10 @@ def test_stream_subscription_from_a_node_into_a_cluster(tmp_path: Path) -> None:
         perdure("snapshots", "create", "--admin-url", f"http://127.0.0.1:{server.admin_port}")
         server.kill()
         where = ("--destination", old, "--to", split, "--work-dir", str(tmp_path))
-        perdure("snapshots", "split", *where, "--partitions", str(_PARTITIONS))
+        # The subscription's background work may have continued after the set.
+        perdure(
+            "snapshots", "split", *where, "--partitions", str(_PARTITIONS), "--accept-data-loss"
+        )
         cluster.start()
         asyncio.run(consume())
     finally:

@@ -21,7 +21,13 @@ pytestmark = pytest.mark.slow
 
 _DEADLINE_SECONDS = 90.0
 ARCHIVES = sorted((Path(__file__).parent / "data").glob("*.tar.xz"))
-_NEWEST = max(ARCHIVES, key=lambda path: [int(n) for n in path.name.split(".") if n.isdecimal()])
+_RELEASES = {path: [int(n) for n in path.name.split(".") if n.isdecimal()] for path in ARCHIVES}
+_NEWEST = max(ARCHIVES, key=_RELEASES.get)
+
+
+def _kinds(archive: Path) -> list[str]:
+    chain = ["chain"] if _RELEASES[archive] >= [0, 8] else []
+    return ["node", "cluster", "sets", *chain, *(["split"] if archive == _NEWEST else [])]
 
 
 @pytest.mark.parametrize(
@@ -34,14 +40,14 @@ _NEWEST = max(ARCHIVES, key=lambda path: [int(n) for n in path.name.split(".") i
             id=f"{archive.name}-{kind}",
         )
         for archive in ARCHIVES
-        for kind in ("node", "cluster", "sets", *(["split"] if archive == _NEWEST else []))
+        for kind in _kinds(archive)
     ],
 )
 def test_stored_invocations_go_on(tmp_path: Path, archive: Path, kind: str) -> None:
     with tarfile.open(archive) as found:
         found.extraction_filter = getattr(tarfile, "data_filter", None)  # not in Debian's 3.11
         found.extractall(tmp_path / "old")
-    bucket = tmp_path / "old" / "sets"
+    bucket = tmp_path / "old" / ("chain" if kind == "chain" else "sets")
     flags = ("--set", f"snapshots.destination=file://{bucket}", "--set", "retry.interval-max=1s")
     server = ServerProcess(tmp_path, flags=flags)
     server.base_dir.mkdir()
@@ -49,7 +55,7 @@ def test_stored_invocations_go_on(tmp_path: Path, archive: Path, kind: str) -> N
         old, bucket = bucket, tmp_path / "split"
         where = ("--destination", f"file://{old}", "--to", f"file://{bucket}")
         perdure("snapshots", "split", *where, "--partitions", "24", "--work-dir", str(tmp_path))
-    if kind in ("sets", "split"):  # the node is restored, and takes over the old destination
+    if kind in ("sets", "chain", "split"):  # the restored node takes over the old destination
         folder = ("--base-dir", str(server.base_dir), "--node-name", "n1")
         perdure("snapshots", "restore", "--destination", f"file://{bucket}", *folder, *flags[:2])
         # Such sets don't say which ports were open, so both are closed.

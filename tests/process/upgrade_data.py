@@ -2,8 +2,8 @@
 
 ``SERVER_PATH`` names the ``src`` of the checkout that is to fill them. OUT then holds ``node``: the
 directory of a node that was killed with invocations in every state; ``sets``: its snapshots;
-``cluster``: the same node as the first one of a cluster. The test passes five minutes later,
-when the longest timer is due.
+``chain``: its continuous backup (from release 0.8.0 on); ``cluster``: the same node as the first
+one of a cluster. The test passes five minutes later, when the longest timer is due.
 """
 
 import asyncio
@@ -50,7 +50,7 @@ async def statuses(port: int) -> dict[str, str]:
 
 
 async def fill(server: ServerProcess, services: UpgradeServices) -> None:
-    """Brings invocations into every state, and takes a set of snapshots."""
+    """Brings invocations into every state."""
     ingress, admin = server.ingress_port, server.admin_port
     await wait_listening(services, services.port)
     await server.register(services.port)
@@ -78,7 +78,15 @@ async def fill(server: ServerProcess, services: UpgradeServices) -> None:
     await post_json(ingress, "/Stock/milk/add/send", 1)  # pending: behind the key
     await post_json(ingress, f"/Stock/tea/add/send?delay={RETENTION}", 1)  # scheduled
     await _wait(admin, "Bank/audit", "paused")
-    assert (await post_json(admin, "/perdure/snapshots", {})).status == 200
+
+
+async def _wait_for_backup(port: int) -> bool:
+    """Waits until continuous backup has caught up. Returns False if the release doesn't have it."""
+    status = await until(
+        lambda: request(port, "GET", "/perdure/snapshots"),
+        lambda response: not response.json().get("backup_lag_ms"),
+    )
+    return "backup_lag_ms" in status.json()
 
 
 async def _wait(port: int, target: str, status: str) -> None:
@@ -104,7 +112,11 @@ async def _record(folder: Path, environment: dict[str, str]) -> None:
         services.start()
         server.start()
         await server.wait_healthy()
+        await _wait_for_backup(server.admin_port)  # so that all invocations are in increments
         await fill(server, services)
+        if await _wait_for_backup(server.admin_port):
+            shutil.copytree(folder / "bucket", folder / "chain")
+        assert (await post_json(server.admin_port, "/perdure/snapshots", {})).status == 200
         server.kill()
         shutil.copytree(server.data, folder / "node", ignore=_SOCKETS)
         server.start()  # a clean stop, and then the first node of a cluster
@@ -150,6 +162,8 @@ def main() -> None:
         with tarfile.open(sys.argv[1], "w:xz") as archive:
             for part, at in (("node", "node"), ("cluster", "cluster"), ("bucket", "sets")):
                 archive.add(folder / part, at)
+            if (folder / "chain").exists():
+                archive.add(folder / "chain", "chain")
 
 
 if __name__ == "__main__":

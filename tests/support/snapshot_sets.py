@@ -26,18 +26,24 @@ OTHER = b"\xff"
 OTHER_TABLES = [table for table in TableId if table not in (TableId.META, TableId.SEQUENCES)]
 
 
-def add_member(store: DirectoryStore, folder: Path, partition: int, rows: int) -> SetMember:
-    """Stores a snapshot of a partition with ``rows`` rows, applied by as many records."""
+def add_member(
+    store: DirectoryStore, folder: Path, partition: int, rows: int, *, is_empty: bool = False
+) -> SetMember:
+    """Stores a snapshot of a partition with ``rows`` rows, applied by as many records.
+
+    The rows mean nothing to the engine. Use ``is_empty`` if it has to read the tables.
+    """
     env = LmdbStore(folder)
     tables = PartitionStore(env, bytes.fromhex(FINGERPRINT), partition)
-    for number in range(rows):
+    for number in range(0 if is_empty else rows):
         tables.sequences.put(b"%d" % number, partition)
-        tables.applied_lsn += 1
+    tables.applied_lsn = rows
     tables.applied_epoch = 5
     flush = tables.freeze()
     flush.run()
     tables.finish(flush)
-    env.commit([], [], [(bytes([table]) + OTHER, b"%d" % table) for table in OTHER_TABLES])
+    if not is_empty:
+        env.commit([], [], [(bytes([table]) + OTHER, b"%d" % table) for table in OTHER_TABLES])
     image = LmdbTableBackup(env, folder.with_name("scratch")).copy()
     id = f"{partition:032x}"
     chunks = tuple(
