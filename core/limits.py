@@ -139,6 +139,10 @@ SOURCE_BYTES_PER_BATCH = 1 * MIB
 SOURCE_PENDING_MAX = 100_000
 # Reading stops at this many parked records, which suggests a problem beyond individual records.
 SOURCE_PARKED_MAX = 1_000
+# How long outbox rows wait for the backup before they are deleted, and how many may wait. Every
+# batch lists the waiting rows, so they must not pile up while the object store is down.
+SOURCE_HELD_MS_MAX = 10_000
+SOURCE_HELD_RECORDS_MAX = 4_096
 # The backoff for retrying a source after an error.
 SOURCE_RETRY_MS_INITIAL = 200
 SOURCE_RETRY_MS_MAX = 10_000

@@ -110,8 +110,6 @@ class Backup(Protocol):
 
     def is_restorable(self, partition: int, lsn: int) -> bool: ...
 
-    async def wait_restorable(self, partition: int, lsn: int) -> None: ...
-
 
 class Processor:
     """Applies log records to one partition replica's tables.

@@ -100,7 +100,7 @@ class PartitionFactory:
         leader.is_read_only = self._options.is_read_only
         leader.duties.make = lambda: (
             self.schedulers.make(store, leader),
-            self.sources.make(store, leader),
+            self.sources.make(processor, leader),
         )
         return LocalPartition(processor, leader)
 

@@ -84,7 +84,6 @@ class ContinuousBackup:
         self._stored_count = 0
         self._failure: str | None = None
         self._increment_closed = asyncio.Event()
-        self._progressed = asyncio.Event()
         for processor in ports.processors:
             processor.backup = self
 
@@ -98,12 +97,6 @@ class ContinuousBackup:
     def is_restorable(self, partition: int, lsn: int) -> bool:
         """Returns whether a restore would recover a partition's records up to ``lsn``."""
         return lsn <= self._queue.restorable.lsns.get(partition, 0)
-
-    async def wait_restorable(self, partition: int, lsn: int) -> None:
-        """Waits until ``is_restorable`` is true, which takes as long as the store is down."""
-        while not self.is_restorable(partition, lsn):
-            self._progressed.clear()
-            await self._progressed.wait()
 
     def statistics(self) -> BackupStatistics:
         self._check_registers()
@@ -147,7 +140,6 @@ class ContinuousBackup:
 
     def on_set_saved(self, cut: Cut) -> None:
         self._queue.on_set_saved(cut)
-        self._progressed.set()
 
     # --- Increments -----------------------------------------------------------------------------
 
@@ -236,7 +228,6 @@ class ContinuousBackup:
             self._uploading = None
         self._queue.on_stored(queued)
         self._stored_count += 1
-        self._progressed.set()
         if self._failure is not None:
             self._failure = None
             log.info("snapshots.backup.recovered")

@@ -29,6 +29,7 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.ruleset import Subscription
 from perdure.engine.tables.sources import ParkedRecord, SourcePartition, source_partition_key
 from perdure.node.registry.catalogue import Catalogue
+from perdure.node.sources.acknowledgements import Acknowledgements
 from perdure.node.sources.calls import Callee, RecordCalls, find_callee, park
 from perdure.node.sources.interface import (
     PartitionReader,
@@ -66,6 +67,8 @@ class ReadingPorts(msgspec.Struct, frozen=True):
     clock: Clock
     entropy: Entropy
     counters: SourceCounters
+    # Returns True if continuous backup is on, and has yet to save this LSN of the partition.
+    is_awaiting_backup: Callable[[int], bool]
 
 
 class _Moved(Exception):
@@ -96,6 +99,11 @@ class PartitionConsumer:
         self._sample_every = max(self._options.pending_max // SOURCE_SAMPLES, 1)
         self._calls = RecordCalls(id, subscription, source_partition, ports.clock, ports.entropy)
         self._reader: PartitionReader | None = None
+        self._acknowledgements = Acknowledgements(
+            self._acknowledge, ports.is_awaiting_backup, ports.clock
+        )
+        if client.keeps_records:  # a restored node can read them again
+            self._acknowledgements.stop_holding()
         self._in_flight: deque[asyncio.Future[Outcome | PerdureError]] = deque()
         self._capacity_freed = asyncio.Event()
         self._waits_for = "the consumer is starting"
@@ -146,6 +154,13 @@ class PartitionConsumer:
         """
         self._capacity_freed.set()
 
+    def prepare_handover(self) -> None:
+        """Stops delaying acknowledgements, because the subscription was changed or removed.
+
+        A new subscription would deliver any unacknowledged records a second time.
+        """
+        self._acknowledgements.stop_holding()
+
     def statistics(self) -> SourcePartitionStatistics:
         lag = self._reader.lag() if self._reader is not None else None
         return SourcePartitionStatistics(
@@ -156,6 +171,7 @@ class PartitionConsumer:
             self._subscription.source,
             self._is_failing,
             self._row().parked_count,
+            self._acknowledgements.record_count,
         )
 
     # --- One pass ---------------------------------------------------------------------------------
@@ -176,6 +192,8 @@ class PartitionConsumer:
             position = await self._begin(row)
         self._position, self._record_count = position, row.record_count
         reader = self._reader = await self._client.open(self._source_partition, position)
+        if not self._client.keeps_records:  # the previous reader may have left some behind
+            self._acknowledgements.add(position, self._ports.store.applied_lsn, 0)
         while True:
             callee, count_max = await self._wait_for_capacity()
             self._waits_for, self._is_failing = "", False
@@ -332,7 +350,12 @@ class PartitionConsumer:
             delay_s = (self._ports.clock.now_ms() - created_at_ms) / 1000
             self._ports.counters.delays.add(max(delay_s, 0))
         if self._reader is not None:
-            self._reader.on_applied(command.position)
+            count = len(command.calls) + len(command.parked)
+            self._acknowledgements.add(command.position, self._ports.store.applied_lsn, count)
+
+    def _acknowledge(self, position: bytes) -> None:
+        assert self._reader is not None
+        self._reader.on_applied(position)
 
     async def _settle_first(self) -> None:
         outcome = await self._in_flight[0]
@@ -343,12 +366,21 @@ class PartitionConsumer:
             raise _Moved
 
     async def _settle(self) -> None:
-        """Waits for all proposals to succeed or fail, and closes the reader."""
+        """Waits for all proposals and acknowledgements, and closes the reader.
+
+        A cancelled consumer leaves records that aren't backed up in their source, because the node
+        may be stopping after a disk failure.
+        """
+        task = asyncio.current_task()
+        assert task is not None
         try:
             if self._in_flight:
                 await asyncio.wait(self._in_flight)  # the tables will show what was applied
+            if not task.cancelling():
+                await self._acknowledgements.drain()
         finally:
             self._in_flight.clear()
+            self._acknowledgements.discard()
             reader, self._reader = self._reader, None
             if reader is not None:
                 reader.close()

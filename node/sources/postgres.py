@@ -1,8 +1,8 @@
 """The PostgreSQL connector, which implements the transactional outbox pattern.
 
 An application inserts outbox rows in the same transaction as its own changes. A row is deleted once
-its invocation is durable. The position lists the rows that have been delivered but may not have
-been deleted yet. A new reader deletes these first, so no row is delivered twice.
+the consumer acknowledges it. The position lists the rows that have been delivered but may not have
+been deleted yet. A new reader skips these, so no row is delivered twice.
 
 Timestamps are transferred as integers, because date formats depend on the database's settings.
 Queries don't rely on session state, because a connection pooler may run each one in a different
@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
-from perdure.core.limits import SOURCE_BYTES_PER_BATCH
+from perdure.core.limits import SOURCE_BYTES_PER_BATCH, SOURCE_HELD_RECORDS_MAX
 from perdure.core.task_set import TaskSet
 from perdure.engine.tables.ruleset import Connection, Subscription
 from perdure.node.sources.interface import SourceBatch, SourceRecord, SourceUnavailable
@@ -32,6 +32,9 @@ POSTGRES_REQUEST_MS = 10_000
 # How often the backlog is counted, and the number of rows at which counting stops.
 POSTGRES_COUNT_MS = 5_000
 POSTGRES_COUNTED_MAX = 100_000
+# Each batch writes the IDs of all undeleted rows to the log. A reader that has caught up pauses in
+# proportion to their number, so that a stream of tiny batches writes at most this many a second.
+POSTGRES_LISTED_PER_SECOND = 10_000
 
 
 PROPERTIES = frozenset(
@@ -128,7 +131,7 @@ class PostgresClient:
         return _NOTHING
 
     async def open(self, source_partition: str, position: bytes) -> "Outbox":
-        """Opens an outbox reader, first deleting the delivered rows listed in ``position``."""
+        """Opens an outbox reader that skips the delivered rows listed in ``position``."""
         outbox = Outbox(self._table, self._handler, decode_position(position), self._closing)
         is_open = False
         try:
@@ -166,7 +169,8 @@ class Outbox:
         self._choose = sql.SQL(
             "select id, coalesce(octet_length(input::text), 0) + coalesce(octet_length("
             "headers::text), 0) "
-            "from {} where handler = %s and not id = any(%s) order by id limit %s"
+            "from {} where handler = %s and id not in (select unnest(%s::bigint[])) "
+            "order by id limit %s"
         ).format(name)
         self._read = sql.SQL(
             f"select id, {_TIME}, key, input::text, headers::text "
@@ -188,8 +192,10 @@ class Outbox:
         self._handler = handler
         # Rows that have been read but not yet deleted.
         self._handed_over = dict.fromkeys(handed_over)
-        # The subset whose invocations are durable, so that the rows can be deleted.
-        self._stored = list(handed_over)
+        # A position whose rows can be deleted. Initially, these are the rows over the limit, which
+        # could otherwise accumulate if one reader after another failed.
+        self._deletable = encode_position(handed_over[:-SOURCE_HELD_RECORDS_MAX])
+        self._has_caught_up = False
         self._connections: list[AsyncConnection[Any]] = []
         self._listening: asyncio.Task[None] | None = None
         self._news = asyncio.Event()
@@ -197,7 +203,7 @@ class Outbox:
         self._counted_at = 0.0
 
     async def connect(self, properties: dict[str, str]) -> None:
-        """Connects to the database, and deletes the rows that have already been delivered.
+        """Connects to the database.
 
         This opens two connections: one for queries and one for notifications.
 
@@ -220,10 +226,11 @@ class Outbox:
         except Error as error:
             raise SourceUnavailable(f"the database can't be reached: {_text(error)}") from error
         self._listening = asyncio.create_task(self._listen())
-        await self._delete_stored()
 
     async def read(self, count_max: int) -> SourceBatch:
         """Waits for new rows and returns them in ID order, deleting delivered rows as it goes."""
+        if self._has_caught_up:
+            await asyncio.sleep(len(self._handed_over) / POSTGRES_LISTED_PER_SECOND)
         while True:
             self._news.clear()
             await self._delete_stored()
@@ -237,7 +244,7 @@ class Outbox:
 
     def on_applied(self, position: bytes) -> None:
         """Marks the rows in ``position`` for deletion, now that their invocations are durable."""
-        self._stored = decode_position(position)
+        self._deletable = position
         self._news.set()
 
     def lag(self) -> int | None:
@@ -248,7 +255,7 @@ class Outbox:
         return self._lag
 
     def close(self) -> None:
-        """Deletes delivered rows and closes both connections, in the background.
+        """Deletes acknowledged rows and closes both connections, in the background.
 
         If the database is unreachable, the next reader deletes the rows instead.
         """
@@ -275,6 +282,7 @@ class Outbox:
             if chosen and size > SOURCE_BYTES_PER_BATCH:
                 break
             chosen.append(id)
+        self._has_caught_up = len(chosen) == len(candidates) < count_max
         rows = await self._read_rows(chosen) if chosen else []
         self._handed_over.update((RowId(row.id, row.created_us), None) for row in rows)
         return [read_row(row) for row in rows]
@@ -293,13 +301,16 @@ class Outbox:
             ]
 
     async def _delete_stored(self) -> None:
-        """Deletes the rows whose invocations are durable, and drops them from the position."""
-        stored, self._stored = [row for row in self._stored if row in self._handed_over], []
+        """Deletes the acknowledged rows, and drops them from the position."""
+        position = self._deletable
+        stored = [row for row in decode_position(position) if row in self._handed_over]
         if stored:
             times = [row.created_us for row in stored]
             await self._query(self._delete, ([row.id for row in stored], times))
             for row in stored:
                 del self._handed_over[row]
+        if self._deletable == position:  # reset last, so that ``close`` repeats a cancelled query
+            self._deletable = _NOTHING
 
     async def _count_left(self, selected_count: int) -> None:
         now = asyncio.get_running_loop().time()
@@ -307,8 +318,10 @@ class Outbox:
             self._lag = 0
         elif now - self._counted_at > POSTGRES_COUNT_MS / 1000:
             self._counted_at = now
-            counted = await self._query(self._count, (self._handler, POSTGRES_COUNTED_MAX))
-            self._lag = counted[0][0]
+            delivered = len(self._handed_over)
+            limit = POSTGRES_COUNTED_MAX + delivered
+            counted = await self._query(self._count, (self._handler, limit))
+            self._lag = max(counted[0][0] - delivered, selected_count)
 
     async def _query(self, statement: Any, values: tuple[object, ...]) -> list[tuple[Any, ...]]:
         from psycopg import DataError, Error

@@ -27,11 +27,11 @@ from perdure.engine.commands.actions import (
     SubscriptionsChanged,
 )
 from perdure.engine.commands.commands import Ingest
-from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.ruleset import Connection, Subscription
 from perdure.engine.tables.sources import partition_key_of_source, split_source_partition_key
 from perdure.node.partition.leader import Leader
 from perdure.node.partition.leader_tasks import LeaderTask
+from perdure.node.partition.processor import Processor
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.sources.interface import OpenSource, SourceClient, SourceUnavailable
 from perdure.node.sources.partition_consumer import PartitionConsumer, ReadingPorts
@@ -81,15 +81,16 @@ class SourceReaders:
         self._stopping: dict[asyncio.Task[None], str] = {}  # the source of each stopping reader
         self._update_timer = Timer()
 
-    def make(self, store: PartitionStore, leader: Leader) -> LeaderTask:
+    def make(self, processor: Processor, leader: Leader) -> LeaderTask:
         """Creates the task that reads a partition's sources during one leadership term."""
         ports = ReadingPorts(
-            store,
+            processor.store,
             partial(_propose, leader),
             self._catalogue,
             self._clock,
             self._entropy,
             self.counters,
+            partial(_is_awaiting_backup, processor),
         )
         return SourceLeaderTask(self, ports)
 
@@ -228,6 +229,8 @@ class SubscriptionReader:
 
     def stop(self) -> asyncio.Task[None]:
         """Cancels all consumers and then closes the client, in the task that is returned."""
+        for _, consumer, _ in self._running.values():
+            consumer.prepare_handover()
         self._task.cancel()
         return self._task
 
@@ -353,6 +356,13 @@ class SubscriptionReader:
             with suppress(TimeoutError):
                 async with asyncio.timeout(SOURCE_IDLE_MS / 1000):
                     await self._has_duty.wait()
+
+
+def _is_awaiting_backup(processor: Processor, lsn: int) -> bool:
+    backup = processor.backup
+    if backup is None or not backup.is_active:
+        return False
+    return not backup.is_restorable(processor.partition, lsn)
 
 
 def _propose(

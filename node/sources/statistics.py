@@ -20,6 +20,8 @@ class SourcePartitionStatistics(msgspec.Struct, frozen=True):
     is_failing: bool = False
     # The number of parked records that are waiting for an operator.
     parked_count: int = 0
+    # The number of delivered records that stay in the source until they are backed up.
+    held_count: int = 0
 
 
 class SourceStatistics(msgspec.Struct, frozen=True):

@@ -7,9 +7,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 from tests.admin.api.running_node import RunningNode, serve
 from tests.postgres.database import Database
+from tests.process.backups import perdure
 from tests.support.polling import wait_for
+
+from perdure.node.config.model import SnapshotsConfig
 
 pytestmark = pytest.mark.slow
 
@@ -32,8 +36,9 @@ def node(
     node.stop()
 
 
-def start(folder: Path) -> RunningNode:
-    node = RunningNode(folder)
+def start(folder: Path, **snapshots: Any) -> RunningNode:
+    settings = SnapshotsConfig(**snapshots)
+    node = RunningNode(folder, configure=lambda config: replace(config, snapshots=settings))
     node.start()
     return node
 
@@ -146,6 +151,45 @@ def test_each_row_calls_once_while_all_die(
     wait_for(lambda: rows(database), lambda count: count == 0)
     assert {key: notes(node, key) for key in expected} == expected
     node.stop()
+
+
+def test_each_row_calls_once_although_the_disk_is_lost(
+    database: Database, service: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hour_ms, destination = 3_600_000, (tmp_path / "bucket").as_uri()
+    monkeypatch.setattr("perdure.node.sources.acknowledgements.SOURCE_HELD_MS_MAX", hour_ms)
+
+    def deliver(node: RunningNode, number: int) -> None:
+        with database.connect() as connection:
+            insert(connection, "Log/note", "orders", number)
+            connection.execute("notify perdure_outbox")
+        wait_for(lambda: number in notes(node, "orders"))
+
+    # After its first set, this node backs up only on request.
+    node = start(tmp_path / "lost", destination=destination, log_interval_ms=hour_ms)
+    try:
+        wait_for(lambda: node.admin("GET", "/perdure/snapshots").json()["sets"])
+        set_up(node, database, service)
+        subscribe(node, "Log/note")
+        deliver(node, 1)
+        assert node.admin("POST", "/perdure/snapshots").status in (200, 202)
+        wait_for(lambda: rows(database) == 0)
+        deliver(node, 2)
+        deliver(node, 3)
+    finally:
+        node.stop()
+    assert rows(database) == 2
+
+    folder = tmp_path / "restored"
+    perdure("snapshots", "restore", "--destination", destination, "--base-dir", str(folder))
+    node = start(folder, destination=destination, log_interval_ms=100)
+    try:
+        wait_for(lambda: node.admin("GET", "/perdure/snapshots").json()["sets"])
+        deliver(node, 4)
+        wait_for(lambda: rows(database) == 0)
+        assert notes(node, "orders") == [1, 2, 3, 4]
+    finally:
+        node.stop()
 
 
 def test_wrong_settings_are_explained(database: Database, node: RunningNode) -> None:

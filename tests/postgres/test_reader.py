@@ -8,7 +8,7 @@ import pytest
 from tests.cluster.transport.fabric_harness import until
 from tests.postgres.database import Database, table_of_document, trigger_of_document
 
-from perdure.core.limits import SOURCE_BYTES_PER_BATCH
+from perdure.core.limits import SOURCE_BYTES_PER_BATCH, SOURCE_HELD_RECORDS_MAX
 from perdure.engine.tables.ruleset import Connection, Subscription
 from perdure.node.sources.interface import SourceBatch, SourceUnavailable
 from perdure.node.sources.postgres import (
@@ -68,7 +68,7 @@ def test_positions_have_rows() -> None:
     assert decode_position(encode_position([])) == []
 
 
-def test_rows_that_were_handed_over_are_deleted_first(database: Database, connection: Any) -> None:
+def test_rows_that_were_handed_over_are_skipped(database: Database, connection: Any) -> None:
     """As after a reader that died when its rows were invocations already."""
     insert(connection, "1", "2")
 
@@ -85,7 +85,43 @@ def test_rows_that_were_handed_over_are_deleted_first(database: Database, connec
         after = await client.open(SOURCE_PARTITION, batch.position)
         later = await after.read(10)
         assert values(later) == [b"3"]
+        assert (_count(connection), after.lag()) == (3, 1)  # none has been acknowledged
         after.close()
+
+    run(database, work)
+
+
+def test_new_reader_deletes_delivered_rows_over_the_limit(
+    database: Database, connection: Any
+) -> None:
+    connection.execute(
+        "insert into perdure_outbox (handler) select 'A/run' from generate_series(1, %s)",
+        (SOURCE_HELD_RECORDS_MAX + 5,),
+    )
+
+    async def work(client: PostgresClient) -> None:
+        outbox = await client.open(SOURCE_PARTITION, await client.first_position(SOURCE_PARTITION))
+        batch = await outbox.read(2 * SOURCE_HELD_RECORDS_MAX)
+        outbox.close()
+        (await client.open(SOURCE_PARTITION, batch.position)).close()
+
+    run(database, work)
+    assert _count(connection) == SOURCE_HELD_RECORDS_MAX
+
+
+def test_only_a_reader_that_has_caught_up_pauses_between_batches(
+    database: Database, connection: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("perdure.node.sources.postgres.POSTGRES_LISTED_PER_SECOND", 0.001)
+    insert(connection, "1", "2", "3")
+
+    async def work(client: PostgresClient) -> None:
+        outbox = await client.open(SOURCE_PARTITION, await client.first_position(SOURCE_PARTITION))
+        assert [len((await outbox.read(2)).records) for _ in range(2)] == [2, 1]
+        insert(connection, "4")
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(outbox.read(2), 0.2)
+        outbox.close()
 
     run(database, work)
 
@@ -137,6 +173,7 @@ def test_table_that_was_made_again_loses_no_row(database: Database, connection: 
         connection.execute(table_of_document())
         insert(connection, "2")
         again = await client.open(SOURCE_PARTITION, position)
+        again.on_applied(position)
         assert values(await again.read(1)) == [b"2"]
         again.close()
 
@@ -213,9 +250,8 @@ def test_row_that_cant_be_read_hinders_no_other(
         batch = await outbox.read(9)
         assert values(batch) == [b"1", b"2", b"3"]
         assert [reason in record.problem for record in batch.records] == [False, True, False]
+        outbox.on_applied(batch.position)
         outbox.close()
-        await client.close()
-        (await client.open(SOURCE_PARTITION, batch.position)).close()  # deletes them all
         await client.close()
         assert _count(connection) == 0
 

@@ -14,7 +14,7 @@ from perdure.core.clock import sleep
 from perdure.django import message_outbox, outbox
 from perdure.sdk.own_log import log
 
-INTERVAL_S = 10  # the server reads the table every second
+INTERVAL_S = 15  # the server reads a row within a second, and deletes it within another ten
 
 
 class OutboxWatch:

@@ -113,13 +113,13 @@ def test_outage_is_reported_and_caught_up_in_one_increment() -> None:
         node.store.faults = _DOWN
         for _ in range(10):
             await node.change(1)
-        waiting = asyncio.ensure_future(node.backup.wait_restorable(0, node.applied()[0]))
         await asyncio.sleep(1)
         status = node.scheduler.statistics().backup
         assert 11_000 <= status.lag_ms < 12_000
-        assert status.failure and status.waiting_bytes and not waiting.done()
+        assert status.failure and status.waiting_bytes
+        assert not node.backup.is_restorable(0, node.applied()[0])
         node.store.faults = BucketFaults()
-        await asyncio.wait_for(waiting, 10)
+        await asyncio.sleep(10)
         node.assert_backed_up()
         assert len(node.increments()) == 2
 

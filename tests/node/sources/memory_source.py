@@ -32,6 +32,7 @@ class MemoryBroker:
         self.clients: list[MemoryClient] = []
         self.is_down = False
         self.keeps_records = True
+        self.acknowledged: dict[int, int] = {}  # offsets by part
         self._changed: list[asyncio.Event] = []
 
     def open_source(
@@ -105,7 +106,6 @@ class MemoryReader:
         self.part = part
         self.incarnation = incarnation
         self.offset = offset
-        self.applied = b""
 
     async def read(self, count_max: int) -> SourceBatch:
         while True:
@@ -124,7 +124,7 @@ class MemoryReader:
         return SourceBatch(records, b"%d/%d" % (self.incarnation, self.offset))
 
     def on_applied(self, position: bytes) -> None:
-        self.applied = position
+        self.client.broker.acknowledged[self.part] = int(position.split(b"/")[1])
 
     def lag(self) -> int | None:
         return len(self.client.topic.parts[self.part]) - self.offset

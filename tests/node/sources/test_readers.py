@@ -15,7 +15,12 @@ from tests.simulator.environment.ports import SimClock, SimEntropy
 from tests.simulator.services.registered_service import make_catalogue
 
 from perdure.core.errors import Overloaded, PerdureError
-from perdure.core.limits import MESSAGE_BYTES_MAX, SOURCE_PARKED_MAX, SOURCE_RETRY_MS_INITIAL
+from perdure.core.limits import (
+    MESSAGE_BYTES_MAX,
+    SOURCE_HELD_MS_MAX,
+    SOURCE_PARKED_MAX,
+    SOURCE_RETRY_MS_INITIAL,
+)
 from perdure.engine.commands.actions import Outcome
 from perdure.engine.commands.commands import AdoptRules, Ingest
 from perdure.engine.tables.invocations import Invoked
@@ -55,6 +60,7 @@ class Reading:
         self.ruleset = Ruleset()
         self.refusals = 0
         self.losses = 0
+        self.backed_up_lsn: int | None = None  # None without continuous backup
         self.proposed: list[Ingest] = []
         entropy = SimEntropy(random.Random(1))
         self.readers = SourceReaders(
@@ -67,6 +73,7 @@ class Reading:
             self.clock,
             entropy,
             self.readers.counters,
+            lambda lsn: self.backed_up_lsn is not None and lsn > self.backed_up_lsn,
         )
         self.term = SourceLeaderTask(self.readers, self.ports)
         self.change(
@@ -442,5 +449,99 @@ def test_recording_a_lost_position_is_retried(fault: str) -> None:
         await asyncio.sleep(300)
         assert reading.part().stop_reason == "the part is shorter"
         assert reading.calls() == ["old"]
+
+    play(main)
+
+
+async def hold_one_record(reading: Reading) -> None:
+    """Delivers a record from a source that deletes them, while the backup makes no progress."""
+    reading.broker.keeps_records = False
+    reading.subscribe()
+    await asyncio.sleep(1)
+    reading.backed_up_lsn = reading.partition.store.applied_lsn
+    await deliver(reading, b"a")
+    assert (reading.calls(), reading.broker.acknowledged[0]) == (["a"], 0)
+
+
+async def deliver(reading: Reading, key: bytes) -> None:
+    reading.broker.append("orders", 0, key)
+    await asyncio.sleep(1)
+
+
+def test_records_are_acknowledged_as_the_backup_reaches_them() -> None:
+    async def main(reading: Reading) -> None:
+        await hold_one_record(reading)
+        first_lsn = reading.partition.store.applied_lsn
+        await deliver(reading, b"b")
+        reading.backed_up_lsn = first_lsn
+        await asyncio.sleep(1)
+        assert (reading.calls(), reading.broker.acknowledged[0]) == (["a", "b"], 1)
+        assert sum(part.held_count for part in reading.readers.statistics().parts) == 1
+
+    play(main)
+
+
+def test_records_wait_for_the_backup_only_within_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("perdure.node.sources.acknowledgements.SOURCE_HELD_RECORDS_MAX", 2)
+
+    async def main(reading: Reading) -> None:
+        await hold_one_record(reading)
+        await deliver(reading, b"b")
+        assert reading.broker.acknowledged[0] == 0
+        await deliver(reading, b"c")
+        assert reading.broker.acknowledged[0] == 1
+        await asyncio.sleep(SOURCE_HELD_MS_MAX / 1000)
+        assert reading.broker.acknowledged[0] == 3
+
+    play(main)
+
+
+def test_records_that_the_source_retains_do_not_wait_for_the_backup() -> None:
+    async def main(reading: Reading) -> None:
+        reading.backed_up_lsn = 0
+        reading.subscribe()
+        await deliver(reading, b"a")
+        assert reading.broker.acknowledged == {0: 1}
+
+    play(main)
+
+
+def test_records_still_wait_for_the_backup_after_a_restart() -> None:
+    async def main(reading: Reading) -> None:
+        await hold_one_record(reading)
+        reading.term.stop()
+        await asyncio.sleep(60)
+        reading.term.start()
+        await asyncio.sleep(1)
+        assert reading.broker.acknowledged[0] == 0
+        reading.backed_up_lsn = reading.partition.store.applied_lsn
+        await asyncio.sleep(1)
+        assert (reading.calls(), reading.broker.acknowledged[0]) == (["a"], 1)
+
+    play(main)
+
+
+def test_consumer_that_stops_at_an_invalid_record_acknowledges_the_earlier_ones() -> None:
+    async def main(reading: Reading) -> None:
+        reading.broker.keeps_records, reading.backed_up_lsn = False, 0
+        reading.subscribe(perdure_on_poison="stop")
+        await deliver(reading, b"a")
+        reading.broker.append("orders", 0, None)
+        await asyncio.sleep(1)
+        assert not reading.broker.acknowledged
+        reading.backed_up_lsn = reading.partition.store.applied_lsn
+        await asyncio.sleep(1)
+        assert reading.part().stop_reason
+        assert reading.broker.acknowledged[0] == 1
+
+    play(main)
+
+
+def test_removed_subscription_leaves_no_delivered_record_for_its_successor() -> None:
+    async def main(reading: Reading) -> None:
+        await hold_one_record(reading)
+        reading.change(lambda ruleset: edits.remove_subscription(ruleset, ID))
+        await asyncio.sleep(1)
+        assert reading.broker.acknowledged[0] == 1
 
     play(main)
