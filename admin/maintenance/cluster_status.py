@@ -41,6 +41,7 @@ from perdure.core.invariant import invariant
 from perdure.core.limits import HAND_OVER_MS
 from perdure.node.runtime.base import PartitionStatistics, Runtime, partition_statistics
 from perdure.node.runtime.identity import Identity
+from perdure.node.snapshots.continuous_backup import BackupStatistics
 
 if TYPE_CHECKING:  # a single node starts faster without this import
     from perdure.cluster.control.control_plane import ControlPlane
@@ -142,6 +143,8 @@ class MaintenanceResults(msgspec.Struct, frozen=True):
     handlers: HandlerFindings = HandlerFindings()
     # Failures by component. See ``component_problems``.
     failing: Mapping[str, Mapping[str, str]] = {}
+    # None unless continuous backup has fallen behind.
+    late_backup: BackupStatistics | None = None
 
 
 class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):

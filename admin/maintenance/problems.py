@@ -291,8 +291,19 @@ def _of_metadata(status: ClusterStatus) -> Iterator[Problem]:
 
 
 def _of_snapshots(status: ClusterStatus) -> Iterator[Problem]:
+    name = status.name_of(status.seen_by)
+    if (backup := status.findings.late_backup) is not None:
+        cause = "the object store is slow or isn't responding"
+        if not backup.has_set:
+            cause = "it is waiting for a new snapshot set"
+        yield Problem(
+            Severity.WARNING,
+            f"the backup of {name} is {format_seconds(backup.lag_ms)} behind: "
+            f"{backup.failure or cause}",
+            "newer changes exist only on this node's disk. The backup catches up automatically; "
+            "if it doesn't, check the destination with `perdure doctor`",
+        )
     if status.findings.snapshot_failure is not None:
-        name = status.name_of(status.seen_by)
         yield Problem(
             Severity.WARNING,
             f"there is a problem with snapshots on {name}: {status.findings.snapshot_failure}",

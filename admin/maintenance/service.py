@@ -27,6 +27,10 @@ from perdure.core.task_set import TaskSet
 from perdure.node.access.register import expiring_keys
 from perdure.node.partition.leader_directory import LeaderDirectory
 from perdure.node.runtime.base import Runtime
+from perdure.node.snapshots.continuous_backup import BackupStatistics
+
+# Continuous backup is reported as a problem once an upload is this overdue.
+BACKUP_LATE_MS = 30_000
 
 
 class MaintenanceService:
@@ -93,6 +97,14 @@ class MaintenanceService:
         status = next(each for each in self.status().partitions if each.partition == partition)
         return min((replica.durable_lsn for replica in status.replicas), default=0)
 
+    def _late_backup(self) -> BackupStatistics | None:
+        """Returns the status of continuous backup if it has fallen behind."""
+        scheduler, interval_ms = self._node.snapshotter, self._node.config.snapshots.log_interval_ms
+        backup = scheduler.statistics().backup if scheduler is not None else None
+        if backup is None or interval_ms is None:
+            return None
+        return backup if backup.lag_ms > interval_ms + BACKUP_LATE_MS else None
+
     def status(self) -> ClusterStatus:
         """Returns the status of the cluster as this node sees it."""
         snapshotter, authenticators = self._node.snapshotter, self._node.authenticators
@@ -110,6 +122,7 @@ class MaintenanceService:
             tuple(sorted(authenticators.headers.credentials)),
             self._read_handlers(),
             find_failing(self._node),
+            self._late_backup(),
         )
         return read_cluster_status(self._runtime, self._addresses, findings)
 

@@ -353,6 +353,7 @@ METRICS: tuple[Metric, ...] = (
     *metrics_of(node_metrics.LISTENER),
     *metrics_of(_PORTS),
     *metrics_of(node_metrics.SNAPSHOTS),
+    *metrics_of(node_metrics.BACKUP),
     *metrics_of(HOOKS),
     *metrics_of(HANDLERS),
     *metrics_of(_WORKERS),
@@ -377,6 +378,8 @@ def collect(node: NodeStatistics) -> Iterator[Sample]:
     yield from collect_access(node.ports)
     if node.snapshots is not None:
         yield from sample_rows(node_metrics.SNAPSHOTS, node.snapshots)
+        if node.snapshots.backup is not None:
+            yield from sample_rows(node_metrics.BACKUP, node.snapshots.backup)
     yield from sample_rows(HOOKS, node.webhooks)
     yield from sample_rows(HANDLERS, node)
     yield from sample_rows(_WORKERS, node)

@@ -8,6 +8,7 @@ from perdure.admin.metrics.listener_statistics import Listener, ListenerStatisti
 from perdure.admin.metrics.metric_types import Row, counter, gauge
 from perdure.admin.metrics.node_statistics import NodeStatistics
 from perdure.node.runtime.base import PartitionStatistics
+from perdure.node.snapshots.continuous_backup import BackupStatistics
 from perdure.node.snapshots.scheduler import SnapshotStatistics
 
 NODE: tuple[Row[NodeStatistics], ...] = (
@@ -547,13 +548,34 @@ SNAPSHOTS: tuple[Row[SnapshotStatistics], ...] = (
     gauge(
         "perdure_snapshots_newest_timestamp_seconds",
         "Unix time of the newest snapshot set known to this node, or 0 if there is none. In a "
-        "cluster, use the maximum over all nodes. A restore loses all later changes.",
+        "cluster, use the maximum over all nodes. Without continuous backup, a restore loses all "
+        "later changes.",
         lambda s: (s.newest_ms or 0) / 1000,
     ),
     gauge(
         "perdure_snapshots_stored_bytes",
         "Total size of the retained snapshots. Shared data is counted once per snapshot.",
         lambda s: s.stored_bytes,
+    ),
+)
+
+# Present only with continuous backup.
+BACKUP: tuple[Row[BackupStatistics], ...] = (
+    gauge(
+        "perdure_snapshots_backup_lag_seconds",
+        "Age of the oldest change that a restore would lose, or 0 if there is none. Present only "
+        "with continuous backup.",
+        lambda s: s.lag_ms / 1000,
+    ),
+    gauge(
+        "perdure_snapshots_backup_waiting_bytes",
+        "Size of the changes that are queued for continuous backup.",
+        lambda s: s.waiting_bytes,
+    ),
+    counter(
+        "perdure_snapshots_increments_total",
+        "Increments that continuous backup has uploaded.",
+        lambda s: s.increments_stored,
     ),
 )
 

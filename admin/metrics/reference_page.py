@@ -42,7 +42,8 @@ The [bundled alert rules](monitoring.md#prometheus-alerts) cover these and more.
 - `restate_invoker_invocation_tasks_total{{status="failed"}}` shows which services are failing.
 - If you use snapshots, `perdure_snapshots_is_sound` must be 1. The age of the newest snapshot set,
   `time() - max(perdure_snapshots_newest_timestamp_seconds)`, should stay close to
-  `snapshots.interval` unless the cluster is idle.
+  `snapshots.interval` unless the cluster is idle. With continuous backup, watch
+  `perdure_snapshots_backup_lag_seconds` instead, which should stay within a few seconds.
 """
 _SECTIONS = (
     (

@@ -55,6 +55,13 @@ SOURCES: tuple[Row[SourceStatistics], ...] = (
         "part",
     ),
     gauge(
+        "perdure_source_held_records",
+        "Delivered outbox rows that will be deleted once continuous backup has saved their calls.",
+        lambda s: (((p.subscription, p.part), p.held_count) for p in s.parts),
+        "subscription",
+        "part",
+    ),
+    gauge(
         "perdure_source_waiting_parts",
         "Source partitions assigned to this node that are waiting for brokers, a handler or an "
         "operator. `perdure subscriptions describe` shows why.",

@@ -132,8 +132,14 @@ groups:
         annotations:
           summary: "the object store of {{ $labels.node_name }} can't be reached, or failed its self-test"
           description: "Until this is fixed, the log is not trimmed after snapshots. `perdure doctor` shows the cause."
+      - alert: PerdureBackupBehind
+        expr: perdure_snapshots_backup_lag_seconds > 300
+        labels: { severity: warn }
+        annotations:
+          summary: "the backup of {{ $labels.node_name }} is {{ $value | humanizeDuration }} behind"
+          description: "Newer changes exist only on the node's disk. `perdure doctor` shows the cause."
       - alert: PerdureSnapshotsOld
-        expr: time() - max by (cluster_name) (perdure_snapshots_newest_timestamp_seconds) > 6 * 3600
+        expr: time() - max by (cluster_name) (perdure_snapshots_newest_timestamp_seconds) > 6 * 3600 unless on (cluster_name) perdure_snapshots_backup_lag_seconds
         for: 30m
         labels: { severity: warn }
         annotations:

@@ -42,6 +42,9 @@ class Snapshots(msgspec.Struct, kw_only=True):
     `is_sound` reports whether the object store passed its self-test, and is null until the test has
     run. `fault` explains why snapshots are not being taken, or why the log is not being trimmed.
     `writable_nodes` lists the nodes that are not in read-only mode.
+
+    `backup_lag_ms` is the age of the oldest change that a restore would lose, or 0 if there is
+    none. It is present only with continuous backup.
     """
 
     destination: str | None
@@ -53,6 +56,7 @@ class Snapshots(msgspec.Struct, kw_only=True):
     fault: Given[str] = UNSET
     last_failure: Given[str] = UNSET
     writable_nodes: Given[list[str]] = UNSET
+    backup_lag_ms: Given[Count] = UNSET
 
 
 class SnapshotStarted(msgspec.Struct):

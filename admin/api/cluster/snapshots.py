@@ -34,6 +34,7 @@ async def get_snapshots(context: Context, request: Request) -> Snapshots:
     if scheduler is None:
         return Snapshots(destination=None, sets=[])
     statistics = scheduler.statistics()
+    backup = statistics.backup
     return Snapshots(
         destination=statistics.destination,
         is_sound=statistics.is_sound,
@@ -42,8 +43,9 @@ async def get_snapshots(context: Context, request: Request) -> Snapshots:
         stored_bytes=statistics.stored_bytes,
         sets=[set_json(document, scheduler.pins.known) for document in scheduler.sets],
         fault=given(statistics.fault),
-        last_failure=given(statistics.last_failure),
+        last_failure=given(statistics.last_failure or (backup.failure if backup else None)),
         writable_nodes=_writable_nodes(context),
+        backup_lag_ms=given(backup.lag_ms if backup else None),
     )
 
 

@@ -40,7 +40,7 @@ _WITHOUT = {
     "partition": "partition_problems",
     "registry": "deployments that fail are in the overview",
     "ruleset": "problems finds unreadable metadata",
-    "snapshots": "problems, as snapshot_failure",
+    "snapshots": "problems, as snapshot_failure and late_backup",
 }
 _FOLDERS = {
     "workers": ("workers", "crash loops", "reloads", "abandoned steps", "blocked slots"),

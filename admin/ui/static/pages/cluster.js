@@ -140,6 +140,7 @@ function Snapshots() {
     ${found.destination && html`<p>${latest
       ? html`Latest snapshot: <${Ago} at=${latest.created_at} />, ${bytes(latest.size)}. ${counted(found.sets.length, "set")} can be restored from <code>${found.destination}</code>${pinned ? ` (${pinned} pinned)` : ""}.`
       : html`No snapshots yet. They will be stored in <code>${found.destination}</code>.`}</p>`}
+    ${found.backup_lag_ms !== undefined && html`<p>Continuous backup is ${found.backup_lag_ms ? `${duration(found.backup_lag_ms)} behind` : "up to date"}.</p>`}
     ${(error || trouble) && html`<p class="message bad" role="alert">${error || trouble}</p>`}
   </section>`;
 }
