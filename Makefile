@@ -147,6 +147,9 @@ bench-features: install  ## Benchmark streams and schedules, and their overhead 
 bench-growth: install  ## Run workloads at two sizes, and compare their costs with the targets (BENCH="sleepers --sizes 1000000").
 	$(BIN)/python -m bench.shapes $(BENCH)
 
+bench-backup: install  ## Measure what continuous backup protects and costs, against the targets (BENCH="lost-disk throughput").
+	$(BIN)/python -m bench.backup $(BENCH)
+
 bench-ratios: install  ## Measure what features cost relative to their baselines, against the targets (BENCH="timers tracing").
 	$(BIN)/python -m bench.ratios $(BENCH)
 

@@ -1,0 +1,1 @@
+"""Measures what continuous backup protects and what it costs, on real processes."""
