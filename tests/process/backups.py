@@ -57,9 +57,8 @@ async def create_cluster_snapshots(admin_port: int) -> dict:
 
 async def create_snapshots(server: ServerProcess) -> str:
     """Creates a set of snapshots and returns its name."""
-    response = await post_json(server.admin_port, "/perdure/snapshots", {})
-    assert response.status == 200, (response, server.log_tail())
-    document = response.json()
+    # The request may have to wait for the set that the node takes when it starts.
+    document = await create_cluster_snapshots(server.admin_port)
     assert [row["partition"] for row in document["partitions"]] == list(range(8))
     return str(document["name"])
 
