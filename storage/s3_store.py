@@ -127,8 +127,10 @@ class S3Store:
     def list(self, prefix: str) -> Iterator[ListedObject]:
         token: dict[str, str] = {}
         objects: list[ListedObject] = []
+        # Directory buckets accept only prefixes that end in a slash.
+        folder = self._prefix + prefix[: prefix.rfind("/") + 1]
         while True:
-            page = self._call(partial(self._list_page, self._prefix + prefix, token))
+            page = self._call(partial(self._list_page, folder, token))
             objects += (
                 ListedObject(
                     item["Key"][len(self._prefix) :],
@@ -136,6 +138,7 @@ class S3Store:
                     int(item["LastModified"].timestamp() * 1000),
                 )
                 for item in page.get("Contents", [])
+                if item["Key"].startswith(self._prefix + prefix)
             )
             if not page.get("IsTruncated"):
                 break

@@ -12,6 +12,7 @@ from datetime import UTC, datetime
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
+from urllib.parse import parse_qs, urlsplit
 
 import pytest
 from botocore.session import Session
@@ -358,6 +359,25 @@ def test_directory_buckets_get_another_checksum(monkeypatch: pytest.MonkeyPatch)
         monkeypatch.setattr(s3_store, "_etag_of", lambda _: "tag")
         assert S3Store(options).put("k", b"hello", ABSENT) == "tag"
     assert found == [(None, "NhCmhg==")]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("prefix", "folder"), [("sets/0-pin-", "sets/"), ("sets/", "sets/")])
+def test_listing_requests_whole_folders(
+    monkeypatch: pytest.MonkeyPatch, prefix: str, folder: str
+) -> None:
+    """Directory buckets reject any other prefix."""
+    for name, value in CREDENTIALS.items():
+        monkeypatch.setenv(name, value)
+    requested = list[str]()
+
+    def choose(request: BaseHTTPRequestHandler) -> int:
+        requested.extend(parse_qs(urlsplit(request.path).query)["prefix"])
+        return 403
+
+    with server_responding(choose) as store, pytest.raises(ObjectStoreRefused):
+        list(store.list(prefix))
+    assert set(requested) == {folder}
 
 
 def test_listing_is_sorted_whatever_the_store_returns(monkeypatch: pytest.MonkeyPatch) -> None:
