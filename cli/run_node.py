@@ -39,6 +39,7 @@ from perdure.storage.data_directory import lock_folder
 from perdure.storage.lmdb_build import check_lmdb_build
 
 if TYPE_CHECKING:  # at runtime, this is imported only with several engine processes
+    from perdure.server.joint_stop import JointStop
     from perdure.server.machine_status import MachineStatus
 
 log = structured_logging.logger("config")
@@ -143,6 +144,7 @@ def _supervise(
     The workers are divided evenly among the engine processes, with at least one for each.
     """
     from perdure.server.engine_processes.supervisor import EngineSupervisor
+    from perdure.server.joint_stop import JointStop
 
     if handlers is not None:
         share = max(handlers.process_count // len(configs), 1)
@@ -151,9 +153,11 @@ def _supervise(
             _warn([f"--processes {handlers.count} is ignored: {reason}"])
         handlers = msgspec.structs.replace(handlers, count=share)
     names = [each.node_name for each in configs]
-    work = partial(_run_worker, names=names, handlers=handlers, machine=machine)
+    clock = SystemClock()
+    stop = JointStop(names, configs[0].shutdown_timeout_ms, clock) if machine is None else None
+    work = partial(_run_worker, names=names, handlers=handlers, machine=machine, joint_stop=stop)
     grace_s = handlers.worker.grace_s if handlers is not None else 0
-    return EngineSupervisor(configs, work, SystemClock(), grace_s, machine).run(on_ready)
+    return EngineSupervisor(configs, work, clock, grace_s, machine, stop).run(on_ready)
 
 
 def _run_worker(
@@ -162,6 +166,7 @@ def _run_worker(
     names: list[str],
     handlers: HandlerOptions | None,
     machine: "MachineStatus | None",
+    joint_stop: "JointStop | None",
 ) -> int:
     """The main function of a child engine process. Runs its node, and returns the exit code.
 
@@ -173,7 +178,14 @@ def _run_worker(
     others = (name for name in names if name != config.node_name)
     siblings = tuple(config.base_dir.absolute() / name / ADMIN_SOCKET for name in others)
     try:
-        return run(config, on_ready, sibling_sockets=siblings, machine=machine, handlers=handlers)
+        return run(
+            config,
+            on_ready,
+            sibling_sockets=siblings,
+            machine=machine,
+            joint_stop=joint_stop,
+            handlers=handlers,
+        )
     except PerdureError as error:
         print_error(f"{config.node_name}: {error.message}", error.code)
         return exit_codes.exit_code(error)

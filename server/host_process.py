@@ -19,6 +19,7 @@ from perdure.server.listeners import HttpListeners
 from perdure.storage.wal import WalSizes
 
 if TYPE_CHECKING:  # These are imported only by nodes that use them.
+    from perdure.server.joint_stop import JointStop
     from perdure.server.machine_status import MachineStatus
     from perdure.web.in_process import InProcessServer
 
@@ -33,6 +34,7 @@ class HostProcess(msgspec.Struct, frozen=True):
         is_embedded: Whether the node runs inside an application, and so needs no admin socket.
         sibling_sockets: The admin sockets of the other engine processes behind the same ports.
         machine: The status table shared with those processes, in a multi-machine cluster.
+        joint_stop: Coordinates the shutdown of those processes, on a standalone machine.
         on_unretained: Receives the result of each invocation that ends without being retained.
     """
 
@@ -45,6 +47,7 @@ class HostProcess(msgspec.Struct, frozen=True):
     is_embedded: bool = False
     sibling_sockets: tuple[Path, ...] = ()
     machine: "MachineStatus | None" = None
+    joint_stop: "JointStop | None" = None
     on_unretained: Callable[[InvocationId, Result], None] | None = None
 
     @property

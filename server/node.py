@@ -242,7 +242,22 @@ class Node:
             self._listeners.stop_accepting()
         else:
             await self._stop_serving(components, is_clean=is_clean)
+            if is_clean:
+                self._shutdown.add(StopStep.JOINT_STOP, self._stop_with_siblings)
         await self._shutdown.run(is_clean=is_clean)
+
+    async def _stop_with_siblings(self) -> None:
+        """Waits for a standalone machine's other engine processes, and for their final set."""
+        if (joint_stop := self._host_process.joint_stop) is None:
+            return
+        cluster, snapshots = self.components.runtime.as_cluster(), self.components.snapshots
+        assert cluster is not None and snapshots is not None
+        scheduler, settings = snapshots.scheduler, self.config.snapshots
+        is_manual = settings.interval_ms is None and settings.records is None
+        # A read-only machine has nothing new, and another set would invalidate its restored copy.
+        is_needed = not (is_manual or cluster.is_read_only)
+        take_set = scheduler.create if scheduler is not None and is_needed else None
+        await joint_stop.join(self.config.node_name, cluster.make_read_only, take_set)
 
     async def _stop_serving(self, components: CoreComponents, *, is_clean: bool) -> None:
         if is_clean:

@@ -38,6 +38,7 @@ from perdure.server.ready_info import EXIT_REMOVED, ReadyInfo
 from perdure.web.codec_selection import load_native_codec
 
 if TYPE_CHECKING:  # only machines with several engine processes load it
+    from perdure.server.joint_stop import JointStop
     from perdure.server.machine_status import MachineStatus
 
 log = structured_logging.logger("node")
@@ -49,6 +50,7 @@ def run(
     *,
     sibling_sockets: tuple[Path, ...] = (),
     machine: "MachineStatus | None" = None,
+    joint_stop: "JointStop | None" = None,
     handlers: HandlerOptions | None = None,
 ) -> int:
     """Runs a node until a stop signal or a fatal error, and returns the exit code.
@@ -59,6 +61,7 @@ def run(
     Args:
         sibling_sockets: The admin sockets of the other engine processes that share the ports.
         machine: The status of those processes, if they belong to a multi-machine cluster.
+        joint_stop: Coordinates the shutdown of those processes, on a standalone machine.
         handlers: A program whose workers should run alongside the node.
 
     Raises:
@@ -69,7 +72,9 @@ def run(
     set_up_process()
     load_native_codec()
     tune_garbage_collection()
-    code = uvloop.run(_run_until_stopped(config, on_ready, sibling_sockets, handlers, machine))
+    code = uvloop.run(
+        _run_until_stopped(config, on_ready, sibling_sockets, handlers, machine, joint_stop)
+    )
     if code is None and not sibling_sockets and machine is None:
         flush_output()
         os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])
@@ -82,6 +87,7 @@ async def _run_until_stopped(
     sibling_sockets: tuple[Path, ...],
     handlers: HandlerOptions | None = None,
     machine: "MachineStatus | None" = None,
+    joint_stop: "JointStop | None" = None,
 ) -> int | None:
     """Runs the node until it stops. Returns the exit code, or None if it should be restarted."""
     loop = asyncio.get_running_loop()
@@ -96,7 +102,13 @@ async def _run_until_stopped(
     signalled = asyncio.ensure_future(stopped.wait())
     clock = SystemClock()
     listeners = HttpListeners(config, clock, is_shared=bool(sibling_sockets))
-    host = HostProcess(clock, listeners=listeners, sibling_sockets=sibling_sockets, machine=machine)
+    host = HostProcess(
+        clock,
+        listeners=listeners,
+        sibling_sockets=sibling_sockets,
+        machine=machine,
+        joint_stop=joint_stop,
+    )
     workers = LocalWorkers(handlers) if handlers is not None else None
     node = Node(config, supervisor, host, workers)
     failed = asyncio.ensure_future(supervisor.wait_failed())

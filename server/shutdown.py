@@ -14,6 +14,7 @@ class StopStep(Enum):
     # First, everything that reads the partitions or reports on them.
     SCRUBBER = auto()
     SNAPSHOT_SCHEDULER = auto()
+    JOINT_STOP = auto()
     ENGINE_PROCESS = auto()
     SCRAPES = auto()
     ADMINISTRATION = auto()

@@ -493,6 +493,13 @@ class Leader:
         """
         self._is_accepting = False
 
+    def make_read_only(self) -> None:
+        """Rejects commands and stops all work, in this term and later ones, but keeps leading."""
+        self.is_read_only, self._is_accepting = True, False
+        self.invoker.stop()
+        for part in self._parts:
+            part.stop()
+
     def step_down(self) -> None:
         """Stops leading. Proposals that are still in progress end with an unknown outcome."""
         self._end_term(
@@ -550,10 +557,7 @@ class Leader:
         self._versions.start(store.apply_version)
         if self.is_read_only:
             resumed = 0
-            self._is_accepting = False
-            self.invoker.stop()
-            for part in self._parts:
-                part.stop()
+            self.make_read_only()
         else:
             resumed = self.invoker.take_over(announced.previous_time_ms)
             for part in self._parts:

@@ -8,6 +8,7 @@ The runtime's ``gateway`` attribute routes each request to the partition's curre
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from functools import partial
 
 import msgspec
@@ -35,7 +36,7 @@ from perdure.cluster.protocol.segment_recovery import Wait
 from perdure.cluster.protocol.trim_policy import TrimPolicy
 from perdure.cluster.protocol.unsafe_close import is_permanently_lost
 from perdure.cluster.transport.interface import Respond, Transport
-from perdure.core.errors import LogDamaged, PartitionUnavailable, StoreUnreadable
+from perdure.core.errors import LogDamaged, PartitionUnavailable, PerdureError, StoreUnreadable
 from perdure.core.ids import PartitionId
 from perdure.core.invariant import invariant
 from perdure.core.limits import HAND_OVER_MS
@@ -45,6 +46,7 @@ from perdure.engine.commands.apply_version import version_of_release
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.scrubs import SCRUB_KEY
 from perdure.engine.tables.timers import Outgoing
+from perdure.node.partition.gateway import LocalPartition
 from perdure.node.partition.rpc_messages import Deliver, Delivered, LeaderStarted, MessagesDropped
 from perdure.node.runtime.base import BootStatistics, Runtime, RuntimeStatistics
 from perdure.node.runtime.cluster_clock import ClusterClock
@@ -520,6 +522,17 @@ class ClusterRuntime(Runtime):
             self.writer.recycle(self._is_dead)
 
     # --- Closing --------------------------------------------------------------------------------
+
+    async def make_read_only(self) -> None:
+        """Lets running steps record their results, and then stops all changes to the partitions."""
+
+        async def drain(local: LocalPartition) -> None:
+            if local.leader.is_leading:
+                with suppress(PerdureError):  # A log that has stopped commits nothing either.
+                    await self._replicas[local.processor.partition].drain()
+            local.leader.make_read_only()
+
+        await asyncio.gather(*map(drain, self.partitions))
 
     async def close(self) -> None:
         """Hands over leadership, flushes the tables, and closes the log and the tables."""

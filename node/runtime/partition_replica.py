@@ -234,10 +234,11 @@ class PartitionReplica:
 
     async def drain(self) -> None:
         invariant(self._log is not None, "only a leader hands over", partition=self._partition)
-        assert self._log is not None
+        segment_log = self._log  # The term may end while the steps finish.
+        assert segment_log is not None
         await self._leader.invoker.finish_steps()
         self._leader.stop_accepting()
-        await self._log.drain()
+        await segment_log.drain()
         applied = asyncio.Event()
         self._processor.when_applied(applied.set)
         await applied.wait()

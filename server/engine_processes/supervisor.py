@@ -25,6 +25,7 @@ from perdure.core.output_queue import flush_output
 from perdure.core.retry import RestartBackoff
 from perdure.node.config.model import Config
 from perdure.node.config.values import Address
+from perdure.server.joint_stop import JointStop
 from perdure.server.machine_status import MachineStatus
 from perdure.server.preloading import ADMIN_MODULES, CLUSTER_MODULES, preload
 from perdure.server.process_signals import REPORT_SIGNALS, stop_signals
@@ -80,8 +81,10 @@ class EngineSupervisor:
         clock: Clock,
         grace_s: float = 0,
         machine: MachineStatus | None = None,
+        joint_stop: JointStop | None = None,
     ) -> None:
         self._machine = machine
+        self._joint_stop = joint_stop
         self._grace_s = grace_s
         self._engines = [_Engine(config) for config in configs]
         self._work = work
@@ -263,13 +266,19 @@ class EngineSupervisor:
         """Stops all engine processes and returns the highest exit code.
 
         If the first process is the only metadata member, it stops last, because the others need the
-        metadata to shut down. After the timeout or a second signal, the processes are killed. This
-        is safe because all acknowledged work is in their logs.
+        metadata to shut down. In a joint stop, it waits for them itself. After the timeout or a
+        second signal, the processes are killed. This is safe because all acknowledged work is in
+        their logs.
         """
         codes = [0]
         first = self._engines[0]
         is_only_member = [name for name, _ in first.config.cluster.members] == [first.name]
-        for group in (self._engines[1:], [first]) if is_only_member else (self._engines,):
+        groups = [self._engines]
+        if self._joint_stop is not None:
+            self._joint_stop.begin(self._grace_s)
+        elif is_only_member:
+            groups = [self._engines[1:], [first]]
+        for group in groups:
             self._signals.clear()
             for engine in group:
                 self._send(engine, signal.SIGTERM)
@@ -287,18 +296,18 @@ class EngineSupervisor:
                 engine.pipe = None
         return max(codes)
 
-    @staticmethod
-    def _is_running(engine: _Engine, codes: list[int]) -> bool:
+    def _is_running(self, engine: _Engine, codes: list[int]) -> bool:
         """Polls an engine process and returns whether it is still running.
 
         If it has exited since the last poll, its exit code is appended to ``codes``.
         """
-        if engine.process is None:
-            return False
-        if (code := engine.process.poll()) is None:
-            return True
-        engine.process = None
-        codes.append(0 if code == EXIT_REMOVED else abs(code))
+        if engine.process is not None:
+            if (code := engine.process.poll()) is None:
+                return True
+            engine.process = None
+            codes.append(0 if code == EXIT_REMOVED else abs(code))
+        if self._joint_stop is not None:
+            self._joint_stop.mark_exited(engine.name)
         return False
 
     @staticmethod

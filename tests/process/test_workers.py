@@ -3,18 +3,23 @@
 import asyncio
 import json
 import os
+import shutil
 import signal
+import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 from tests.process.calls import request
+from tests.process.counters import Counters
 from tests.process.crash import load
 from tests.process.driver import RunOptions
 from tests.process.processes import EXIT_CONFIGURATION
+from tests.process.two_zones import COUNTER_PROGRAM
 from tests.process.worker_processes import WorkersProcess, WorkersRun
-from tests.support.child_process import ManagedProcess
+from tests.support.child_process import ManagedProcess, wait_listening
 from tests.support.polling import until
-from tests.support.ports import free_ports
+from tests.support.ports import free_port, free_ports
 
 from perdure.core.limits import PORTS_PER_ENGINE_PROCESS
 from perdure.server.engine_processes.config import MARKER
@@ -86,6 +91,36 @@ def test_workers_survive_kills_under_load(tmp_path: Path) -> None:
         assert f"node.started worker=worker-{number} " in log
     assert (server.base_dir / "workers.secret").stat().st_mode & 0o777 == 0o600
     _check_refusals(server, tmp_path)
+
+
+@pytest.mark.long
+def test_clean_stop_under_load_saves_every_acknowledged_call(tmp_path: Path) -> None:
+    bucket, port = (tmp_path / "bucket").as_uri(), free_port()
+    server = WorkersProcess(tmp_path, _WORKERS, free_ports(_WORKERS * PORTS_PER_ENGINE_PROCESS))
+    server.environment |= {"PERDURE_SNAPSHOTS__DESTINATION": bucket}
+    (tmp_path / "counter.py").write_text(COUNTER_PROGRAM)
+    command = [sys.executable, "-m", "perdure", "run", str(tmp_path / "counter.py")]
+    service = ManagedProcess("service", [*command, "--port", str(port)], tmp_path / "service.log")
+
+    async def play() -> None:
+        await wait_listening(service, port)
+        await server.wait_spread()
+        await server.wait_healthy()
+        await server.register(port)
+        counters = Counters(server)
+        counters.start()
+        await counters.wait_progress()
+        assert await asyncio.to_thread(server.terminate) == 0, server.log_tail()
+        shutil.rmtree(server.base_dir)
+        server.environment |= {"PERDURE_CLUSTER__RESTORE_FROM": bucket}
+        server.start()
+        await counters.wait_progress()  # fails if any counter has gone back
+        counters.stop()
+
+    with closing(service), closing(server):
+        service.start()
+        server.start()
+        asyncio.run(play())
 
 
 async def _check_admin(run: WorkersRun) -> None:

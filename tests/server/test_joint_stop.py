@@ -1,0 +1,89 @@
+"""The order and the deadlines of a stop with several engine processes, in virtual time."""
+
+import asyncio
+import math
+
+import pytest
+from tests.simulator.environment.loop import run
+
+from perdure.core.clock import SystemClock
+from perdure.core.errors import ObjectStoreRefused, SnapshotsUnavailable
+from perdure.server.joint_stop import FINAL_SET_MS, LATE_EXIT_MS, JointStop
+
+_TIMEOUT_MS = 2_000
+_LIMIT_S = (_TIMEOUT_MS + FINAL_SET_MS + LATE_EXIT_MS) / 1000 + 1
+
+
+class _LoopClock(SystemClock):
+    def monotonic(self) -> float:
+        return asyncio.get_running_loop().time()
+
+
+def _stop(*, failures=(), upload_s=1.0, second="slow", grace_s=0.0, has_store=True) -> list[str]:
+    """Stops the processes a and b, and returns what happened. ``second`` is the state of b."""
+    events, failures = [], list(failures)
+    stop = JointStop("ab", _TIMEOUT_MS, _LoopClock())
+
+    async def take_set() -> None:
+        await asyncio.sleep(upload_s)
+        if failures:
+            raise failures.pop()
+        events.append("set")
+
+    async def process(name: str, delay_s: float) -> None:
+        async def make_read_only() -> None:
+            await asyncio.sleep(delay_s)
+            events.append(f"{name} read-only")
+
+        await asyncio.sleep(delay_s)
+        events.append(f"{name} drained")
+        await stop.join(name, make_read_only, take_set if has_store else None)
+        await asyncio.sleep(delay_s)
+        events.append(f"{name} exited")
+        stop.mark_exited(name)
+
+    async def main(_) -> None:
+        if second != "running":
+            stop.begin(grace_s)
+        if second == "dead":
+            stop.mark_exited("b")
+        async with asyncio.timeout(_LIMIT_S):
+            await asyncio.gather(
+                process("a", 0), *([process("b", 1.5)] if second == "slow" else [])
+            )
+
+    run(1, main)
+    return events
+
+
+@pytest.mark.parametrize("failures", [(), [SnapshotsUnavailable("busy")] * 2])
+def test_set_is_taken_after_the_last_change_and_before_the_first_exit(failures, caplog) -> None:
+    assert ", ".join(_stop(failures=failures)) == (
+        "a drained, b drained, a read-only, b read-only, set, b exited, a exited"
+    )
+    assert "snapshots.final.failed" not in caplog.text
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [
+        {"upload_s": 3600},
+        {"upload_s": 3600, "grace_s": math.inf},
+        {"failures": [ObjectStoreRefused("access denied")]},
+        {"second": "frozen"},
+        {"second": "dead", "grace_s": math.inf},
+    ],
+)
+def test_stop_without_a_set_ends_and_logs_an_error(fault, caplog) -> None:
+    events = _stop(**fault)
+    assert "set" not in events and events[-1] == "a exited"
+    assert "snapshots.final.failed" in caplog.text
+
+
+def test_first_process_exits_last_without_a_destination() -> None:
+    assert _stop(has_store=False) == ["a drained", "b drained", "b exited", "a exited"]
+
+
+def test_process_that_stops_alone_takes_no_set(caplog) -> None:
+    assert _stop(second="running") == ["a drained", "a exited"]
+    assert "snapshots.final.failed" not in caplog.text
