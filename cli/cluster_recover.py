@@ -21,7 +21,10 @@ from perdure.core.errors import (
     MetadataUnavailable,
     NodeUnreachable,
     PartitionUnavailable,
+    PerdureError,
 )
+from perdure.core.limits import RECOVERY_STORE_MS
+from perdure.core.timestamps import format_time
 from perdure.node.config.model import Config
 from perdure.node.config.resolution import ResolvedConfig
 
@@ -42,6 +45,13 @@ class _Consent:
         self.accepts_loss = accepts_loss
         self._yes = yes
         self.plan: Document | None = None
+        self.snapshot_warning = ""
+
+    def warn_about_snapshots(self, warning: object) -> None:
+        """Prints a warning, unless it is empty or has just been printed."""
+        if warning and warning != self.snapshot_warning:
+            self.snapshot_warning = str(warning)
+            print_warning(self.snapshot_warning)
 
     def ask(self, lost: Sequence[str], at_risk: Sequence[int], voter: str | None = None) -> None:
         from perdure.cluster.protocol.recovery import describe_loss
@@ -80,6 +90,9 @@ class _Consent:
 @click.option(
     "--accept-data-loss", is_flag=True, help="Continue even if acknowledged records may be lost."
 )
+@click.option(
+    "--ignore-snapshots", is_flag=True, help="Continue even if a restore would lose less."
+)
 @client_options
 @settings_options
 @confirm_option
@@ -89,6 +102,7 @@ def recover(
     lost: tuple[str, ...],
     dry_run: bool,
     accept_data_loss: bool,
+    ignore_snapshots: bool,
     admin_url: str | None,
     ca_file: Path | None,
     as_json: bool,
@@ -120,6 +134,7 @@ def recover(
     query = {"lost": ",".join(names)}
     if consent.plan is None:
         found = _request(connect, "GET", query, is_patient=has_voters)
+        consent.warn_about_snapshots(found.get("snapshot_warning"))
         at_risk = cast(list[int], found.get("partitions_at_risk", []))
         consent.ask(cast(list[str], found.get("removed", [])), at_risk)
     assert consent.plan is not None
@@ -129,11 +144,14 @@ def recover(
     else:
         # Accept data loss only if the plan that the operator confirmed warned about it.
         is_accepted = bool(consent.plan["partitions_at_risk"])
-        done = _finish(connect, query | {"accept_data_loss": str(is_accepted).lower()})
+        query["accept_data_loss"] = str(is_accepted).lower()
+        if ignore_snapshots:
+            query["ignore_snapshots"] = "true"
+        done = _finish(connect, query, consent)
         document["replication"] = done.get("replication")
         _print_next_steps(config, names, done)
     if as_json:
-        emit_json(document)
+        emit_json(document | {"snapshot_warning": consent.snapshot_warning})
 
 
 async def _recover_quorum(config: Config, names: list[str], consent: _Consent) -> None:
@@ -160,6 +178,8 @@ async def _recover_quorum(config: Config, names: list[str], consent: _Consent) -
         plan = await recovery.plan(config.node_name, advertised_addresses(config).fabric, names)
         if plan is None:
             return
+        if plan.at_risk:
+            consent.warn_about_snapshots(await _describe_newest_set(config))
         consent.ask(plan.lost, plan.at_risk, *plan.quorum.members)
         if not consent.is_dry_run:
             by = f"{config.node_name}/{user_name(os.geteuid())}"
@@ -168,11 +188,36 @@ async def _recover_quorum(config: Config, names: list[str], consent: _Consent) -
         await guest.aclose()
 
 
-def _finish(connect: Connect, query: dict[str, str]) -> Document:
+async def _describe_newest_set(config: Config) -> str:
+    """Reports the backup's age. Without metadata, the survivors can't compare their logs to it."""
+    from perdure.core.executor import PoolExecutor, run_in_executor
+    from perdure.node.runtime.snapshot_setup import open_store
+    from perdure.node.snapshots.takeover import survey
+
+    try:
+        if (store := open_store(config.snapshots)) is None:
+            return ""
+        with closing(PoolExecutor("snapshots", 1)) as thread:
+            async with asyncio.timeout(RECOVERY_STORE_MS / 1000):
+                newest = (await run_in_executor(thread, lambda: survey(store))).newest
+    except (PerdureError, TimeoutError) as error:
+        reason = str(error) or "the object store doesn't respond"
+        return f"the snapshots may be newer, but can't be read: {reason}"
+    if newest is None:
+        return ""
+    return (
+        f"the newest snapshot set was taken at {format_time(newest.created_ms)}. If the survivors "
+        "were already down or cut off then, a restore loses less. The recovery checks this once "
+        "they have restarted"
+    )
+
+
+def _finish(connect: Connect, query: dict[str, str], consent: _Consent) -> Document:
     print_message("Waiting for all partitions to continue")
     shown, deadline = "", 0.0
     while True:
         document = _request(connect, "PATCH", query, is_patient=True)
+        consent.warn_about_snapshots(document.get("snapshot_warning"))
         if not (reason := str(document.get("waiting_for") or "")):
             return document
         if reason != shown:

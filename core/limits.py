@@ -780,6 +780,8 @@ TRACE_SHUTDOWN_MS = 2_000
 # own listeners, cluster traffic and metadata member.
 ENGINE_PROCESSES_MAX = 64
 PORTS_PER_ENGINE_PROCESS = 10
+# How long ``perdure cluster recover`` waits for the snapshots before it continues without them.
+RECOVERY_STORE_MS = 10_000
 # How long an engine process gets to stop, in addition to the ``shutdown-timeout`` setting.
 ENGINE_STOP_MS = 30_000
 

@@ -26,7 +26,7 @@ from perdure.cluster.protocol.recovery import (
     partitions_at_risk,
 )
 from perdure.cluster.protocol.segment_chain import PartitionMeta, open_segment
-from perdure.cluster.protocol.unsafe_close import is_permanently_lost
+from perdure.cluster.protocol.unsafe_close import UnsafeCloseAssessment, is_permanently_lost
 from perdure.core.errors import MembershipRefused
 
 if TYPE_CHECKING:  # a single node starts faster without this import
@@ -111,7 +111,7 @@ async def reopen_logs(
             reasons.append(f"partition {partition}: {reason}")
     if reasons:
         return reasons[0]
-    vacant = [str(number) for number in sorted(membership.partitions) if not _is_led(plane, number)]
+    vacant = [str(number) for number in sorted(membership.partitions) if not plane.is_led(number)]
     return f"these partitions have no leader yet: {', '.join(vacant)}" if vacant else ""
 
 
@@ -129,27 +129,20 @@ def replica_reports(plane: "ControlPlane", partition: int) -> dict[NodeId, Repli
     }
 
 
-def _is_led(plane: "ControlPlane", partition: int) -> bool:
-    opened = open_segment(plane.membership.partitions[partition])
-    if opened is None or plane.detector.is_gone(opened.writer):
-        return False
-    report = plane.detector.replica_report(opened.writer, partition)
-    return report is not None and (report.role, report.epoch) == (Role.LEADER, opened.epoch)
+async def examine_close(
+    plane: "ControlPlane", closer: UnsafeCloser, partition: int, meta: PartitionMeta, nodes: Nodes
+) -> UnsafeCloseAssessment | str:
+    """Returns where an unsafe close would end a log, or why that isn't known yet.
 
-
-async def _permit_close(
-    plane: "ControlPlane", closer: UnsafeCloser, partition: int, meta: PartitionMeta, by: str
-) -> str:
-    """Authorizes the partition's next leader to close the open log segment without a quorum.
-
-    Returns an empty string on success, or a message that explains why this isn't possible yet.
+    The lost nodes must already be marked as removed in ``nodes``.
     """
-    nodes, opened = plane.membership.nodes, open_segment(meta)
+    opened = open_segment(meta)
     lost = {each for each in meta.witnesses if is_permanently_lost(nodes, each)}
     is_complete = opened is not None and opened.replication == 1 and lost <= {*opened.nodeset}
     if meta.witnesses and not is_complete:
         return "the survivors are still comparing their logs"
-    reports = replica_reports(plane, partition)
+    replicas = replica_reports(plane, partition).items()
+    reports = {node: report for node, report in replicas if not nodes[node].is_disk_lost}
     if silent := [nodes[node].name for node, report in reports.items() if report is None]:
         return f"the tables on {', '.join(silent)} haven't been reported yet"
     # After an earlier unsafe close, a replica without usable tables may have applied records that
@@ -161,7 +154,19 @@ async def _permit_close(
     }
     tables = {node: report.applied_lsn for node, report in usable.items()}
     epoch = max((report.applied_epoch for report in usable.values()), default=0)
-    examined = await closer.examine(partition, meta, nodes, tables, epoch)
+    return await closer.examine(partition, meta, nodes, tables, epoch)
+
+
+async def _permit_close(
+    plane: "ControlPlane", closer: UnsafeCloser, partition: int, meta: PartitionMeta, by: str
+) -> str:
+    """Authorizes the partition's next leader to close the open log segment without a quorum.
+
+    Returns an empty string on success, or a message that explains why this isn't possible yet.
+    """
+    examined = await examine_close(plane, closer, partition, meta, plane.membership.nodes)
+    if isinstance(examined, str):
+        return examined
     if examined.refusal is not None:
         return examined.refusal
     await closer.allow(plane.membership, partition, examined, by)

@@ -35,6 +35,7 @@ from perdure.cluster.protocol.failure_detector import (
     NodeState,
     Replaced,
     Report,
+    Role,
     UnknownNode,
 )
 from perdure.cluster.protocol.leadership import HandOver
@@ -244,6 +245,14 @@ class ControlPlane:
         if NodeRole.ADMIN in self.joined.value.roles:
             self._tasks.append(supervisor.start("controller", self.controller.run()))
             self._tasks.append(supervisor.start("voters", self._voter_mover.run()))
+
+    def is_led(self, partition: int) -> bool:
+        """Returns whether the writer of the partition's open segment has started to lead."""
+        opened = segment_chain.open_segment(self.membership.partitions[partition])
+        if opened is None or self.detector.is_gone(opened.writer):
+            return False
+        report = self.detector.replica_report(opened.writer, partition)
+        return report is not None and (report.role, report.epoch) == (Role.LEADER, opened.epoch)
 
     async def stop(self, timeout_s: float) -> None:
         """Hands over the partitions that this node leads, and then announces its shutdown."""

@@ -145,6 +145,8 @@ ACCEPTED_ARGUMENTS = 8
 """An operator can accept a mismatch of arguments when resuming an invocation."""
 PURGED_PROMISES = 8
 """All replicas support ``PurgePromises``."""
+RECOVERED_GENERATIONS = 8
+"""Snapshots move to a new generation after an unsafe close. Only nodes read this."""
 MISSED_ERASURES = 8
 """All nodes catch up on the erasures that they missed while they were down."""
 RETRY_FACTS = 8

@@ -26,6 +26,7 @@ from perdure.core.limits import SNAPSHOT_TRANSFERS_MAX, TRIM_DELAY_MS, TRIM_NEW_
 from perdure.core.structured_logging import logger
 from perdure.core.task_set import TaskSet
 from perdure.core.task_supervisor import Supervisor
+from perdure.engine.commands.apply_version import RECOVERED_GENERATIONS
 from perdure.node.config.model import Config, SnapshotsConfig
 from perdure.node.partition.processor import Processor
 from perdure.node.runtime.base import Runtime
@@ -56,7 +57,8 @@ from perdure.storage.object_store import DirectoryStore, ObjectStore
 from perdure.storage.s3_store import S3Options, S3Store
 
 if TYPE_CHECKING:  # Not importing the cluster code speeds up a single node's startup.
-    from perdure.node.runtime.cluster_runtime import ClusterPorts
+    from perdure.node.runtime.cluster_runtime import ClusterPorts, ClusterRuntime
+    from perdure.node.snapshots.recovered_generation import RecoveredGeneration
 
 log = logger("snapshots")
 
@@ -287,6 +289,7 @@ class NodeSnapshots:
         if self._backup is not None:
             self._tasks.add(supervisor.start("backup", self._backup.run()))
         ports = SnapshotSchedulerPorts(
+            generation=self._watch_recoveries(cluster) if cluster is not None else None,
             writer=self._writer,
             processors=processors,
             read_registers=lambda: registers.scan(""),
@@ -404,6 +407,20 @@ class NodeSnapshots:
             free_bytes,
             self._scan_thread,
         )
+
+    def _watch_recoveries(self, cluster: "ClusterRuntime") -> "RecoveredGeneration":
+        from perdure.node.snapshots.recovered_generation import RecoveredGeneration
+
+        def can_switch() -> bool:
+            # A partition without a leader may still need its tables from the old generation.
+            are_all_led = all(map(cluster.plane.is_led, cluster.metas))
+            return are_all_led and not cluster.older_nodes(RECOVERED_GENERATIONS)
+
+        store, writer = self._store, self._writer
+        assert store is not None and writer is not None
+        generation = RecoveredGeneration(store, writer, lambda: cluster.metas, can_switch)
+        writer.is_generation_outdated = generation.is_due
+        return generation
 
     def _unpack(self, partition: int, parts: Iterator[ImagePart]) -> UnpackedTables:
         # Each image gets its own folder: a cancelled download may still write to the previous one.

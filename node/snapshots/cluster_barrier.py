@@ -147,6 +147,8 @@ class SnapshotBarrier:
 
     async def _hold(self, token: int, partitions: Sequence[int]) -> tuple[MessageCounters, ...]:
         self._check_open()
+        if self._writer.is_generation_outdated():
+            raise PartitionUnavailable("this node is still switching to a new snapshot generation")
         if self._writer.is_busy:
             raise SnapshotsUnavailable(BUSY)
         led = [self._led_partition(partition) for partition in partitions]

@@ -6,6 +6,7 @@ Each cluster gets a numbered namespace, called a *generation*. Only the newest o
 cluster.json, p/, sets/             generation 1 (``snapshot_format.py``)
 generations/<number>.json           starts generation 2, 3, …; written once and never deleted
 g/<fingerprint>-<partitions>/       the objects of that generation, in the same layout
+g/<fingerprint>-<partitions>-<n>/   the same cluster after n unsafe closes
 ```
 
 All access to the object store in this module uses blocking I/O.
@@ -51,6 +52,8 @@ class Generation(Document, frozen=True, kw_only=True):
     # The fingerprint of the set that the cluster was restored from, and its LSN per partition.
     source: str = ""
     source_lsns: tuple[int, ...] = ()
+    # How often the cluster's logs had been closed unsafely (see ``recovered_generation.py``).
+    unsafe_closes: int = 0
 
 
 def read_generations(destination: ObjectStore) -> list[Generation]:
@@ -65,12 +68,13 @@ def read_generations(destination: ObjectStore) -> list[Generation]:
     return [Generation(fingerprint=owner.fingerprint, number=1)] if owner is not None else []
 
 
-def folder_of(owner: SnapshotOwner) -> str:
+def folder_of(owner: SnapshotOwner, unsafe_closes: int = 0) -> str:
     """Returns the key prefix for the snapshots of the cluster ``owner``.
 
     The prefix doesn't apply to a destination's first cluster, which writes to the root.
     """
-    return f"{FOLDERS_PREFIX}{owner.fingerprint}-{owner.partition_count}/"
+    suffix = f"-{unsafe_closes}" if unsafe_closes else ""
+    return f"{FOLDERS_PREFIX}{owner.fingerprint}-{owner.partition_count}{suffix}/"
 
 
 def open_folder(destination: ObjectStore, folder: str) -> ObjectStore:
@@ -118,6 +122,10 @@ def start_generation(
         source=source.fingerprint if source is not None else "",
         source_lsns=tuple(each.snapshot.lsn for each in source.members) if source else (),
     )
+    return _propose(destination, proposed)
+
+
+def _propose(destination: ObjectStore, proposed: Generation) -> Generation:
     # This document isn't encrypted, because it holds no user data and must outlive every key.
     plain = destination.inner if isinstance(destination, SealedStore) else destination
     with suppress(ConditionFailed, Contended):
@@ -145,7 +153,8 @@ class OwnGeneration:
     def __init__(self, destination: ObjectStore, owner: SnapshotOwner) -> None:
         self.destination = destination
         self._owner = owner
-        self._found: Generation | None = None
+        # None until the generation has been looked up.
+        self.known: Generation | None = None
 
     def find(self) -> Generation:
         """Returns the cluster's generation, or generation 1 if the destination is empty.
@@ -153,20 +162,44 @@ class OwnGeneration:
         Raises:
             SnapshotForeign: The destination belongs only to other clusters.
         """
-        if self._found is not None:
-            return self._found
+        if self.known is not None:
+            return self.known
         generations, owner = read_generations(self.destination), self._owner
         if not generations:
             return Generation(fingerprint=owner.fingerprint, number=1)
-        self._found = find_own(generations, owner)
-        if self._found is None:
+        self.known = find_own(generations, owner)
+        if self.known is None:
             raise SnapshotForeign(
                 f"the destination belongs to the cluster with fingerprint "
                 f"{generations[0].fingerprint}, but this cluster has {owner.fingerprint}: use a "
                 "separate destination for each cluster. A restored cluster takes over its "
                 "destination when it first starts without read-only"
             )
-        return self._found
+        return self.known
+
+    def fork(self, unsafe_closes: int, shared_lsns: tuple[int, ...], now_ms: int) -> Generation:
+        """Returns the cluster's generation for after a loss of records, starting it if necessary.
+
+        The old and the new history agree up to ``shared_lsns``. This store isn't affected.
+
+        Raises:
+            SnapshotForeign: Another cluster has taken over the destination.
+        """
+        owner = self._owner
+        newest = OwnGeneration(self.destination, owner).find()
+        if newest.unsafe_closes >= unsafe_closes:
+            return newest
+        proposed = Generation(
+            fingerprint=owner.fingerprint,
+            number=newest.number + 1,
+            folder=folder_of(owner, unsafe_closes),
+            previous=owner.fingerprint,
+            created_ms=now_ms,
+            source=owner.fingerprint,
+            source_lsns=shared_lsns,
+            unsafe_closes=unsafe_closes,
+        )
+        return _propose(self.destination, proposed)
 
     def open(self) -> ObjectStore:
         """Returns a store that is rooted at this generation's folder.
@@ -202,10 +235,9 @@ class OwnGeneration:
 
 
 def find_own(generations: list[Generation], owner: SnapshotOwner) -> Generation | None:
-    """Returns the generation that belongs to a cluster, if any."""
-    folders = (folder_of(owner), "")
-    own = (g for g in generations if g.fingerprint == owner.fingerprint and g.folder in folders)
-    return next(own, None)
+    """Returns the newest generation that belongs to a cluster, if any."""
+    own = (each for each in generations if each.fingerprint == owner.fingerprint)
+    return next((g for g in own if g.folder in (folder_of(owner, g.unsafe_closes), "")), None)
 
 
 class _Folder:

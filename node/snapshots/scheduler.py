@@ -17,7 +17,7 @@ The destination is in one of four states:
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 import msgspec
 
@@ -50,6 +50,9 @@ from perdure.node.snapshots.policy import Progress, SnapshotPolicy, find_replace
 from perdure.node.snapshots.saved_registers import ReadRegisters, is_worth_saving, registers_to_save
 from perdure.node.snapshots.snapshot_format import SavedRegisters, SetMember, SnapshotSet, pin_of
 from perdure.node.snapshots.writer import BUSY, SnapshotWriter, discard_images, pinned_by
+
+if TYPE_CHECKING:  # Only clusters load this module.
+    from perdure.node.snapshots.recovered_generation import RecoveredGeneration
 
 log = logger("snapshots")
 
@@ -108,7 +111,8 @@ class SnapshotSchedulerPorts(msgspec.Struct, frozen=True, kw_only=True):
     read_registers: ReadRegisters
     clock: Clock
     entropy: Entropy
-    # None on a single node.
+    # Both are None on a single node.
+    generation: "RecoveredGeneration | None" = None
     coordinator: SnapshotCoordinator | None = None
     # None in a cluster, or if continuous backup is turned off.
     backup: ContinuousBackup | None = None
@@ -186,7 +190,14 @@ class SnapshotScheduler:
                 self._failures += 1
                 self._last_failure = repr(error)
                 pause_ms = OBJECT_STORE_RETRY_MS
-            await asyncio.sleep(pause_ms / 1000)
+            for _ in range(pause_ms // SNAPSHOT_CHECK_MS):
+                await asyncio.sleep(SNAPSHOT_CHECK_MS / 1000)
+                if self._writer.is_generation_outdated():  # No node can take a set until then.
+                    break
+
+    async def read_newest(self) -> SnapshotSet | None:
+        """Reads the newest set from the object store. Raises ``PerdureError`` if that fails."""
+        return next(iter(await self._repository.sets()), None)
 
     async def create(self) -> SnapshotSet:
         """Takes a snapshot set on demand.
@@ -460,6 +471,7 @@ class SnapshotScheduler:
         re-encrypts documents and deletes unneeded objects. The work is done on the first call, and
         then only once a day or after a failure.
         """
+        await self._follow_recovery()
         repository = self._repository
         if self._tested_at is not None and self._age_ms(self._tested_at) < OBJECT_STORE_TEST_MS:
             return
@@ -481,6 +493,12 @@ class SnapshotScheduler:
             await repository.collect(processor.partition, pinned_by(self.sets))
         await repository.delete_expired_generations()
         self._is_pruning_due = True
+
+    async def _follow_recovery(self) -> None:
+        if self._ports.generation and (new := await self._ports.generation.switch_if_due()):
+            self.sets, self._blocked, self._tested_at = [], None, None
+            url = self.destination
+            log.info("snapshots.generation.started", destination=url, generation=new.number)
 
     async def _load_latest(self) -> None:
         """Loads the list of published snapshots for each partition that this node newly leads."""

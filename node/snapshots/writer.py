@@ -61,6 +61,8 @@ class SnapshotWriter:
         # The published snapshots of each partition that this node has led.
         self.latest: dict[int, Latest] = {}
         self.is_busy = False  # True during a cluster-wide or single-partition snapshot.
+        # Returns True while this node has yet to follow a recovery into a new generation.
+        self.is_generation_outdated: Callable[[], bool] = lambda: False
         self._loaded_epochs: dict[int, int] = {}
         self._rejection: SnapshotForeign | None = None
         self._evicted: list[tuple[float, int, Retained]] = []
@@ -116,6 +118,13 @@ class SnapshotWriter:
         Use this when the store's contents may have changed.
         """
         self._loaded_epochs.clear()
+
+    def start_over(self) -> None:
+        """Forgets all snapshots, because they belong to the previous generation."""
+        self.forget()
+        self.latest.clear()
+        self._evicted.clear()
+        self._unpruned.clear()
 
     async def copy(self, held: Sequence[HeldPartition]) -> dict[int, TableImage]:
         """Copies the tables of each partition that has changed since its last snapshot.

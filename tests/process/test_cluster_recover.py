@@ -191,10 +191,11 @@ async def _recover_with_loss(folder: Path, settings: dict[str, str]) -> None:
     n1, _, n3, n4 = cluster.nodes
     async with under_load(folder, cluster, n1) as ledger:
         stored = list(ledger.acknowledged)
-        await succeed(n1, "snapshots create")
+        await _create_set(n1)
         messages = await _lose_acknowledged_calls(cluster, ledger, stored)
-        await succeed(n4, "snapshots create")
+        await _create_set(n4)
         await succeed(n4, "snapshots verify")
+        assert (await succeed(n4, "snapshots list"))["sets"][0]["generation"] == 2
 
         shutil.rmtree(n1.data)
         if members := re.search("--set cluster.members=(.*?)`", messages):
@@ -232,6 +233,45 @@ def test_survivors_agree_after_an_accepted_loss(tmp_path: Path, metadata: str) -
                 "PERDURE_CLUSTER__MEMBERS": "none",
             }
         asyncio.run(_recover_with_loss(tmp_path, settings))
+
+
+async def _recover_behind_the_backup(folder: Path) -> None:
+    settings = {"PERDURE_SNAPSHOTS__DESTINATION": (folder / "bucket").as_uri()}
+    cluster = ClusterServers(folder, settings)
+    n1, n2, n3 = cluster.nodes
+    async with under_load(folder, cluster, n1) as ledger:
+        await asyncio.to_thread(n3.terminate, SECONDS)
+        await ledger.wait_progress()
+        ledger.stop()
+        newer = await _create_set(n1)
+        for node in (n1, n2):
+            node.kill()
+        n3.start()
+
+        command = "cluster recover --lost n1,n2 --yes --accept-data-loss"
+        code, _, messages = await run_on(n3, command)
+        assert code == 1 and newer in messages and "A restore loses less" in messages, messages
+        assert newer in (await succeed(n3, f"{command} --dry-run"))["snapshot_warning"]
+        await succeed(n3, f"{command} --ignore-snapshots")
+        recovered = await _create_set(n3)
+        sets = (await succeed(n3, "snapshots list"))["sets"]
+        generations = {row["name"]: row["generation"] for row in sets}
+        assert (generations[newer], generations[recovered]) == (1, 2)
+        ledger.node, ledger.acknowledged = n3, await _increment_counters(n3)
+        ledger.start()
+
+
+async def _create_set(node: ClusterNode) -> str:
+    """Returns the name of a new set. A scheduled set may be in the way at first."""
+
+    async def create() -> tuple:
+        return await run_on(node, "snapshots create")
+
+    return (await until(create, lambda result: result[0] == 0, timeout=SECONDS))[1]["name"]
+
+
+def test_recovery_recommends_a_newer_set_and_leaves_it_intact(tmp_path: Path) -> None:
+    asyncio.run(_recover_behind_the_backup(tmp_path))
 
 
 def test_last_of_three_nodes_recovers_with_api_keys_on(tmp_path: Path) -> None:

@@ -301,7 +301,7 @@ def server_responding(choose: Callable[[BaseHTTPRequestHandler], int]) -> Genera
             self.send_header("Content-Length", "0")
             self.end_headers()
 
-        do_DELETE = do_PUT = answer
+        do_DELETE = do_GET = do_PUT = answer
 
         def log_message(self, format: str, *args: object) -> None:
             """Suppresses the log of the server."""
