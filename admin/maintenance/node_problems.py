@@ -127,7 +127,8 @@ def _of_running(status: ClusterStatus, node: NodeStatus) -> Iterator[Problem]:
         yield Problem(
             Severity.WARNING,
             f"{name} is {node.state.value.replace('_', ' ')}",
-            "it has just started, or was briefly frozen or disconnected: perdure cluster wait",
+            "it has just started, was briefly frozen, or has an unstable network connection: "
+            "perdure cluster wait",
             nodes=(name,),
         )
     if node.is_disk_unfit:

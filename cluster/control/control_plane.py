@@ -27,7 +27,7 @@ from perdure.cluster.control.voter_moves import VoterMover
 from perdure.cluster.metadata.register_store import Registers
 from perdure.cluster.protocol import membership as edits
 from perdure.cluster.protocol import segment_chain
-from perdure.cluster.protocol.contact import Contact
+from perdure.cluster.protocol.contact import Contact, is_flapping
 from perdure.cluster.protocol.controller import acting_leader, choose_successor
 from perdure.cluster.protocol.failure_detector import (
     FailureDetector,
@@ -421,8 +421,11 @@ class ControlPlane:
         if not self.detector.is_isolated:
             reachable.update(n for n in nodes if self._is_present(n) and self.transport.session(n))
         was_cut_off = self.contact.is_cut_off
-        self.contact.tick(nodes, self.membership.partitions, reachable)
+        partitions = self.membership.partitions
+        self.detector.is_flapping = is_flapping(nodes, partitions, self.detector)
+        self.contact.tick(nodes, partitions, reachable, is_flapping=self.detector.is_flapping)
         if self.contact.is_cut_off and not was_cut_off:
+            reachable.difference_update(self.detector.unstable())
             missing = [nodes[n].name for n in self.membership.members() if n not in reachable]
             log.error("membership.contact.lost", unreachable=",".join(missing))
         elif was_cut_off and not self.contact.is_cut_off:

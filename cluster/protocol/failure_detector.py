@@ -19,6 +19,7 @@ import msgspec
 from perdure.cluster.protocol.clock_comparison import ClockComparison
 from perdure.cluster.protocol.log_types import NodeId, Writer
 from perdure.cluster.protocol.message_codec import Message
+from perdure.cluster.protocol.route_stability import RouteStability
 from perdure.core.limits import (
     FD_DEAD_TICKS,
     FD_ISOLATED_TICKS,
@@ -120,6 +121,10 @@ class Gossip(Message, frozen=True, tag=0x0201):
 
     beats: tuple[HeartbeatCounter, ...]
     report: Report | None = None
+    # The last heartbeat count that the recipient itself sent to the sender, or 0.
+    echo: int = 0
+    # The nodes that are dead to the sender, or to which it has no stable route.
+    unstable: tuple[NodeId, ...] = ()
 
 
 class SendGossip(msgspec.Struct, frozen=True):
@@ -192,6 +197,9 @@ class FailureDetector:
         self.intention = AnnouncedState.WELL
         self.conflicts = 0
         self.clocks = ClockComparison(me.node)
+        self.routes = RouteStability()
+        # While this is set, the node asks its peers to take over its partitions.
+        self.is_flapping = False
         self._own = _Peer(me)
         self._count = 0
         self._echoed_count = 0
@@ -279,6 +287,11 @@ class FailureDetector:
             if peer.ticks_without_session >= FD_UNREACHABLE_TICKS
         )
 
+    def unstable(self) -> tuple[NodeId, ...]:
+        """Returns the peers that are dead, or to which this node has no stable route."""
+        dead = (node for node, peer in self._peers.items() if peer.state is NodeState.DEAD)
+        return tuple(sorted(self.routes.unstable().union(dead)))
+
     def report_of(self, node: NodeId) -> Report:
         """Returns a node's latest status report, or an empty report if none has arrived."""
         return self._find(node).report
@@ -303,6 +316,7 @@ class FailureDetector:
         effects: list[Effect] = []
         for node in sorted(set(self._peers) - peers):
             del self._peers[node]
+            self.routes.forget(node)
             self._reported_at.pop(node, None)
             effects.append(NodeChanged(node, None, NodeState.DEAD))
         for node in sorted(peers - set(self._peers)):
@@ -315,6 +329,8 @@ class FailureDetector:
 
         ``draw`` supplies 64 random bits for choosing the recipients.
         """
+        gossips_with_all = _fan_out(len(self._peers)) >= len(self._peers)
+        self.routes.tick(self._count, 1 if gossips_with_all else FD_REPORT_TICKS)
         self._count += 1
         self._ticks_without_gossip += 1
         effects: list[Effect] = []
@@ -324,14 +340,16 @@ class FailureDetector:
             self._update_state(node, peer, effects)
             lacks_session = not peer.has_session and peer.state is not NodeState.DEAD
             peer.ticks_without_session = peer.ticks_without_session + 1 if lacks_session else 0
-        beats = self._beats()
+        beats, unstable = self._beats(), self.unstable()
         for to in self._choose_recipients(draw):
-            effects.append(SendGossip(to, Gossip(beats, self._due_report(to))))
+            gossip = Gossip(beats, self._due_report(to), self.routes.echo_for(to), unstable)
+            effects.append(SendGossip(to, gossip))
         # Reports aren't forwarded. In a large cluster, a peer that waited to be chosen at random
         # could go without one for so long that it would depose a healthy leader.
         for to, peer in self._peers.items():
             if peer.state is not NodeState.DEAD and (report := self._due_report(to)) is not None:
-                effects.append(SendGossip(to, Gossip(beats[:1], report)))
+                gossip = Gossip(beats[:1], report, self.routes.echo_for(to), unstable)
+                effects.append(SendGossip(to, gossip))
         return effects
 
     def on_gossip(self, gossip: Gossip) -> list[Effect]:
@@ -346,6 +364,8 @@ class FailureDetector:
         if is_current and gossip.report is not None:
             peer.has_reported = True
             peer.set_report(gossip.report)
+        if gossip.beats[0].writer == peer.writer:
+            self.routes.on_gossip(sender, gossip.beats[0].count, gossip.echo, gossip.unstable)
         for beat in gossip.beats[1:]:
             self._merge_beat(beat, is_direct=False, effects=effects)
         return effects
@@ -433,6 +453,7 @@ class FailureDetector:
         if is_new_run:
             peer.suspect_ticks_left = 0
             peer.set_report(Report())
+            self.routes.forget(node)
         elif peer.state.is_gone:
             # A node that reappears without a restart may be flapping, so don't give it work yet.
             peer.suspect_ticks_left = FD_SUSPECT_TICKS
@@ -466,7 +487,7 @@ class FailureDetector:
             effects.append(NodeChanged(node, peer.writer, state))
 
     def _own_intention(self) -> AnnouncedState:
-        if self.intention is AnnouncedState.WELL and self.is_isolated:
+        if self.intention is AnnouncedState.WELL and (self.is_isolated or self.is_flapping):
             return AnnouncedState.FAILING_OVER
         return self.intention
 
@@ -497,12 +518,15 @@ class FailureDetector:
         living = sorted(n for n, peer in self._peers.items() if peer.state is not NodeState.DEAD)
         dead = sorted(n for n, peer in self._peers.items() if peer.state is NodeState.DEAD)
         chosen: list[NodeId] = []
-        fan_out = max(FD_PEERS_PER_TICK, len(living).bit_length() + 1)
-        for nodes, count in ((living, fan_out), (dead, 1)):
+        for nodes, count in ((living, _fan_out(len(living))), (dead, 1)):
             for _ in range(min(count, len(nodes))):
                 draw, index = divmod(draw, len(nodes))
                 chosen.append(nodes.pop(index))
         return chosen
+
+
+def _fan_out(peers: int) -> int:
+    return max(FD_PEERS_PER_TICK, peers.bit_length() + 1)
 
 
 _STATES = {

@@ -46,12 +46,16 @@ class Peer(_message.Message):
     def __init__(self, node: _Optional[int] = ..., generation: _Optional[int] = ..., incarnation: _Optional[int] = ..., storage_uuid: _Optional[bytes] = ...) -> None: ...
 
 class Gossip(_message.Message):
-    __slots__ = ("beats", "report")
+    __slots__ = ("beats", "report", "echo", "unstable")
     BEATS_FIELD_NUMBER: _ClassVar[int]
     REPORT_FIELD_NUMBER: _ClassVar[int]
+    ECHO_FIELD_NUMBER: _ClassVar[int]
+    UNSTABLE_FIELD_NUMBER: _ClassVar[int]
     beats: _containers.RepeatedCompositeFieldContainer[Beat]
     report: Report
-    def __init__(self, beats: _Optional[_Iterable[_Union[Beat, _Mapping]]] = ..., report: _Optional[_Union[Report, _Mapping]] = ...) -> None: ...
+    echo: int
+    unstable: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, beats: _Optional[_Iterable[_Union[Beat, _Mapping]]] = ..., report: _Optional[_Union[Report, _Mapping]] = ..., echo: _Optional[int] = ..., unstable: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Beat(_message.Message):
     __slots__ = ("writer", "count", "intention")

@@ -20,6 +20,12 @@ def test_ready_nodes_serve_during_a_permanent_fault(seed: int) -> None:
     assert result.happened["probe completed"]
 
 
+@pytest.mark.parametrize("seed", [6, 26])
+def test_node_whose_routes_all_flap_holds_up_no_calls(seed: int) -> None:
+    result = run_seed(permanent_setting_of(seed, ["several-flapping"]))
+    assert result.happened["probe abandoned"]
+
+
 def test_simulation_fails_without_relaying(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fabric, "choose_detour", lambda *_, **__: None)
     with pytest.raises(NoProgress):
