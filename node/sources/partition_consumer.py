@@ -7,12 +7,7 @@ starts at the stored read position. Otherwise, the consumer starts over from tha
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
 
-import msgspec
-
-from perdure.core.clock import Clock
-from perdure.core.entropy import Entropy
 from perdure.core.errors import PerdureError
 from perdure.core.limits import (
     SOURCE_PARKED_MAX,
@@ -25,12 +20,11 @@ from perdure.core.structured_logging import logger
 from perdure.engine.commands.actions import Ingested, Outcome
 from perdure.engine.commands.commands import Ingest, Invoke
 from perdure.engine.sources import is_stopped
-from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.ruleset import Subscription
 from perdure.engine.tables.sources import ParkedRecord, SourcePartition, source_partition_key
-from perdure.node.registry.catalogue import Catalogue
 from perdure.node.sources.acknowledgements import Acknowledgements
 from perdure.node.sources.calls import Callee, RecordCalls, find_callee, park
+from perdure.node.sources.consumer_ports import ReadingPorts
 from perdure.node.sources.interface import (
     PartitionReader,
     PositionLost,
@@ -40,7 +34,7 @@ from perdure.node.sources.interface import (
     SourceUnavailable,
 )
 from perdure.node.sources.settings import OwnOptions, split_sink
-from perdure.node.sources.statistics import SourceCounters, SourcePartitionStatistics
+from perdure.node.sources.statistics import SourcePartitionStatistics
 
 log = logger("sources")
 
@@ -49,26 +43,6 @@ SOURCE_BATCHES_IN_FLIGHT_MAX = 2
 # Pending invocations are counted by sampling. At the limit, about this many are samples, which
 # report their completion.
 SOURCE_SAMPLES = 200
-
-
-Propose = Callable[[Ingest, Callable[[Outcome], None], Callable[[PerdureError], None]], None]
-"""Proposes an ``Ingest`` command to the log. May raise ``PerdureError``.
-
-Exactly one callback runs later: the first if the command is applied, or the second if it is lost.
-"""
-
-
-class ReadingPorts(msgspec.Struct, frozen=True):
-    """The dependencies of a ``PartitionConsumer``, supplied by the node and the leader."""
-
-    store: PartitionStore
-    propose: Propose
-    catalogue: Callable[[], Catalogue]
-    clock: Clock
-    entropy: Entropy
-    counters: SourceCounters
-    # Returns True if continuous backup is on, and has yet to save this LSN of the partition.
-    is_awaiting_backup: Callable[[int], bool]
 
 
 class _Moved(Exception):

@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -33,14 +34,17 @@ from perdure.node.partition.leader import Leader
 from perdure.node.partition.leader_tasks import LeaderTask
 from perdure.node.partition.processor import Processor
 from perdure.node.registry.catalogue import Catalogue
+from perdure.node.sources.consumer_ports import ReadingPorts
 from perdure.node.sources.interface import OpenSource, SourceClient, SourceUnavailable
-from perdure.node.sources.partition_consumer import PartitionConsumer, ReadingPorts
 from perdure.node.sources.settings import split_source
 from perdure.node.sources.statistics import (
     SourceCounters,
     SourcePartitionStatistics,
     SourceStatistics,
 )
+
+if TYPE_CHECKING:  # imported on first use, because most nodes have no subscriptions
+    from perdure.node.sources.partition_consumer import PartitionConsumer
 
 log = logger("sources")
 
@@ -239,6 +243,8 @@ class SubscriptionReader:
 
         ``terms`` maps each partition that this node leads to its leader task.
         """
+        from perdure.node.sources.partition_consumer import PartitionConsumer
+
         self._terms = terms
         led = self._find_led()
         if led:

@@ -152,7 +152,8 @@ def test_full_disk_is_reported_if_only_tables_are_affected(
 
     async def scenario() -> None:
         nonlocal is_full
-        assert (await runner.harness.call("/Probe/hello", "all")).status == 200
+        # The call is rejected if a flush of earlier changes has already failed.
+        assert (await runner.harness.call("/Probe/hello", "all")).status in (200, 503)
         await wait_for(1)
         is_full = False
         await wait_for(0)

@@ -34,8 +34,8 @@ from perdure.node.registry.templates import Template
 from perdure.node.ruleset.register import Ruleset
 from perdure.node.sources import edits
 from perdure.node.sources.calls import SOURCE_PARKED_BYTES_MAX
+from perdure.node.sources.consumer_ports import ReadingPorts
 from perdure.node.sources.interface import SourceUnavailable
-from perdure.node.sources.partition_consumer import ReadingPorts
 from perdure.node.sources.readers import (
     SOURCE_IDLE_MS,
     SOURCE_PARTITIONS_REFRESH_MS,
