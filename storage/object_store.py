@@ -153,10 +153,11 @@ class DirectoryStore:
                 folder.rmdir()
 
     def list(self, prefix: str) -> Iterator[ListedObject]:
+        folder = self._root / prefix.rpartition("/")[0]
         try:
             files = [
                 (path.relative_to(self._root).as_posix(), path)
-                for path in self._root.rglob("*")
+                for path in folder.rglob("*")
                 if not path.name.startswith(".") and path.is_file()
             ]
         except OSError as error:

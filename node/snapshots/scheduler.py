@@ -161,7 +161,7 @@ class SnapshotScheduler:
         self._tested_at: float | None = None
         self._sets_read_at = self._registers_read_at = self._incomplete_at = self._started_at
         self._last_saved: str | None = None  # the name of the last set that this process saved
-        self._is_pruning_due = False
+        self._is_collection_due = self._is_pruning_due = False
         self._is_sound: bool | None = None
         self._fault: str | None = None
         self._failures = 0
@@ -472,10 +472,18 @@ class SnapshotScheduler:
         then only once a day or after a failure.
         """
         await self._follow_recovery()
-        repository = self._repository
-        if self._tested_at is not None and self._age_ms(self._tested_at) < OBJECT_STORE_TEST_MS:
-            return
-        now = self._ports.clock.monotonic()
+        if self._tested_at is None or self._age_ms(self._tested_at) >= OBJECT_STORE_TEST_MS:
+            await self._check_destination()
+            self._is_collection_due = True
+        # A chain's first set is more urgent, unless it may be failing for lack of space.
+        if self._is_collection_due and (self._last_failure or not self._needs_chain):
+            self._is_collection_due, self._is_pruning_due = False, True
+            for processor in self._ports.processors():
+                await self._repository.collect(processor.partition, pinned_by(self.sets))
+            await self._repository.delete_expired_generations()
+
+    async def _check_destination(self) -> None:
+        repository, now = self._repository, self._ports.clock.monotonic()
         await repository.claim()
         self._writer.forget()
         await self._load_latest()
@@ -489,10 +497,6 @@ class SnapshotScheduler:
             log.info("snapshots.store.ready", destination=self.destination, sets=len(self.sets))
         if count := await repository.call(reencrypt_documents):
             log.info("snapshots.reencrypted", documents=count)
-        for processor in self._ports.processors():
-            await repository.collect(processor.partition, pinned_by(self.sets))
-        await repository.delete_expired_generations()
-        self._is_pruning_due = True
 
     async def _follow_recovery(self) -> None:
         if self._ports.generation and (new := await self._ports.generation.switch_if_due()):

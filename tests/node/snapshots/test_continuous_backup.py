@@ -19,7 +19,7 @@ from perdure.node.snapshots import backup_queue, continuous_backup
 from perdure.node.snapshots.increment_format import Increment, decode_increment, increment_key
 from perdure.node.snapshots.increment_pruning import list_increments
 from perdure.node.snapshots.policy import SnapshotPolicy
-from perdure.node.snapshots.snapshot_format import set_key
+from perdure.node.snapshots.snapshot_format import manifest_key, set_key
 from perdure.node.snapshots.takeover import survey
 from perdure.storage.object_store import DirectoryStore
 
@@ -204,6 +204,18 @@ def test_crash_loop_evicts_older_sets_only_after_an_interval() -> None:
         node.life.clock.offset_ms += _POLICY.interval_ms
         await node.restart()
         assert good not in node.scheduler.sets
+
+    play(body)
+
+
+def test_first_set_does_not_wait_for_garbage_collection() -> None:
+    async def body(node: Node) -> None:
+        node.bucket.objects[orphan := manifest_key(0, 1, "a")] = (b"", 0)
+        await node.restart()
+        node.assert_backed_up()
+        assert orphan in node.bucket.objects
+        await asyncio.sleep(2)
+        assert orphan not in node.bucket.objects
 
     play(body)
 
