@@ -16,6 +16,7 @@ import struct
 from collections.abc import Callable
 from functools import lru_cache
 
+import msgspec
 import xxhash
 
 from perdure.core.ids import InvocationId, make_invocation_id
@@ -145,6 +146,11 @@ def source_record_uuid(created_at_ms: int, *parts: str) -> int:
     ``parts`` must identify the record. Like a ULID, the uuid begins with a timestamp.
     """
     return (created_at_ms & 0xFFFF_FFFF_FFFF) << 80 | _sha_uuid("source", *parts) >> 48
+
+
+def digest_of(*parts: object) -> bytes:
+    """Returns the SHA-256 of numbers, strings, bytes and sequences of them."""
+    return hashlib.sha256(msgspec.msgpack.encode(parts)).digest()
 
 
 def random_seed(invocation_id: bytes) -> int:

@@ -77,6 +77,8 @@ class Continuation(msgspec.Struct, frozen=True, array_like=True, gc=False):
     # remainder carry over to the next run.
     signals: dict[str, _Number] = {}
     cancels: _Number = 0
+    # A digest of the signals that the run has received. None if the SDK can't use a derived seed.
+    signals_digest: bytes | None = None
 
 
 class Ending(msgspec.Struct, frozen=True, array_like=True, gc=False):

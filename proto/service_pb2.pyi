@@ -110,7 +110,7 @@ class Future(_message.Message):
     def __init__(self, waiting_completions: _Optional[_Iterable[int]] = ..., waiting_signals: _Optional[_Iterable[int]] = ..., waiting_named_signals: _Optional[_Iterable[str]] = ..., nested_futures: _Optional[_Iterable[_Union[Future, _Mapping]]] = ..., combinator_type: _Optional[_Union[CombinatorType, str]] = ...) -> None: ...
 
 class StartMessage(_message.Message):
-    __slots__ = ("id", "debug_id", "known_entries", "state_map", "partial_state", "key", "retry_count_since_last_stored_entry", "duration_since_last_stored_entry", "random_seed", "scope", "limit_key", "idempotency_key", "declared_input", "step_report", "absent_state_keys", "run", "labels", "deadline_ms", "holdable_pools", "is_unique", "last_accepted_command", "supports_hosts", "attempts_report", "wakes_on_notifications", "needs_retry_permit", "marked_steps", "changed_state_keys", "entries_at_suspension", "awaited_at_suspension", "superseded_at_start", "guards_at_start", "new_code_delay_ms")
+    __slots__ = ("id", "debug_id", "known_entries", "state_map", "partial_state", "key", "retry_count_since_last_stored_entry", "duration_since_last_stored_entry", "random_seed", "scope", "limit_key", "idempotency_key", "declared_input", "step_report", "absent_state_keys", "run", "labels", "deadline_ms", "holdable_pools", "is_unique", "last_accepted_command", "supports_hosts", "attempts_report", "wakes_on_notifications", "needs_retry_permit", "marked_steps", "changed_state_keys", "entries_at_suspension", "awaited_at_suspension", "superseded_at_start", "guards_at_start", "new_code_delay_ms", "installation", "derived_at_ms")
     class StateEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -150,6 +150,8 @@ class StartMessage(_message.Message):
     SUPERSEDED_AT_START_FIELD_NUMBER: _ClassVar[int]
     GUARDS_AT_START_FIELD_NUMBER: _ClassVar[int]
     NEW_CODE_DELAY_MS_FIELD_NUMBER: _ClassVar[int]
+    INSTALLATION_FIELD_NUMBER: _ClassVar[int]
+    DERIVED_AT_MS_FIELD_NUMBER: _ClassVar[int]
     id: bytes
     debug_id: str
     known_entries: int
@@ -182,7 +184,9 @@ class StartMessage(_message.Message):
     superseded_at_start: str
     guards_at_start: str
     new_code_delay_ms: int
-    def __init__(self, id: _Optional[bytes] = ..., debug_id: _Optional[str] = ..., known_entries: _Optional[int] = ..., state_map: _Optional[_Iterable[_Union[StartMessage.StateEntry, _Mapping]]] = ..., partial_state: _Optional[bool] = ..., key: _Optional[str] = ..., retry_count_since_last_stored_entry: _Optional[int] = ..., duration_since_last_stored_entry: _Optional[int] = ..., random_seed: _Optional[int] = ..., scope: _Optional[str] = ..., limit_key: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., declared_input: _Optional[str] = ..., step_report: _Optional[bytes] = ..., absent_state_keys: _Optional[_Iterable[bytes]] = ..., run: _Optional[bytes] = ..., labels: _Optional[str] = ..., deadline_ms: _Optional[int] = ..., holdable_pools: _Optional[str] = ..., is_unique: _Optional[bool] = ..., last_accepted_command: _Optional[int] = ..., supports_hosts: _Optional[bool] = ..., attempts_report: _Optional[bytes] = ..., wakes_on_notifications: _Optional[bool] = ..., needs_retry_permit: _Optional[bool] = ..., marked_steps: _Optional[str] = ..., changed_state_keys: _Optional[_Iterable[bytes]] = ..., entries_at_suspension: _Optional[int] = ..., awaited_at_suspension: _Optional[bytes] = ..., superseded_at_start: _Optional[str] = ..., guards_at_start: _Optional[str] = ..., new_code_delay_ms: _Optional[int] = ...) -> None: ...
+    installation: str
+    derived_at_ms: int
+    def __init__(self, id: _Optional[bytes] = ..., debug_id: _Optional[str] = ..., known_entries: _Optional[int] = ..., state_map: _Optional[_Iterable[_Union[StartMessage.StateEntry, _Mapping]]] = ..., partial_state: _Optional[bool] = ..., key: _Optional[str] = ..., retry_count_since_last_stored_entry: _Optional[int] = ..., duration_since_last_stored_entry: _Optional[int] = ..., random_seed: _Optional[int] = ..., scope: _Optional[str] = ..., limit_key: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., declared_input: _Optional[str] = ..., step_report: _Optional[bytes] = ..., absent_state_keys: _Optional[_Iterable[bytes]] = ..., run: _Optional[bytes] = ..., labels: _Optional[str] = ..., deadline_ms: _Optional[int] = ..., holdable_pools: _Optional[str] = ..., is_unique: _Optional[bool] = ..., last_accepted_command: _Optional[int] = ..., supports_hosts: _Optional[bool] = ..., attempts_report: _Optional[bytes] = ..., wakes_on_notifications: _Optional[bool] = ..., needs_retry_permit: _Optional[bool] = ..., marked_steps: _Optional[str] = ..., changed_state_keys: _Optional[_Iterable[bytes]] = ..., entries_at_suspension: _Optional[int] = ..., awaited_at_suspension: _Optional[bytes] = ..., superseded_at_start: _Optional[str] = ..., guards_at_start: _Optional[str] = ..., new_code_delay_ms: _Optional[int] = ..., installation: _Optional[str] = ..., derived_at_ms: _Optional[int] = ...) -> None: ...
 
 class SuspensionMessage(_message.Message):
     __slots__ = ("waiting_completions", "waiting_signals", "waiting_named_signals", "awaiting_on", "seen_notifications")
@@ -383,7 +387,7 @@ class SleepCommandMessage(_message.Message):
     def __init__(self, wake_up_time: _Optional[int] = ..., result_completion_id: _Optional[int] = ..., name: _Optional[str] = ...) -> None: ...
 
 class CallCommandMessage(_message.Message):
-    __slots__ = ("service_name", "handler_name", "parameter", "headers", "key", "idempotency_key", "scope", "limit_key", "invocation_id_notification_idx", "result_completion_id", "name", "is_compensation", "undoes_from")
+    __slots__ = ("service_name", "handler_name", "parameter", "headers", "key", "idempotency_key", "scope", "limit_key", "invocation_id_notification_idx", "result_completion_id", "name", "is_compensation", "undoes_from", "signals_digest")
     SERVICE_NAME_FIELD_NUMBER: _ClassVar[int]
     HANDLER_NAME_FIELD_NUMBER: _ClassVar[int]
     PARAMETER_FIELD_NUMBER: _ClassVar[int]
@@ -397,6 +401,7 @@ class CallCommandMessage(_message.Message):
     NAME_FIELD_NUMBER: _ClassVar[int]
     IS_COMPENSATION_FIELD_NUMBER: _ClassVar[int]
     UNDOES_FROM_FIELD_NUMBER: _ClassVar[int]
+    SIGNALS_DIGEST_FIELD_NUMBER: _ClassVar[int]
     service_name: str
     handler_name: str
     parameter: bytes
@@ -410,10 +415,11 @@ class CallCommandMessage(_message.Message):
     name: str
     is_compensation: bool
     undoes_from: int
-    def __init__(self, service_name: _Optional[str] = ..., handler_name: _Optional[str] = ..., parameter: _Optional[bytes] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., key: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., scope: _Optional[str] = ..., limit_key: _Optional[str] = ..., invocation_id_notification_idx: _Optional[int] = ..., result_completion_id: _Optional[int] = ..., name: _Optional[str] = ..., is_compensation: _Optional[bool] = ..., undoes_from: _Optional[int] = ...) -> None: ...
+    signals_digest: bytes
+    def __init__(self, service_name: _Optional[str] = ..., handler_name: _Optional[str] = ..., parameter: _Optional[bytes] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., key: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., scope: _Optional[str] = ..., limit_key: _Optional[str] = ..., invocation_id_notification_idx: _Optional[int] = ..., result_completion_id: _Optional[int] = ..., name: _Optional[str] = ..., is_compensation: _Optional[bool] = ..., undoes_from: _Optional[int] = ..., signals_digest: _Optional[bytes] = ...) -> None: ...
 
 class OneWayCallCommandMessage(_message.Message):
-    __slots__ = ("service_name", "handler_name", "parameter", "invoke_time", "headers", "key", "idempotency_key", "scope", "limit_key", "invocation_id_notification_idx", "name", "is_compensation", "undoes_from")
+    __slots__ = ("service_name", "handler_name", "parameter", "invoke_time", "headers", "key", "idempotency_key", "scope", "limit_key", "invocation_id_notification_idx", "name", "is_compensation", "undoes_from", "signals_digest")
     SERVICE_NAME_FIELD_NUMBER: _ClassVar[int]
     HANDLER_NAME_FIELD_NUMBER: _ClassVar[int]
     PARAMETER_FIELD_NUMBER: _ClassVar[int]
@@ -427,6 +433,7 @@ class OneWayCallCommandMessage(_message.Message):
     NAME_FIELD_NUMBER: _ClassVar[int]
     IS_COMPENSATION_FIELD_NUMBER: _ClassVar[int]
     UNDOES_FROM_FIELD_NUMBER: _ClassVar[int]
+    SIGNALS_DIGEST_FIELD_NUMBER: _ClassVar[int]
     service_name: str
     handler_name: str
     parameter: bytes
@@ -440,7 +447,8 @@ class OneWayCallCommandMessage(_message.Message):
     name: str
     is_compensation: bool
     undoes_from: int
-    def __init__(self, service_name: _Optional[str] = ..., handler_name: _Optional[str] = ..., parameter: _Optional[bytes] = ..., invoke_time: _Optional[int] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., key: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., scope: _Optional[str] = ..., limit_key: _Optional[str] = ..., invocation_id_notification_idx: _Optional[int] = ..., name: _Optional[str] = ..., is_compensation: _Optional[bool] = ..., undoes_from: _Optional[int] = ...) -> None: ...
+    signals_digest: bytes
+    def __init__(self, service_name: _Optional[str] = ..., handler_name: _Optional[str] = ..., parameter: _Optional[bytes] = ..., invoke_time: _Optional[int] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., key: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., scope: _Optional[str] = ..., limit_key: _Optional[str] = ..., invocation_id_notification_idx: _Optional[int] = ..., name: _Optional[str] = ..., is_compensation: _Optional[bool] = ..., undoes_from: _Optional[int] = ..., signals_digest: _Optional[bytes] = ...) -> None: ...
 
 class SendSignalCommandMessage(_message.Message):
     __slots__ = ("target_invocation_id", "idx", "name", "void", "value", "failure", "entry_name", "is_propagated")

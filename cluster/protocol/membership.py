@@ -120,6 +120,13 @@ class ClusterMeta(msgspec.Struct, frozen=True):
     continued_in: str = ""
     # The value to restore if ``replication`` was lowered for lack of nodes, and otherwise 0.
     full_replication: int = 0
+    # In a restored cluster, the fingerprint of the cluster that first held its data.
+    first_fingerprint: str = ""
+
+    @property
+    def installation(self) -> str:
+        """An ID that a cluster shares with all clusters that are restored from its snapshots."""
+        return self.first_fingerprint or self.fingerprint
 
 
 class Addresses(msgspec.Struct, frozen=True):

@@ -55,7 +55,7 @@ def run_locally(invocation: HandlerAttempt, command: ReplayedCommand, context: C
     """
     start, current = invocation.start, CurrentStep()
     current.invocation_id, current.name = start.name, command.name
-    current._key = f"{start.name}-{start.seed:x}-{command.completion}"
+    current._key = start.step_key(command.completion, command.digest)
     results: list[Any] = []
     errors: list[BaseException] = []
     has_ended = threading.Event()

@@ -159,6 +159,8 @@ FAILURE_DEPLOYMENTS = 8
 """A failed attempt records the deployment that it ran on."""
 CONTINUOUS_BACKUP = 8
 """Every release that can restore the tables also replays the increments that follow a set."""
+DERIVED_SEEDS = 8
+"""A child or a next run that is repeated after a restore keeps its seed. A rerun doesn't."""
 HOST_WAITS = 8
 """An invocation can release its slots in pools and scopes while its host is missing."""
 

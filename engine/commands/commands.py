@@ -70,6 +70,8 @@ class Invoke(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
     labels: Labels = ()
     deadline_ms: int = 0
     host: str = ""
+    # The random seed that was derived from the caller, or 0.
+    seed: int = 0
 
 
 class ClaimKey(msgspec.Struct, frozen=True, array_like=True, tag=68, gc=False):

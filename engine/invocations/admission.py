@@ -9,6 +9,7 @@ from perdure.engine.apply_context import TIME_MS_MAX, ApplyContext
 from perdure.engine.commands.actions import Accepted, CallRejected, Existing, Rejected
 from perdure.engine.commands.apply_version import (
     CALL_OWNERSHIP,
+    DERIVED_SEEDS,
     HOST_QUEUES,
     LABELS,
     RETRY_FACTS,
@@ -88,6 +89,8 @@ def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Reje
             context.set_timer(spec.deadline_ms, TimerKind.DEADLINE, command.id, spec)
     if command.host and context.store.apply_version >= HOST_QUEUES:
         spec = msgspec.structs.replace(spec, host=command.host)
+    if command.seed and context.store.apply_version >= DERIVED_SEEDS:
+        spec = msgspec.structs.replace(spec, random_seed=command.seed, derived_at_ms=context.now_ms)
     entry = Entry(MessageType.INPUT_COMMAND, command.input, context.now_ms)
     context.store.journal.put(command.id, index_suffix(0), entry)
     if command.execute_at_ms:

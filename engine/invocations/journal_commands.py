@@ -176,6 +176,7 @@ def make_child(
         labels=merge_labels(spec.labels, call.labels) if call.labels else spec.labels,
         deadline_ms=call.deadline_ms,
         host=call.host,
+        seed=call.seed,
     )
 
 

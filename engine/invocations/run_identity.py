@@ -6,12 +6,13 @@ deterministic.
 
 import msgspec
 
-from perdure.core.hashing import random_seed, random_seed_of_run
+from perdure.core.hashing import digest_of, random_seed, random_seed_of_run
 from perdure.core.ids import InvocationId
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.commands.apply_version import LIFECYCLE
+from perdure.engine.commands.apply_version import DERIVED_SEEDS, LIFECYCLE
 from perdure.engine.invocations.transition_types import ContinueHandover, RerunHandover
 from perdure.engine.tables.invocations import Spec
+from perdure.proto import service_pb2 as pb
 from perdure.proto.runs import Retained, Run
 
 # The server doesn't know how many awakeables a run has created, so the next one skips this many.
@@ -30,14 +31,19 @@ def run_of(target: InvocationId, spec: Spec) -> Run:
 
 def renew(handover: ContinueHandover) -> None:
     """Assigns a new run number and seed after ``continue_as_new``."""
-    seed = random_seed_of_run(handover.id, handover.spec.random_seed + handover.context.lsn)
+    context = handover.context
+    has_digest = handover.continuation.signals_digest is not None
+    if has_digest and context.store.apply_version >= DERIVED_SEEDS:
+        seed, derived_at_ms = _derive_seed(handover), context.now_ms
+    else:
+        seed, derived_at_ms = _fresh_seed(context, handover.id, handover.spec.random_seed), 0
     declared_input = handover.continuation.declared_input
     handover.set_run(
         number=handover.run.number + 1, seed=seed, retained=(), declared_input=declared_input
     )
-    handover.set_spec(random_seed=seed)
-    if handover.context.store.apply_version >= LIFECYCLE:
-        handover.set_run(continued_lsn=handover.context.lsn)
+    handover.set_spec(random_seed=seed, derived_at_ms=derived_at_ms)
+    if context.store.apply_version >= LIFECYCLE:
+        handover.set_run(continued_lsn=context.lsn)
 
 
 def renew_after_kept_commands(rerun: RerunHandover) -> None:
@@ -65,7 +71,7 @@ def next_run(context: ApplyContext, new_id: InvocationId, before: Run, last_comm
     return msgspec.structs.replace(
         before,
         number=before.number + 1,
-        seed=random_seed_of_run(new_id, before.seed + context.lsn),
+        seed=_fresh_seed(context, new_id, before.seed),
         last_awakeable=(before.last_awakeable + _AWAKEABLES_SKIPPED) % _AWAKEABLE_NUMBERS,
         retained=tuple(retained),
     )
@@ -78,3 +84,22 @@ def first_seed(run: Run) -> int:
     seed receives the first.
     """
     return run.retained[0].seed if run.retained else run.seed
+
+
+def _derive_seed(handover: ContinueHandover) -> int:
+    """Returns a seed that is the same if the run continues in the same way after a restore."""
+    digest = digest_of(
+        handover.run.number,
+        handover.run.seed,
+        handover.row.progress.command_count,
+        pb.InputCommandMessage.FromString(handover.entries[0].payload).value.content,
+        handover.continuation.signals_digest,
+    )
+    return int.from_bytes(digest[:8]) or 1
+
+
+def _fresh_seed(context: ApplyContext, target: InvocationId, previous: int) -> int:
+    """Returns a seed that no other run has had. A restore reuses LSNs, so the time counts too."""
+    if context.store.apply_version < DERIVED_SEEDS:
+        return random_seed_of_run(target, previous + context.lsn)
+    return int.from_bytes(digest_of(target, previous, context.lsn, context.now_ms)[:8]) or 1

@@ -265,6 +265,8 @@ class Spec(msgspec.Struct, frozen=True, array_like=True, gc=False):
     run: Run | None = None  # None in the first run.
     unique: bytes = b""  # The key of the invocation's row in ``unique``, if any.
     host: str = ""  # The host that the call specified, if any.
+    # When the run was given a derived seed, or 0. Unlike the seed, this differs after a restore.
+    derived_at_ms: int = 0
 
 
 class Worker(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -50,6 +50,8 @@ class CallInfo(msgspec.Struct, frozen=True, array_like=True, gc=False):
     labels: Labels = ()
     deadline_ms: int = 0
     host: str = ""
+    # The child's random seed if it is derived from the caller, and otherwise 0.
+    seed: int = 0
 
     @property
     def own_child(self) -> InvocationId | None:

@@ -93,6 +93,7 @@ async def establish_identity(
         generation=generation,
         incarnation=incarnation,
         partition_count=cluster.partition_count,
+        installation=cluster.installation,
     )
 
 

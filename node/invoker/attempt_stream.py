@@ -39,7 +39,7 @@ from perdure.engine.commands.apply_version import (
 )
 from perdure.engine.commands.effects import AttemptFailed, Effect, HoldBack
 from perdure.engine.pools.rules import rule_of
-from perdure.engine.tables.invocations import FlowControl, Invoked
+from perdure.engine.tables.invocations import FlowControl, Invoked, Spec
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import path_of, pools_of
@@ -60,7 +60,9 @@ from perdure.node.invoker.new_code import offer_delay_ms
 from perdure.node.invoker.publications import ReceivedPublication, confirm
 from perdure.node.invoker.retries import retry_after_ms
 from perdure.node.invoker.start_message import pooled_frame, start_frame
+from perdure.node.registry.callee import ParentResolver, Resolver
 from perdure.node.registry.catalogue import Route
+from perdure.node.registry.child_identity import Parent
 from perdure.proto import stream_frames
 from perdure.proto.frames import MessageType, encode_frame
 from perdure.proto.pool_holds import Hold
@@ -188,7 +190,7 @@ class AttemptStream:
         self._worker_seen_at = 0.0
         self._has_response = False
         self._is_suspending_early = False  # the request was ended before the inactivity timeout
-        self._resolver = session.ports.resolver
+        self._resolver = _make_resolver(session, row.spec, route)
         if (tracer := session.ports.tracer) is not None:
             store = session.ports.store
             failures = session.retry_state.failures_since_command
@@ -251,6 +253,7 @@ class AttemptStream:
             step_report,
             self.reserved_steps,
             delay_ms,
+            installation=ports.installation,
         )
         if row.spec.flow is not None and capabilities.retry_permits:
             opening += pooled_frame(row.spec.flow, ports.store)
@@ -868,3 +871,10 @@ def _inactivity_timeout_ms(route: Route, flow: FlowControl | None, store: Partit
     pools += (pool for name in flow.pools for pool in path_of(name))
     rules = (matched[1] for pool in pools if (matched := rule_of(ruleset, pool)) is not None)
     return min([timeout_ms, *(rule.idle_ms for rule in rules if rule.idle_ms is not None)])
+
+
+def _make_resolver(session: Session, spec: Spec, route: Route) -> Resolver:
+    ports = session.ports
+    if not route.has_work_digests:
+        return ports.resolver
+    return ParentResolver(ports.resolver, Parent(session.id, spec, ports.store, ports.installation))

@@ -158,6 +158,8 @@ def _resolve(message: Any, resolver: Resolver) -> CallInfo:
             message.headers,
             is_delayed=execute_at_ms > 0,
             execute_at_ms=execute_at_ms,
+            position=message.invocation_id_notification_idx,
+            signals_digest=message.signals_digest,
         )
     )
 

@@ -261,6 +261,7 @@ class SessionPorts(msgspec.Struct, frozen=True):
     # Called when an invocation is paused until its code is fixed.
     on_stuck: Callable[[InvocationId], None] = lambda _: None
     has_waiting_client: Callable[[InvocationId], bool] = lambda _: False
+    installation: str = ""  # see ``ClusterMeta``
 
 
 class Session(Protocol):

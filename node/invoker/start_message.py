@@ -46,6 +46,7 @@ def start_frame(
     reserved_steps: tuple[int, ...] = (),
     new_code_delay_ms: int = 0,
     overrides: pb.StartMessage | None = None,
+    installation: str = "",
 ) -> bytes:
     """Encodes the ``Start`` frame that opens an attempt.
 
@@ -73,6 +74,8 @@ def start_frame(
         if target.kind == HandlerKind.EXCLUSIVE and row.spec.run is not None:
             add_changed_state(start, store, id, row.spec)
     _add_extensions(start, id, row, route, store, capabilities, step_report)
+    if route.has_work_digests:
+        start.installation, start.derived_at_ms = installation, row.spec.derived_at_ms
     if capabilities.retry_times:
         start.wakes_on_notifications = True
         start.marked_steps = " ".join(map(str, reserved_steps)) if reserved_steps else ""

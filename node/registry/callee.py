@@ -27,6 +27,7 @@ from perdure.engine.apply_context import TIME_MS_MAX
 from perdure.engine.commands.apply_version import (
     APPLY_VERSION,
     COALESCING,
+    DERIVED_SEEDS,
     FLOW_CONTROL,
     HOST_QUEUES,
     LABELS,
@@ -52,10 +53,15 @@ from perdure.node.registry.call_options import (
     resolve_options,
 )
 from perdure.node.registry.catalogue import Catalogue, Route
+from perdure.node.registry.child_identity import Parent, derive_child
 from perdure.node.registry.coalescing import CoalescedCall, CoalescingRule
 from perdure.node.registry.pool_members import priority_of
 from perdure.node.registry.templates import TemplateValues
 from perdure.proto import service_pb2 as pb
+from perdure.proto.input_declarations import SENDER_HEADER
+
+# These describe the attempt or the code that makes a call, rather than the requested work.
+_INCIDENTAL_HEADERS = frozenset({"traceparent", "tracestate", SENDER_HEADER})
 
 
 class Callee(msgspec.Struct, frozen=True):
@@ -72,6 +78,11 @@ class Callee(msgspec.Struct, frozen=True):
     headers: Iterable[pb.Header] = ()
     is_delayed: bool = False
     execute_at_ms: int = 0
+    # The call's first completion ID, which is unique within the caller's run.
+    position: int = 0
+    signals_digest: bytes = b""
+    # None if the caller's SDK doesn't support derived IDs.
+    parent: Parent | None = None
 
 
 class Resolver(Protocol):
@@ -86,12 +97,23 @@ class Resolver(Protocol):
         ...
 
 
+class ParentResolver(msgspec.Struct, frozen=True):
+    """A ``Resolver`` for the calls of one run, whose children may get derived IDs."""
+
+    inner: Resolver
+    parent: Parent
+
+    def resolve(self, callee: Callee) -> CallInfo:
+        return self.inner.resolve(msgspec.structs.replace(callee, parent=self.parent))
+
+
 class CatalogueResolver:
     """A ``Resolver`` that looks up each callee in the latest revision of its service.
 
     Args:
         version: Returns the apply version, which determines the features that all nodes support.
         choose_partition_key: Places calls that can run on any partition. See ``new_invocation_id``.
+        choose_local_key: Places such calls in the caller's partition, regardless of its load.
     """
 
     def __init__(
@@ -101,12 +123,14 @@ class CatalogueResolver:
         entropy: Entropy,
         version: Callable[[], int] = lambda: APPLY_VERSION,
         choose_partition_key: Callable[[str, int], int] = service_bucket_partition_key,
+        choose_local_key: Callable[[str, int], int] = service_bucket_partition_key,
     ) -> None:
         self._catalogue = catalogue
         self._clock = clock
         self._entropy = entropy
         self._version = version
         self._choose_partition_key = choose_partition_key
+        self._choose_local_key = choose_local_key
 
     def resolve(self, callee: Callee) -> CallInfo:
         route = self._catalogue().latest(callee.service, callee.handler)
@@ -143,19 +167,34 @@ class CatalogueResolver:
             call = CallInfo(child, kind, key, completion, journal, coalescing=coalescing, flow=flow)
             return self._add_options(call, callee, route)
         target = Target(callee.service, callee.handler, key, kind)
-        child = new_invocation_id(
-            target,
-            callee.idempotency_key if has_idempotency_key else None,
-            self._clock,
-            self._entropy,
-            callee.flow,
-            self._choose_partition_key,
-        )
-        call = CallInfo(child, kind, key, completion, journal, flow=flow)
+        child, seed = self._identify(callee, target, route)
+        call = CallInfo(child, kind, key, completion, journal, flow=flow, seed=seed)
         is_unique = unique.METADATA in route.handler.metadata
         if route.call_options is None and not callee.headers and not is_unique:
             return call
         return self._add_options(call, callee, route)
+
+    def _identify(self, callee: Callee, target: Target, route: Route) -> tuple[InvocationId, int]:
+        """Returns the child's ID, and its derived seed or 0."""
+        key, flow, choose = callee.idempotency_key, callee.flow, self._choose_partition_key
+        if callee.parent is None or not route.has_work_digests or self._version() < DERIVED_SEEDS:
+            return new_invocation_id(target, key, self._clock, self._entropy, flow, choose), 0
+        headers = sorted(
+            (header.key, header.value)
+            for header in callee.headers
+            if header.key.lower() not in _INCIDENTAL_HEADERS
+        )
+        scope = flow.scope if flow is not None else None
+        call = target.text(), scope, key, headers, callee.input, callee.signals_digest
+        child = derive_child(callee.parent, callee.position, call)
+        if key is not None or target.kind == HandlerKind.WORKFLOW_RUN:  # the key determines the ID
+            return new_invocation_id(target, key, self._clock, self._entropy, flow), child.seed
+        if (owner := target.key if scope is None else scope) is not None:
+            partition_key = key_partition_key(owner)
+        else:
+            choose = self._choose_local_key if child.is_local else service_bucket_partition_key
+            partition_key = choose(target.service, child.bucket)
+        return make_invocation_id(partition_key, child.uuid), child.seed
 
     def _add_options(self, call: CallInfo, callee: Callee, route: Route) -> CallInfo:
         """Returns the call with its labels, deadline, host and unique key applied."""

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from perdure.core.ids import format_deployment_id
 from perdure.core.limits import EAGER_STATE_BYTES_MAX
+from perdure.engine.commands.apply_version import DERIVED_SEEDS, version_of_release
 from perdure.engine.tables.invocations import HandlerKind
 from perdure.node.registry.call_options import DeclaredOptions, read_declared
 from perdure.node.registry.coalescing import CoalescingRule
@@ -117,6 +118,8 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     is_perdure_sdk: bool = False
     # True if that SDK is too old to give each run its own identity. See ``proto/runs.py``.
     ignores_runs: bool = False
+    # The SDK tells repeated steps from different ones, so derived IDs and seeds are safe.
+    has_work_digests: bool = False
     # The history of input declarations, from ``accepted_inputs``.
     inputs: tuple[FormerInput, ...] = ()
     # True if each invocation stays on one worker's host.
@@ -327,6 +330,7 @@ class Catalogue:
             effective=effective(defaults, service, handler),
             function=deployment.function,
             is_perdure_sdk=(deployment.sdk_version or "").startswith(_SDK),
+            has_work_digests=_has_work_digests(deployment.sdk_version or ""),
             ignores_runs=deployment.sdk_version == _SDK_BEFORE_0_6,
             inputs=accepted_inputs(self.registry, service_name, handler_name),
             is_sticky=origin.is_connected and STICKY in handler.metadata,
@@ -423,3 +427,8 @@ def _first(layers: tuple[Options, ...], field: str) -> int | None:
 
 def _clamp(value: int, maximum: int | None) -> int:
     return value if maximum is None else min(value, maximum)
+
+
+def _has_work_digests(sdk_version: str) -> bool:
+    name, _, release = sdk_version.partition("/")
+    return name.startswith(_SDK) and version_of_release(release) >= DERIVED_SEEDS

@@ -3,6 +3,8 @@
 Such a call can run in any partition. The caller's partition is cheapest, because neither the call
 nor its result has to be sent to a second log. Calls therefore stay there until about a quarter of
 the slots are in use. Further calls are spread across all partitions, nodes and engine processes.
+
+A call with a derived ID can't be placed by load: see ``node/registry/child_identity.py``.
 """
 
 from collections.abc import Callable
@@ -51,6 +53,11 @@ class ChildPlacement:
             return service_bucket_partition_key(service, bucket)
         self._placed += 1
         return keys[bucket % len(keys)]
+
+    def choose_local_key(self, service: str, bucket: int) -> int:
+        """Like ``choose_partition_key``, but ignores the load, so that the result is repeatable."""
+        keys = self._own_keys(service)
+        return keys[bucket % len(keys)] if keys else service_bucket_partition_key(service, bucket)
 
     def _own_keys(self, service: str) -> tuple[int, ...]:
         """Returns the partition keys that route calls for ``service`` to this partition."""

@@ -632,4 +632,5 @@ def identity_of(joined: Joined) -> Identity:
         generation=value.generation,
         incarnation=value.incarnation,
         partition_count=cluster.partition_count,
+        installation=cluster.installation,
     )

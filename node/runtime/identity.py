@@ -18,6 +18,7 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
     generation: int
     incarnation: int
     partition_count: int
+    installation: str = ""  # see ``ClusterMeta``
 
     @property
     def writer(self) -> Writer:

@@ -25,6 +25,7 @@ from perdure.engine.tables.memtable import ROW_OVERHEAD_BYTES
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.snapshots.restore import check_members
 from perdure.node.snapshots.row_chunks import Row
+from perdure.node.snapshots.saved_registers import installation_register
 from perdure.node.snapshots.snapshot_files import (
     SnapshotOwner,
     check_tables,
@@ -115,6 +116,9 @@ def split_set(
             f"{target.work_folder} can't be written: {error.strerror or error}. Free some space"
             + _work_dir_advice(target)
         ) from error
+    registers = document.registers
+    if registers is not None:
+        registers = registers | installation_register(document)
     result: SnapshotSet = msgspec.structs.replace(
         document,
         fingerprint=owner.fingerprint,
@@ -122,6 +126,7 @@ def split_set(
         software=owner.software,
         members=tuple(members),
         log=None,  # The increments refer to the old partitions.
+        registers=registers,
     )
     put_set(target.store, result)
     return result

@@ -40,7 +40,11 @@ from perdure.node.snapshots.generations import (
     open_folder,
     read_generations,
 )
-from perdure.node.snapshots.saved_registers import TAKEOVER_KEY, registers_to_restore
+from perdure.node.snapshots.saved_registers import (
+    TAKEOVER_KEY,
+    installation_of,
+    registers_to_restore,
+)
 from perdure.node.snapshots.snapshot_files import (
     get_image,
     install_snapshot,
@@ -276,7 +280,11 @@ async def _write_registers(
     """
     metadata = FileMetadata(open_disk(partial))
     cluster = ClusterMeta(
-        CLUSTER_FORMAT_VERSION, target.cluster, fingerprint, len(document.members)
+        CLUSTER_FORMAT_VERSION,
+        target.cluster,
+        fingerprint,
+        len(document.members),
+        first_fingerprint=installation_of(document),
     )
     takeover = target.takeover
     if takeover is not None:  # The new generation records the LSNs after the replay.

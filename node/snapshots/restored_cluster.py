@@ -14,7 +14,12 @@ import msgspec
 from perdure.cluster.metadata.register_store import MetadataStore, Versioned
 from perdure.cluster.protocol.membership import CLUSTER_KEY, ClusterMeta
 from perdure.node.snapshots.restore import partition_registers
-from perdure.node.snapshots.saved_registers import ORIGIN_KEY, TAKEOVER_KEY, registers_to_restore
+from perdure.node.snapshots.saved_registers import (
+    ORIGIN_KEY,
+    TAKEOVER_KEY,
+    installation_of,
+    registers_to_restore,
+)
 from perdure.node.snapshots.snapshot_format import SnapshotSet
 from perdure.node.snapshots.takeover import Takeover
 
@@ -51,7 +56,9 @@ def restored_registers(
     from ``settings``.
     """
     bare: SnapshotSet = msgspec.structs.replace(document, registry=b"", registers=None)
-    cluster: ClusterMeta = msgspec.structs.replace(settings, partition_count=len(document.members))
+    cluster: ClusterMeta = msgspec.structs.replace(
+        settings, partition_count=len(document.members), first_fingerprint=installation_of(document)
+    )
     values = {
         **registers_to_restore(document),
         CLUSTER_KEY: msgspec.msgpack.encode(cluster),

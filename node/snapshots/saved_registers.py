@@ -22,6 +22,7 @@ ReadRegisters = Callable[[], Awaitable[dict[str, Versioned]]]
 ORIGIN_KEY = "origin"
 TAKEOVER_KEY = "takeover"
 SPLIT_KEY = "split"
+_INSTALLATION_KEY = "installation"
 LEFT_OUT = {
     CLUSTER_KEY: "a restored cluster has an identity of its own",
     QUORUM_KEY: "its metadata has members of its own",
@@ -74,7 +75,18 @@ def registers_to_restore(document: SnapshotSet) -> dict[str, bytes]:
         closed = register.Access(ingress=register.AuthMode.CLOSED, admin=register.AuthMode.CLOSED)
         saved = {register.KEY: msgspec.msgpack.encode(closed)}
     kept = {key: value for key, value in saved.items() if _is_saved(key)}
-    return {**kept, registry_store.KEY: document.registry}
+    return {**kept, **installation_register(document), registry_store.KEY: document.registry}
+
+
+def installation_of(document: SnapshotSet) -> str:
+    """Returns the fingerprint of the cluster that first held a set's data."""
+    saved = (document.registers or {}).get(_INSTALLATION_KEY)
+    return document.fingerprint if saved is None else msgspec.msgpack.decode(saved, type=str)
+
+
+def installation_register(document: SnapshotSet) -> dict[str, bytes]:
+    """Returns the register that passes a set's installation on to sets with a new fingerprint."""
+    return {_INSTALLATION_KEY: msgspec.msgpack.encode(installation_of(document))}
 
 
 def _is_saved(key: str) -> bool:

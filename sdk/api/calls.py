@@ -240,7 +240,7 @@ class CallOptions(Generic[P, R]):
         command = commands.call(request, id_completion=id_completion, completion=completion)
         if (sagas := invocation.loop.sagas) is not None:
             command = sagas.mark(command)
-        journal.add(command)
+        journal.add(commands.with_digest(command, invocation.signals_digest))
         if sagas is not None:
             sagas.tree.add_command(made)
         made.place = journal.last_place
@@ -267,7 +267,7 @@ class CallOptions(Generic[P, R]):
         command = commands.send(request, id_completion=completion, due_ms=due_ms)
         if (sagas := invocation.loop.sagas) is not None:
             command = sagas.mark(command)
-        invocation.journal.add(command)
+        invocation.journal.add(commands.with_digest(command, invocation.signals_digest))
         return sent
 
     def _request(

@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
 from perdure.sdk.errors import OutsideHandler, TerminalError
 from perdure.sdk.protocol import commands
+from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.runtime.awaited import guard_future, watch_value
-from perdure.sdk.runtime.handler_attempt import current
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt, current
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.pending import PendingResult
 from perdure.sdk.runtime.results import read_result
@@ -97,7 +98,7 @@ class Promise(PendingResult, Generic[T]):
     def _ask(self, make: Any, codec: Codec) -> "DurableFuture[Any]":
         invocation = current()
         completion = invocation.journal.next_completion()
-        future = invocation.expect(completion, partial(read_result, codec))
+        future = invocation.expect(completion, partial(_read, invocation, self._name, codec))
         invocation.journal.add(make(completion, self._name))
         return future
 
@@ -120,6 +121,11 @@ async def check_completed(completed: list[DurableFuture[None]]) -> None:
             await asyncio.wait([future])
         if future._log_traceback:  # the exception was never retrieved
             future.result()
+
+
+def _read(invocation: HandlerAttempt, name: str, codec: Codec, notification: Notification) -> Any:
+    invocation.add_to_signals(name, notification)
+    return read_result(codec, notification)
 
 
 def _complete(result: Any, completion: int, name: str) -> commands.Command:

@@ -191,7 +191,7 @@ class States:
                 sent = self.invocation.start.state.get(name)
                 recorded = self.invocation.journal.add(commands.eager_get(name, sent))
                 content = commands.read_eager_get(recorded)
-                self.invocation.add_to_history(name, content or b"")
+                self.invocation.add_to_history(name, content or b"", not self.is_writable)
             if content is not None and len(content) > STATE_WARNING_BYTES:
                 self._warn_of_size(field, len(content))
             self._keep(field, self._decode(field, content))

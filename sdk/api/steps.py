@@ -228,6 +228,11 @@ class Step(Generic[P, R]):
             command = commands.at_most_once(command)
         if (sagas := invocation.loop.sagas) is not None:
             command = sagas.mark(command)
+        is_derived = journal.start is not None and journal.start.derived_at_ms
+        if is_derived or self.is_once:
+            from perdure.sdk.steps.work_digests import digest_history, digest_transaction
+        if is_derived:
+            command = commands.with_digest(command, digest_history(invocation, self.name))
         recorded = journal.add(command, "", fingerprint, self._origin)
         if total is not None:
             # Count from the recorded call time, so that a replay doesn't restart the time limit.
@@ -247,8 +252,12 @@ class Step(Generic[P, R]):
         if self.options.at_most_once or recorded is not command:
             guard = _find_guard(invocation, completion, recorded, self.options.at_most_once)
         work = StepExecution(invocation, result, call, give_up_at_ms, guard)
+        if is_derived:
+            work.digest = commands.read_digest(recorded)
         if self.is_once:
-            invocation.steps.hold(work, invocation)
+            arguments = values, kwargs, fingerprint  # only the fingerprint covers class names
+            digest = partial(digest_transaction, invocation, self.name, self._function, arguments)
+            invocation.steps.hold(work, invocation, digest)
         else:
             invocation.steps.add(work)
         return result

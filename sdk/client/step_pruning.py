@@ -18,7 +18,7 @@ from perdure.sdk.client.async_client import Client
 from perdure.sdk.client.sync_client import SyncClient
 from perdure.sdk.errors import AccessRefused, Unreachable
 from perdure.sdk.options import Duration, to_seconds
-from perdure.sdk.steps.once.database import TABLE, Database, resolve
+from perdure.sdk.steps.once.database import TABLE, Database, parse_name, resolve
 from perdure.sdk.steps.once.opening import Connect, Opener, run_like, transact
 
 _CUTOFF = {
@@ -56,7 +56,8 @@ def prune_step_table(
 
         prune_step_table(sessions, older_than=timedelta(days=7))
 
-    Each row is checked with the server, and the rows of unfinished invocations are retained.
+    Each row is checked with the server, and the rows of unfinished invocations are retained. So
+    are the rows of other installations. A restored cluster counts as the same installation.
 
     Args:
         connect: The function that you pass to your steps as ``once``. If it is asynchronous, await
@@ -93,23 +94,24 @@ async def _prune(opener: Opener, admin: Client | SyncClient, seconds: int) -> in
     split into short transactions, so that steps are never blocked for long.
     """
     deleted = kept = 0
-    while ids := await opener.use(partial(_find_old, seconds=seconds, offset=kept)):
-        await _check_token(admin)
+    while rows := await opener.use(partial(_find_old, seconds=seconds, offset=kept)):
+        installation = await _identify_server(admin)
+        ids = [id for id, name in rows if parse_name(name)[0] in ("", installation)]
         unfinished = await _find_unfinished(admin, {_invocation_of(id) for id in ids})
         unused = [id for id in ids if _invocation_of(id) not in unfinished]
         count = await opener.use(partial(_delete, ids=unused)) if unused else 0
-        deleted, kept = deleted + count, kept + len(ids) - count
+        deleted, kept = deleted + count, kept + len(rows) - count
     return deleted
 
 
-async def _find_old(database: Database, seconds: int, offset: int) -> list[str]:
-    async def read() -> list[str]:
+async def _find_old(database: Database, seconds: int, offset: int) -> list[Any]:
+    async def read() -> list[Any]:
         cutoff = _CUTOFF[database.dialect].format(seconds)
         query = (
-            f"select id from {TABLE} where created_at <= {cutoff} order by created_at, id "
+            f"select id, name from {TABLE} where created_at <= {cutoff} order by created_at, id "
             f"limit {LOOKUP_INVOCATIONS_MAX} offset {offset}"
         )
-        return [row[0] for row in (await database.run(database.execute, query)).rows]
+        return [*(await database.run(database.execute, query)).rows]
 
     return await transact(database, read, commit=True)
 
@@ -121,17 +123,21 @@ async def _delete(database: Database, ids: list[str]) -> int:
     return changed
 
 
-async def _check_token(admin: Client | SyncClient) -> None:
-    """Raises ``AccessRefused`` if the token is limited to certain services, handlers or keys.
+async def _identify_server(admin: Client | SyncClient) -> str:
+    """Returns the server's installation, which is empty before release 0.8.0.
 
-    Invocations hidden from such a token would appear to have been purged.
+    Raises:
+        AccessRefused: The token is limited to certain services, handlers or keys. Invocations
+            hidden from it would appear to have been purged.
     """
     response = await resolve(admin.request("GET", "/perdure/me", b"", {}))
-    grants = msgspec.json.decode(response)["grants"]
+    caller = msgspec.json.decode(response)
+    grants = caller["grants"]
     if any(grant.get(limit) for grant in grants for limit in ("services", "handlers", "keys")):
         raise AccessRefused(
             "pruning needs a token that isn't limited to some services, handlers or keys", code=403
         )
+    return str(caller.get("installation", ""))
 
 
 async def _find_unfinished(admin: Client | SyncClient, ids: set[str]) -> set[str]:

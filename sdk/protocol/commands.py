@@ -26,6 +26,7 @@ _VOID, _VALUE, _FAILURE = 13, 14, 15  # the result in an output, or in an eager 
 _STATE_VALUE = 3
 _ENDING = _IS_COMPENSATION = 1000
 _UNDOES_FROM = 1003
+_DIGEST = 1004
 _WAKE_UP_TIME = 1
 _CALLED_AT = 1000  # an SDK extension, which works because servers replay commands verbatim
 # SDK extensions of the run command. A field number below 16 saves a byte in every step.
@@ -247,6 +248,18 @@ def at_most_once(command: Command) -> Command:
 def is_at_most_once(command: Command) -> bool:
     payload = command.payload
     return _AT_MOST_ONCE_FIELD in payload and (_AT_MOST_ONCE, 1) in wire.fields(payload)
+
+
+def with_digest(command: Command, digest: bytes) -> Command:
+    """Adds a digest of what has led to a step or call, if there is one. Replays ignore it."""
+    return (
+        Command(command.kind, command.payload + wire.data(_DIGEST, digest)) if digest else command
+    )
+
+
+def read_digest(command: Command) -> bytes:
+    digest: bytes = dict(wire.fields(command.payload)).get(_DIGEST, b"")
+    return digest
 
 
 def called_at_ms(command: Command) -> int:

@@ -46,8 +46,8 @@ _NOTIFICATION_FIRST = 0x8000
 _PROPOSED_VALUE, _PROPOSED_FAILURE = 14, 15  # field numbers
 # The fields of the Start message that protobuf omits if they are empty or zero.
 _START_DEFAULTS: dict[int, Any] = {
-    **dict.fromkeys((1, 2, 6, 10, 1030, 1071), b""),
-    **dict.fromkeys((3, 5, 7, 9, 1021, 1070, 1090), 0),
+    **dict.fromkeys((1, 2, 6, 10, 1030, 1071, 1110), b""),
+    **dict.fromkeys((3, 5, 7, 9, 1021, 1070, 1090, 1111), 0),
 }
 _FIRST_SIGNAL = 17  # lower ones are reserved
 # The name of a step that no code calls, so that every replay stops at it, even in older releases.
@@ -89,6 +89,13 @@ class Start(msgspec.Struct, frozen=True, gc=False):
     changed_keys: tuple[str, ...] = ()  # state that a rerun replays, and others have changed since
     entries_at_suspension: int = 0  # the journal's length at the last suspension, if known
     awaited_at_suspension: bytes = b""  # an encoded ``Awaited``, if known
+    installation: bytes = b""  # identifies the cluster, even after a restore
+    derived_at_ms: int = 0  # 0 unless a restore would repeat this run with the same seed
+
+    def step_key(self, completion: int, digest: bytes) -> str:
+        """Returns a step's idempotency key. ``digest`` is the one in its command, if any."""
+        # Some providers limit keys to 64 characters, so the digest must not make them longer.
+        return f"{self.name}-{self.seed ^ int.from_bytes(digest):x}-{completion}"
 
 
 class Notification(msgspec.Struct, frozen=True, gc=False):
@@ -578,6 +585,8 @@ def _read_start(payload: bytes) -> Start:
         changed_keys=tuple(changed_keys),
         entries_at_suspension=found[1070],
         awaited_at_suspension=found[1071],
+        installation=found[1110],
+        derived_at_ms=found[1111],
     )
 
 

@@ -13,6 +13,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from contextvars import Context
 from functools import partial, wraps
+from hashlib import sha256
 from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec
 
 from perdure.core.clock import Clock
@@ -111,6 +112,9 @@ class HandlerAttempt:
     guards: "ChangeGuards | None" = None  # created by the first call of ``changed``
     holds_lock = False  # the handler is an exclusive handler of an object
     is_draining = False  # the process is shutting down, so failed steps aren't retried here
+    history = b""  # identifies the values received so far, in order, except for volatile ones
+    signals_digest = b""  # covers the signals, awakeables and promises received so far
+    volatile_digest = b""  # covers the values that a retry may not see again
     _reporter: StepReporter | None = None
     _awaits_sagas = False  # the handler has ended, but its sagas have yet to compensate
 
@@ -145,7 +149,6 @@ class HandlerAttempt:
         self.context: Context | None = None  # the context variables of the handler
         self.traceparent = ""  # the W3C trace context of this attempt
         self.completed_promises: list[DurableFuture[None]] = []
-        self.history_hash = 0  # a hash of every value that the handler has received, in order
         # Counts calls of ``drive``, so that the endpoint can detect a blocked attempt.
         self.turns = 0
         self.threads = 0  # the number of threads that the handler is using
@@ -446,13 +449,26 @@ class HandlerAttempt:
                 earlier.stop()
         return live
 
-    def add_to_history(self, source: int | str | None, content: bytes) -> None:
-        """Mixes a received value into the ``history_hash`` attribute.
+    def add_to_history(
+        self, source: int | str | None, content: bytes, is_volatile: bool = False
+    ) -> None:
+        """Mixes a received value into the ``history`` or ``volatile_digest`` attribute.
 
-        The hash covers every value that the handler has received, in order. ``source`` identifies
-        the value's origin, such as a completion ID or a signal name.
+        Together, they cover every value that the handler has received. ``source`` identifies
+        the value's origin, such as a completion ID or a signal name. A volatile value, such as the
+        time, is one that the next attempt may read differently if this attempt's output is lost.
         """
-        self.history_hash = hash((self.history_hash, source, content))
+        if is_volatile:
+            self.volatile_digest = sha256(self.volatile_digest + content).digest()
+        else:
+            history = b"%b\0%a\0%b" % (self.history, source, content)
+            # Hashing costs more than keeping a short history as it is.
+            self.history = sha256(history).digest() if history[128:129] else history
+
+    def add_to_signals(self, source: int | str, notification: Notification) -> None:
+        """Mixes a value that came from outside into the ``signals_digest`` attribute."""
+        origin = b"%a" % ((self.signals_digest, source, notification.kind),)
+        self.signals_digest = sha256(origin + notification.content).digest()[:8]
 
     def expect(self, completion: int, read: Read) -> "DurableFuture[Any]":
         """Returns a future for the result of a command."""
@@ -495,7 +511,7 @@ class HandlerAttempt:
         else:
             made = make()
             self.journal.propose(completion, made, is_awaited=False)
-        self.add_to_history(completion, made)
+        self.add_to_history(completion, made, made != b"true")  # markers are constant
         return made
 
     def record_if_new(self, name: str, make: Callable[[], bytes]) -> bytes | None:
@@ -682,7 +698,10 @@ class HandlerAttempt:
                 self.reporter.forget_failed_attempts(completion)
             receive = self._results.pop(completion, None)
             if receive is not None:
-                self.add_to_history(completion, found.content)
+                if found.kind == wire.FAILURE:  # the server may encode it differently in a replay
+                    self.add_to_history(completion, b"%a" % (wire.read_failure(found.content),))
+                elif completion not in self.steps.announced:
+                    self.add_to_history(completion, found.content)
                 receive(found)
             if self.loop.sagas is not None:
                 self.loop.sagas.tree.end_command(completion)
@@ -690,6 +709,7 @@ class HandlerAttempt:
             self._on_cancel_signal()
         elif signal is not None:
             self.add_to_history(signal, notification.content)
+            self.add_to_signals(signal, notification)
             self.signals.deliver(signal, notification)
 
     def _on_cancel_signal(self) -> None:

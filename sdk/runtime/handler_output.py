@@ -49,7 +49,10 @@ def make_output(
             result = sagas.reports.annotate(result)
     output = commands.output(result)
     ending = attempt.run.encode_ending(
-        attempt.journal.last_signal, attempt.signals.consumed, attempt.cancellation.consumed
+        attempt.journal.last_signal,
+        attempt.signals.consumed,
+        attempt.cancellation.consumed,
+        attempt.signals_digest,
     )
     if ending and attempt.start.capabilities.knows_runs:
         output = commands.with_ending(output, ending)

@@ -41,7 +41,7 @@ class LiveStep(Protocol):
     retry_at_ms: int  # when the next retry is due
     is_awaiting_retry: bool
     pause_reason: BaseException | None  # set once the step has to pause the invocation
-    history: tuple[int, int]  # the run's seed and the history hash when the step was called
+    history: tuple[int, bytes]  # the run's seed and the handler's history when the step was called
     outcome: bytes | Failure | None
 
     @property

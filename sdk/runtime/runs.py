@@ -56,7 +56,9 @@ class RunState(msgspec.Struct):
             return []
         return [each for each in self.appends if not journal.has_completion(each)]
 
-    def encode_ending(self, last_awakeable: int, signals: dict[str, int], cancels: int) -> bytes:
+    def encode_ending(
+        self, last_awakeable: int, signals: dict[str, int], cancels: int, signals_digest: bytes
+    ) -> bytes:
         """Encodes the ``Ending`` message for the handler's output. It is empty if none is needed.
 
         The message tells the server whether the handler called ``continue_as_new``, and which
@@ -65,7 +67,7 @@ class RunState(msgspec.Struct):
         continuation = None
         if self.next_declaration is not None:
             continuation = runs.Continuation(
-                self.next_declaration, last_awakeable, signals, cancels
+                self.next_declaration, last_awakeable, signals, cancels, signals_digest
             )
         elif not (self.undone or self.skipped_compensations):
             return b""

@@ -1,6 +1,6 @@
 """Tracks an attempt's steps until their results are recorded."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -35,6 +35,7 @@ class Step(Protocol):
     completion: int
     name: str
     place: str
+    announcement: bytes  # for a ``once`` step, the recorded result of its announcement
 
     @property
     def result(self) -> DurableFuture[Any]: ...
@@ -73,6 +74,8 @@ class StepTable:
         self.progress: dict[int, StepProgress] = {}  # the latest progress of each unfinished step
         # A count outlasts its step until the result is recorded, because that result can be lost.
         self.failed_attempts: dict[int, FailedAttempts] = {}
+        # The completion IDs of all announcements. Handlers never see their results.
+        self.announced: set[int] = set()
         self._journal = journal
         self._new: dict[int, Step] = {}
         self._held: dict[int, Step] = {}  # by the completion id of their announcement
@@ -144,23 +147,28 @@ class StepTable:
         different call.
         """
         completion = self._journal.next_completion()
+        self.announced.add(completion)
         self._journal.add(commands.run(completion, f"{name} begins"))
 
-    def hold(self, step: Step, invocation: "HandlerAttempt") -> None:
+    def hold(self, step: Step, invocation: "HandlerAttempt", digest: Callable[[], bytes]) -> None:
         """Holds back a ``once`` step until its announcement is stored (see ``announce``).
 
-        Also queues the announcement's empty result for the server, unless already recorded.
+        Unless the announcement already has a result, the digest of the step's work is recorded.
         """
         announcement = step.completion - 1
         self._held[announcement] = step
         invocation.listen(announcement, self._release)
         if not self._journal.has_completion(announcement):
-            self._journal.propose(announcement, b"")
+            content = b'"%b"' % digest().hex().encode()
+            step.announcement = invocation.payloads.encode_fingerprint(content)
+            self._journal.propose(announcement, step.announcement)
 
     def _release(self, notification: Notification) -> None:
         assert notification.completion is not None
         step = self._held.pop(notification.completion, None)
         if step is not None:
+            if notification.kind is not None:  # a mere acknowledgement has no value
+                step.announcement = wire.read_value(notification.content)
             self.add(step)
 
     def begin(self, invocation: "HandlerAttempt") -> bool:

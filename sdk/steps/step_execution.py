@@ -91,6 +91,7 @@ class StepExecution:
     awaited_limit: Limit | None = None
     progress: bytes | None = None
     failure: StepFailure | None = None
+    digest = announcement = b""  # as recorded; see ``work_digests.py``
     _failure_at_ms = 0
     _is_cancelled = False
     _is_progress_due = False
@@ -117,7 +118,7 @@ class StepExecution:
         self.place = invocation.journal.last_place
         self._number = invocation.journal.last_command
         self._start = start = invocation.start
-        self.history = start.seed, invocation.history_hash
+        self.history = start.seed, invocation.history + invocation.volatile_digest
         self._invocation = invocation  # the attempt that is waiting for the result
         self._give_up_at_ms = give_up_at_ms  # the deadline from ``Retry(total=...)``, or 0
         self._guard = guard  # only for an at-most-once step
@@ -167,7 +168,7 @@ class StepExecution:
 
     @property
     def idempotency_key(self) -> str:
-        return f"{self._start.name}-{self._start.seed:x}-{self.completion}"
+        return self._start.step_key(self.completion, self.digest)
 
     @property
     def stop_grace_s(self) -> float:
@@ -384,6 +385,9 @@ class StepExecution:
             record = transactions.Record(
                 id, self.name, self._encode_in_transaction, attempt.begin_commit
             )
+            record.installation = self._start.installation.decode()
+            if self.announcement:
+                record.read_digest = partial(self._invocation.payloads.decode, self.announcement)
             earlier, self._record = self._record, record
             record.may_be_committed = earlier.may_be_committed if earlier else self._may_have_run
             current_record.set(record)

@@ -140,6 +140,17 @@ def test_pruning_keeps_rows_of_unfinished_invocations(server: Server, engine: An
     assert kept == [waiting] * (len(numbers) + 1)
 
 
+def test_pruning_keeps_rows_of_other_installations(server: Server, engine: Any) -> None:
+    create_step_table(engine.begin)
+    with running_shop(server, engine.begin):
+        pass
+    other = Embedded(None, Service("Other", elsewhere=True), admin="127.0.0.1:0")
+    with other:
+        assert prune_step_table(engine.begin, older_than=0, admin_url=other.admin_url) == 0
+        server.query("update perdure_steps set name = 'book'")  # as release 0.7.0 wrote them
+        assert prune_step_table(engine.begin, older_than=0, admin_url=other.admin_url) == 2
+
+
 @pytest.mark.parametrize("server", ["postgres"], indirect=True)
 def test_pruning_stops_if_the_server_cannot_vouch(server: Server, engine: Any) -> None:
     async def prune(**options: Any) -> int:

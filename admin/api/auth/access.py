@@ -24,13 +24,15 @@ class Me(msgspec.Struct, kw_only=True):
     """The caller's name and permissions.
 
     `rights` lists the permissions that the caller has for at least one service, and `grants` shows
-    how they are restricted. `is_closed` is true if this port requires an API key.
+    how they are restricted. `is_closed` is true if this port requires an API key. `installation`
+    identifies the cluster, and stays the same after a restore.
     """
 
     name: str
     rights: list[Permission]
     grants: list[GrantedPermissions]
     is_closed: bool
+    installation: str = ""
 
 
 class UnauthenticatedCaller(msgspec.Struct, kw_only=True):
@@ -98,6 +100,7 @@ async def get_me(context: Context, request: Request) -> Me:
         rights=[permission for permission in Permission if permission in caller.permissions],
         grants=[permissions_json(grant) for grant in caller.grants],
         is_closed=context.authenticators.admin.is_closed,
+        installation=context.runtime.identity.installation,
     )
 
 

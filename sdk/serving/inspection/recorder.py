@@ -51,6 +51,8 @@ class ReplayedCommand(msgspec.Struct):
     status: Literal["succeeded", "failed", "unfinished"] = "unfinished"
     # The stack at the time of the call.
     frames: Frames = ()
+    # The digest in a step's recorded command, which is part of its idempotency key.
+    digest: bytes = b""
 
     @property
     def location(self) -> tuple[CodeType, int] | None:
@@ -92,11 +94,14 @@ class Recorder:
         self._results = {each.completion: each.kind for each in journal.notifications}
         self._indexes: list[int] = []  # maps command numbers to journal entry indexes
         self._other_commands: list[Command] = []  # all but steps and calls; always has the input
+        self._digests: dict[int, bytes] = {}  # of steps, by journal entry index
         entries = FrameReader(FRAME_BYTES_MAX).feed(frames)[1:]  # without the start message
         for index, entry in enumerate(entries):
             if is_command(entry.type):
                 self._indexes.append(index)
-                if entry.type not in (MessageType.RUN_COMMAND, MessageType.CALL_COMMAND):
+                if entry.type == MessageType.RUN_COMMAND:
+                    self._digests[index] = commands.read_digest(Command(entry.type, entry.payload))
+                elif entry.type != MessageType.CALL_COMMAND:
                     self._other_commands.append(Command(entry.type, entry.payload))
 
     def find_unfinished(self) -> dict[int, ReplayedCommand]:
@@ -168,6 +173,7 @@ class Recorder:
             return  # after a mismatch, commands no longer line up with the journal
         if command.number < len(self._indexes):
             command.index = self._indexes[command.number]
+            command.digest = self._digests.get(command.index, b"")
             if command.kind not in ("step", "call"):
                 command.status = "succeeded"
             elif (result := self._results.get(command.completion)) is not None:

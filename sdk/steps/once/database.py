@@ -1,6 +1,7 @@
 """The interface between ``once`` steps and database libraries."""
 
 import inspect
+import re
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from threading import Lock
@@ -20,6 +21,17 @@ _SHARED = (
 _users: dict[int, "Database"] = {}
 """Maps the ``id()`` of each reserved driver connection to the adapter that is using it."""
 _users_lock = Lock()
+
+
+def format_name(step: str, installation: str, digest: str) -> str:
+    """Returns the ``name`` of a step's row, which also identifies its cluster and its work."""
+    return f"{step} [{installation}/{digest}]"
+
+
+def parse_name(name: str) -> tuple[str, str]:
+    """Returns the installation and the digest in a row's ``name``. Either is empty if unknown."""
+    tag = re.search(r" \[([0-9a-f]*)/([0-9a-f]*)\]$", name)
+    return (tag[1], tag[2]) if tag else ("", "")
 
 
 class Refused(NeedsCorrection):
@@ -92,10 +104,10 @@ class Database:
         """Returns whether the transaction can still commit, as far as the library can tell."""
         raise NotImplementedError
 
-    def flush(self, id: str) -> Any:
+    def flush(self, id: str, name: str) -> Any:
         """Writes the library's buffered changes just before the step commits.
 
-        ``id`` identifies the step's row in the ``perdure_steps`` table.
+        ``id`` and ``name`` are those of the step's row in the ``perdure_steps`` table.
         """
 
     def commit(self) -> Any:

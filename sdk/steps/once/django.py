@@ -118,7 +118,7 @@ class DjangoDatabase(Database):
             return False
         return self.dialect != "sqlite" or bool(connection.connection.in_transaction)
 
-    def flush(self, id: str) -> None:
+    def flush(self, id: str, name: str) -> None:
         connection = self.connection
         if len(connection.atomic_blocks) != self._depth:
             raise Refused(self.name, _LEFT_OPEN)
@@ -134,7 +134,7 @@ class DjangoDatabase(Database):
                 {each.id: each.entry for each in callbacks if isinstance(each, PendingTask)},
                 [_describe(each) for each in callbacks if not isinstance(each, PendingTask)],
             )
-            self.execute(_STORE_TASKS, f"{id}/tasks", self.name, msgspec.json.encode(pending))
+            self.execute(_STORE_TASKS, f"{id}/tasks", name, msgspec.json.encode(pending))
             self._has_pending_row = True
 
     def commit(self) -> None:

@@ -70,7 +70,7 @@ class SqlAlchemyDatabase(Database):
     def needs_connection(self) -> bool:
         return bool(self._transaction.is_active)
 
-    def flush(self, id: str) -> None:
+    def flush(self, id: str, name: str) -> None:
         if isinstance(self._owner, Session):
             self._owner.flush()
 

@@ -21,13 +21,13 @@ from perdure.core.limits import STEP_WAIT_MS
 from perdure.sdk.errors import NeedsCorrection, RetryLater
 from perdure.sdk.retries import TRIES_OF_MISTAKES, UNTIL_IT_WORKS
 from perdure.sdk.steps.current_step import running_step
-from perdure.sdk.steps.once.database import TABLE, Database, Refused
+from perdure.sdk.steps.once.database import TABLE, Database, Refused, format_name, parse_name
 from perdure.sdk.steps.once.guard import Guard, TransactionLost
 from perdure.sdk.steps.once.opening import Connect, Opener, run_blocking, transact
 
 _INSERT = f"insert into {TABLE} (id, name) values ({{}}, {{}})"
 _FINISH = f"update {TABLE} set result = {{}} where id = {{}} and result is null"
-_FIND = f"select result from {TABLE} where id = {{}}"
+_FIND = f"select result, name from {TABLE} where id = {{}}"
 _NO_TABLE = ("no such table", "does not exist", "doesn't exist")
 _log = logging.getLogger("perdure.handlers")
 
@@ -52,6 +52,9 @@ class Record(msgspec.Struct):
     may_be_committed: bool = True
     # True once the step's function has used this record. A test's stub never does.
     is_used: bool = False
+    installation: str = ""
+    # Returns the digest of the step's work as a JSON string. Releases before 0.8.0 recorded none.
+    read_digest: Callable[[], bytes] | None = None
 
 
 class Recorded(NamedTuple):
@@ -121,12 +124,19 @@ class _Attempt:
         self._call = call
         self._has_connected = self._has_inserted = self._has_begun_commit = False
         self._unsent = list[str]()
+        read = record.read_digest
+        self._digest = msgspec.json.decode(read(), type=str) if read else ""
+        self._row_name = format_name(record.name, record.installation, self._digest)
+        self._is_id_taken = False  # by different work, which ran before a restore
 
     async def run(self) -> Recorded:
         try:
             content = await self._opener.use(self._commit)
         except Exception as error:  # bulkhead: the row decides whether the step has failed
             found = await self._recover() if self._has_connected else None
+            if self._is_id_taken:
+                self._record.id += f"/{self._digest}"
+                return await _Attempt(self._opener, self._record, self._call).run()
             if found is None:
                 self._explain(error)
                 raise
@@ -154,13 +164,13 @@ class _Attempt:
     async def _write(self, database: Database) -> bytes:
         record, guard = self._record, Guard(database)
         with guard.watching():
-            await database.run(database.execute, _INSERT, record.id, record.name)
+            await database.run(database.execute, _INSERT, record.id, self._row_name)
             # The insert succeeded, so no earlier attempt has committed.
             self._has_inserted, record.may_be_committed = True, False
             result = await self._call(database)
             guard.check_open()
             content = record.encode(result)
-            await database.run(database.flush, record.id)
+            await database.run(database.flush, record.id, self._row_name)
             finished = await database.run(database.execute, _FINISH, content, record.id)
             if finished.changed != 1:  # the row is gone, so the original transaction has ended
                 guard.refuse_lost()
@@ -195,11 +205,14 @@ class _Attempt:
             # In MySQL, a plain read may see uncommitted rows, or an old snapshot.
             query = f"{_FIND} for update" if database.dialect == "mysql" else _FIND
             rows: list[Any] = (await database.run(database.execute, query, record.id)).rows
+            if rows and self._digest and parse_name(rows[0][1])[1] not in ("", self._digest):
+                self._is_id_taken = True
+                return []
             if rows:
                 record.may_be_committed = True
             # The insert blocks on any commit that is still in progress.
             elif self._has_begun_commit:
-                await database.run(database.execute, _INSERT, record.id, record.name)
+                await database.run(database.execute, _INSERT, record.id, self._row_name)
                 record.may_be_committed = False
             return rows
 

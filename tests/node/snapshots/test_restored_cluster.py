@@ -25,6 +25,7 @@ from perdure.node.snapshots.restored_cluster import (
     read_origin,
     restored_registers,
 )
+from perdure.node.snapshots.saved_registers import registers_to_save
 from perdure.node.snapshots.snapshot_format import SnapshotSet
 from perdure.storage.data_directory import open_disk
 from perdure.storage.object_store import DirectoryStore
@@ -54,11 +55,21 @@ def document(store: DirectoryStore, tmp_path: Path) -> SnapshotSet:
     return found
 
 
+def test_installation_survives_several_restores(document: SnapshotSet) -> None:
+    _, saved = registers_to_save(restored_registers(OLD, document, WANTED))
+    later = replace(document, fingerprint=WANTED.fingerprint, registers=saved)
+    stored = restored_registers(OLD, later, replace(WANTED, fingerprint="cd" * 16))[CLUSTER_KEY]
+    cluster = msgspec.msgpack.decode(stored.value, type=ClusterMeta)
+    assert cluster.installation == document.fingerprint != WANTED.fingerprint
+
+
 def test_registers_come_from_set(document: SnapshotSet, tmp_path: Path) -> None:
     registers = restored_registers(OLD, document, WANTED)
     assert all(found.version == 1 for found in registers.values())
     cluster = msgspec.msgpack.decode(registers[CLUSTER_KEY].value, type=ClusterMeta)
-    assert cluster == msgspec.structs.replace(WANTED, partition_count=3)
+    assert cluster == msgspec.structs.replace(
+        WANTED, partition_count=3, first_fingerprint=document.fingerprint
+    )
     assert registers[registry_store.KEY].value == document.registry
     assert registers["access"].value == REGISTERS["access"].value
     for member in document.members:

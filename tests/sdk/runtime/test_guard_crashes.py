@@ -28,7 +28,7 @@ def attempt(main, journal, **fields):
     running = HandlerAttempt(main, 7, sent, SystemClock())
     running.feed(b"".join(encode_frame(*entry) for entry in [(T.START, start), *journal]))
     running.drain()
-    return sent, running.history_hash
+    return sent, running.history
 
 
 def as_entries(frames):

@@ -92,7 +92,7 @@ export function durationOf({ kind, began, ended }) {
 }
 
 /**
- * Removes the empty "NAME begins" marker step that is recorded just before a `once` step.
+ * Removes the "NAME begins" marker step that is recorded just before a `once` step.
  * @param {Step} step @param {Step[]} steps
  */
 function absorbAnnouncement(step, steps) {

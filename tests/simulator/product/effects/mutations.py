@@ -37,8 +37,10 @@ _encode_ending = RunState.encode_ending
 _lookup = attempts.notification_lookup
 
 
-def _consume_all_signals(self: RunState, awakeable: int, _: object, cancels: int) -> bytes:
-    return _encode_ending(self, awakeable, {"news": 99}, cancels)
+def _consume_all_signals(
+    self: RunState, awakeable: int, _: object, cancels: int, digest: bytes
+) -> bytes:
+    return _encode_ending(self, awakeable, {"news": 99}, cancels, digest)
 
 
 def _oldest_first(self: Any) -> Iterator[Callable[[], Any]]:

@@ -1,0 +1,106 @@
+"""Which calls get the same ID and seed when their parent repeats them."""
+
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+from tests.engine import entries as e
+from tests.simulator.services.sdk_service import catalogue_of
+
+from perdure import App, Service
+from perdure.core.clock import SystemClock
+from perdure.core.entropy import SystemEntropy
+from perdure.core.ids import make_invocation_id, partition_key_of
+from perdure.engine.commands.apply_version import DERIVED_SEEDS
+from perdure.engine.tables.invocations import Source, SourceKind, Spec
+from perdure.engine.tables.journal import CallInfo
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.node.registry.callee import Callee, CatalogueResolver
+from perdure.node.registry.catalogue import Catalogue, Defaults
+from perdure.node.registry.child_identity import Parent
+from perdure.proto import service_pb2 as pb
+from perdure.storage.memory import MemoryStore, MemoryTables
+
+LOCAL_KEY = 7
+shop = Service("Shop", elsewhere=True)
+
+
+@shop.handler
+async def buy() -> None: ...
+
+
+@shop.handler
+async def refund() -> None: ...
+
+
+REGISTRY = catalogue_of(App(shop)).registry
+
+
+def resolve(
+    *,
+    sdk: str = "perdure-sdk-python/0.8.0",
+    version: int = DERIVED_SEEDS,
+    seed: int = 1,
+    lsn: int = 1,
+    lost_epoch: int = 0,
+    **call: Any,
+) -> CallInfo:
+    deployments = {id: replace(each, sdk_version=sdk) for id, each in REGISTRY.deployments.items()}
+    catalogue = Catalogue(replace(REGISTRY, deployments=deployments), Defaults())
+    resolver = CatalogueResolver(
+        lambda: catalogue,
+        SystemClock(),
+        SystemEntropy(),
+        lambda: version,
+        choose_local_key=lambda *_: LOCAL_KEY,
+    )
+    store = PartitionStore(MemoryStore(MemoryTables()), bytes(16), 0)
+    store.lost_epoch = lost_epoch
+    spec = Spec(lsn, e.SERVICE, Source(SourceKind.INGRESS), None, 1, 0, None, 0, 0, None, seed)
+    parent = Parent(make_invocation_id(1, 1), spec, store, "ab")
+    return resolver.resolve(replace(Callee("Shop", "buy", "", None, parent=parent), **call))
+
+
+def test_repeated_call_is_identical() -> None:
+    assert resolve(lsn=2, headers=[pb.Header(key="traceparent", value="other")]) == resolve()
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"seed": 2},
+        {"lost_epoch": 3},
+        {"position": 3},
+        {"handler": "refund"},
+        {"input": b"1"},
+        {"headers": [pb.Header(key="tenant", value="acme")]},
+        {"signals_digest": b"1"},
+        {"idempotency_key": "a"},
+    ],
+    ids=lambda change: next(iter(change)),
+)
+def test_different_call_has_another_id_and_seed(change: dict[str, Any]) -> None:
+    first, second = resolve(), resolve(**change)
+    assert first.child != second.child
+    assert first.seed != second.seed
+
+
+@pytest.mark.parametrize(
+    "older",
+    [
+        {"version": DERIVED_SEEDS - 1},
+        {"sdk": "perdure-sdk-python/0.7.0"},
+        {"sdk": "restate-sdk-python/1.0.0"},
+        {"parent": None},
+    ],
+    ids=str,
+)
+def test_ids_stay_random_without_support(older: dict[str, Any]) -> None:
+    assert resolve(**older).child != resolve(**older).child
+    assert resolve(**older).seed == 0
+
+
+def test_only_a_large_fan_out_is_spread() -> None:
+    keys = [partition_key_of(resolve(position=each).child) for each in range(1, 100, 2)]
+    assert set(keys[:32]) == {LOCAL_KEY}
+    assert len(set(keys[32:])) > 10
