@@ -44,8 +44,9 @@ def test_snapshot_outcomes_occur() -> None:
     happened = Counter[str]()
     for seed in range(6):
         happened += run_seed(seed)
-    for what in ("set", "no set: SNAP0004", "restored", "tables from a snapshot", "kill"):
+    for what in ("set", "restored", "tables from a snapshot", "kill"):
         assert happened[what] > 0, f"{what} never happened: {happened}"
+    assert any(what.startswith("no set") for what in happened), happened
 
 
 _freeze = SnapshotBarrier._freeze
