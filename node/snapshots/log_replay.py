@@ -11,6 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from perdure.core.errors import SnapshotDamaged, SnapshotsUnavailable
+from perdure.core.ids import PartitionId
 from perdure.core.invariant import InvariantViolation
 from perdure.core.limits import MEMTABLE_FLUSH_BYTES
 from perdure.engine.commands.apply_version import APPLY_VERSION, check_known
@@ -35,7 +36,7 @@ def replay(
     """
     for number, store in enumerate(stores):
         check_known(number, store.apply_version, store.apply_release, APPLY_VERSION)
-    machines = [StateMachine(store, number, len(stores)) for number, store in enumerate(stores)]
+    machines = [StateMachine(each, PartitionId(n), len(stores)) for n, each in enumerate(stores)]
     for increment in increments:
         for record in increment.records:
             _apply(document, machines[record.partition], record)
