@@ -6,6 +6,7 @@ safe because all acknowledged work is in the log, which is replayed on the next 
 
 import asyncio
 import os
+import signal
 import sys
 from collections.abc import Callable
 from functools import partial
@@ -84,7 +85,7 @@ def run(
 async def _run_until_stopped(
     config: Config,
     on_ready: Callable[[ReadyInfo], None] | None,
-    sibling_sockets: tuple[Path, ...],
+    siblings: tuple[Path, ...],
     handlers: HandlerOptions | None = None,
     machine: "MachineStatus | None" = None,
     joint_stop: "JointStop | None" = None,
@@ -101,13 +102,9 @@ async def _run_until_stopped(
     handle_report_signals(loop, config)
     signalled = asyncio.ensure_future(stopped.wait())
     clock = SystemClock()
-    listeners = HttpListeners(config, clock, is_shared=bool(sibling_sockets))
+    listeners = HttpListeners(config, clock, is_shared=bool(siblings))
     host = HostProcess(
-        clock,
-        listeners=listeners,
-        sibling_sockets=sibling_sockets,
-        machine=machine,
-        joint_stop=joint_stop,
+        clock, listeners=listeners, sibling_sockets=siblings, machine=machine, joint_stop=joint_stop
     )
     workers = LocalWorkers(handlers) if handlers is not None else None
     node = Node(config, supervisor, host, workers)
@@ -136,17 +133,22 @@ async def _run_until_stopped(
     failed.cancel()
     signalled.cancel()
     if info is not None:
-        for number in stopping:  # A second signal skips the wait for pending calls.
-            loop.add_signal_handler(number, node.end_drain)
-            if node.worker_group is not None:  # It also kills workers, unless it is a duplicate.
-                delay_s = REPEATED_SIGNAL_MS / 1000
-                loop.call_later(delay_s, loop.add_signal_handler, number, node.end_grace)
+        _handle_repeated_signals(node, stopping)
     await node.stop(is_clean=info is not None)
     await supervisor.aclose()
     log.info("node.stopped")
     if isinstance(failure, RestartRequested):
         return 0 if stopped.is_set() else None
     return EXIT_REMOVED if failure is not None and machine is not None else 0
+
+
+def _handle_repeated_signals(node: Node, stopping: list[signal.Signals]) -> None:
+    loop = asyncio.get_running_loop()
+    for number in stopping:  # A second signal skips the wait for pending calls.
+        loop.add_signal_handler(number, node.end_drain)
+        if node.worker_group is not None:  # It also kills workers, unless it is a duplicate.
+            delay_s = REPEATED_SIGNAL_MS / 1000
+            loop.call_later(delay_s, loop.add_signal_handler, number, node.end_grace)
 
 
 async def _start_unless_stopped(
