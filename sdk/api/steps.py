@@ -229,10 +229,8 @@ class Step(Generic[P, R]):
         if (sagas := invocation.loop.sagas) is not None:
             command = sagas.mark(command)
         is_derived = journal.start is not None and journal.start.derived_at_ms
-        if is_derived or self.is_once:
-            from perdure.sdk.steps.work_digests import digest_history, digest_transaction
         if is_derived:
-            command = commands.with_digest(command, digest_history(invocation, self.name))
+            command = self._add_digest(invocation, command)
         recorded = journal.add(command, "", fingerprint, self._origin)
         if total is not None:
             # Count from the recorded call time, so that a replay doesn't restart the time limit.
@@ -255,12 +253,21 @@ class Step(Generic[P, R]):
         if is_derived:
             work.digest = commands.read_digest(recorded)
         if self.is_once:
-            arguments = values, kwargs, fingerprint  # only the fingerprint covers class names
-            digest = partial(digest_transaction, invocation, self.name, self._function, arguments)
-            invocation.steps.hold(work, invocation, digest)
+            self._hold(work, (values, kwargs, fingerprint))  # the fingerprint covers class names
         else:
             invocation.steps.add(work)
         return result
+
+    def _add_digest(self, attempt: HandlerAttempt, command: commands.Command) -> commands.Command:
+        from perdure.sdk.steps.work_digests import digest_history  # not needed at startup
+
+        return commands.with_digest(command, digest_history(attempt, self.name))
+
+    def _hold(self, work: StepExecution, arguments: object) -> None:
+        from perdure.sdk.steps.work_digests import digest_transaction  # not needed at startup
+
+        digest = partial(digest_transaction, work.invocation, self.name, self._function, arguments)
+        work.invocation.steps.hold(work, work.invocation, digest)
 
     def _read(self, result: StepResult[R], notification: Notification) -> Any:
         assert self._codec is not None, "the step was called"
