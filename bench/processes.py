@@ -152,11 +152,11 @@ class Process:
                 continue
         self._child.wait()
 
-    def stop(self, with_signal: int = signal.SIGTERM) -> None:
+    def stop(self, with_signal: int = signal.SIGTERM, timeout_s: float = _STOP_SECONDS) -> None:
         if self._child.poll() is None:
             self._child.send_signal(with_signal)
             try:
-                self._child.wait(_STOP_SECONDS)
+                self._child.wait(timeout_s)
             except subprocess.TimeoutExpired:
                 self.kill()
 

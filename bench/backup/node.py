@@ -46,6 +46,11 @@ class Node(Program):
         self.prepare()
         self.wait_first_result()
 
+    def shut_down(self) -> None:
+        """Stops the node cleanly, allowing it time to complete its backup."""
+        self.measured[0].stop(timeout_s=_DEADLINE_SECONDS)
+        self.measured.clear()
+
     def restore(self) -> None:
         """Deletes the stopped node's data, and starts it from its backup."""
         shutil.rmtree(self.folder / "data")
