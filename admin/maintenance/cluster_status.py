@@ -41,7 +41,7 @@ from perdure.core.invariant import invariant
 from perdure.core.limits import HAND_OVER_MS
 from perdure.node.runtime.base import PartitionStatistics, Runtime, partition_statistics
 from perdure.node.runtime.identity import Identity
-from perdure.node.snapshots.continuous_backup import BackupStatistics
+from perdure.node.snapshots.status import BackupStatistics
 
 if TYPE_CHECKING:  # a single node starts faster without this import
     from perdure.cluster.control.control_plane import ControlPlane

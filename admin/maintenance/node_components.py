@@ -26,13 +26,13 @@ from perdure.node.registry.registry_store import RegistryStore
 from perdure.node.ruleset.store import RuleStore
 from perdure.node.runtime.base import Runtime
 from perdure.node.runtime.scrubber import Scrubber
-from perdure.node.snapshots.scheduler import SnapshotScheduler
 from perdure.node.webhooks.endpoints import NodeWebhooks
 from perdure.node.workers.connections import WorkerInfo
 from perdure.web.connection_pool import HttpClient
 
 if TYPE_CHECKING:
     from perdure.core.worker_group import WorkerGroup
+    from perdure.node.snapshots.scheduler import SnapshotScheduler
     from perdure.node.tracing.export import Tracing
 
 
@@ -71,7 +71,7 @@ class NodeComponents(msgspec.Struct, frozen=True, kw_only=True):
     authenticators: PortAuthenticators
     ingress: IngressApplication
     ingress_url: str
-    snapshotter: SnapshotScheduler | None
+    snapshotter: "SnapshotScheduler | None"
     scrubber: Scrubber
     activity: Activity
     # Raises an error if the node is rejecting new work.

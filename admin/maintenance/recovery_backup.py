@@ -14,11 +14,11 @@ from perdure.core.errors import MembershipRefused, PerdureError
 from perdure.core.limits import RECOVERY_STORE_MS
 from perdure.core.task_supervisor import run_together
 from perdure.core.timestamps import format_time
-from perdure.node.snapshots.scheduler import SnapshotScheduler
 from perdure.node.snapshots.snapshot_format import SnapshotSet
 
 if TYPE_CHECKING:  # a single node starts faster without this import
     from perdure.cluster.control.control_plane import ControlPlane
+    from perdure.node.snapshots.scheduler import SnapshotScheduler
 
 
 class BackupComparison(msgspec.Struct, frozen=True):
@@ -37,7 +37,7 @@ class BackupComparison(msgspec.Struct, frozen=True):
 
 
 async def compare_with_backup(
-    plane: "ControlPlane", closer: UnsafeCloser, plan: RecoveryPlan, scheduler: SnapshotScheduler
+    plane: "ControlPlane", closer: UnsafeCloser, plan: RecoveryPlan, scheduler: "SnapshotScheduler"
 ) -> BackupComparison:
     """Compares the records that ``plan`` would keep with those in the newest snapshot set.
 

@@ -8,7 +8,6 @@ from perdure.cluster.protocol.trim_policy import DurabilityMode
 from perdure.core.durations import format_duration
 from perdure.core.limits import SCRUB_DELAY_MS, SCRUB_PAUSE_MS_MAX
 from perdure.node.runtime.scrubber import ScrubTarget
-from perdure.node.runtime.snapshot_setup import trim_policy
 
 # A scrub that takes this much longer than estimated is reported as a problem.
 SCRUB_OVERDUE_MS = 3_600_000
@@ -32,6 +31,9 @@ def estimate_wait_ms(
     """
     if scrub_target == "tables" or (scrub_target == "log" and not node.config.is_clustered):
         return 0
+    # Imported here, so that a node without snapshots doesn't load the object stores at startup.
+    from perdure.node.runtime.snapshot_setup import trim_policy
+
     policy, snapshots = trim_policy(node.config), node.config.snapshots
     if scrub_target == "log" and policy.mode is DurabilityMode.NONE:
         return None

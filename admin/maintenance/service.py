@@ -27,7 +27,7 @@ from perdure.core.task_set import TaskSet
 from perdure.node.access.register import expiring_keys
 from perdure.node.partition.leader_directory import LeaderDirectory
 from perdure.node.runtime.base import Runtime
-from perdure.node.snapshots.continuous_backup import BackupStatistics
+from perdure.node.snapshots.status import BackupStatistics
 
 # Continuous backup is reported as a problem once an upload is this overdue.
 BACKUP_LATE_MS = 30_000

@@ -8,8 +8,7 @@ from perdure.admin.metrics.listener_statistics import Listener, ListenerStatisti
 from perdure.admin.metrics.metric_types import Row, counter, gauge
 from perdure.admin.metrics.node_statistics import NodeStatistics
 from perdure.node.runtime.base import PartitionStatistics
-from perdure.node.snapshots.continuous_backup import BackupStatistics
-from perdure.node.snapshots.scheduler import SnapshotStatistics
+from perdure.node.snapshots.status import BackupStatistics, SnapshotStatistics
 
 NODE: tuple[Row[NodeStatistics], ...] = (
     # --- Restate-compatible metrics -------------------------------------------------------------

@@ -14,7 +14,7 @@ from perdure.node.access.authenticator import PortStatistics
 from perdure.node.ingress.request_stats import IngressStatistics
 from perdure.node.partition.pool_statistics import PoolStatistics
 from perdure.node.runtime.base import RuntimeStatistics
-from perdure.node.snapshots.scheduler import SnapshotStatistics
+from perdure.node.snapshots.status import SnapshotStatistics
 from perdure.node.webhooks.statistics import WebhookStatistics
 from perdure.proto.check_exchange import CheckReport
 from perdure.web.connection_pool import ClientStatistics

@@ -34,6 +34,7 @@ from perdure.node.snapshots.increment_format import (
 )
 from perdure.node.snapshots.saved_registers import is_worth_saving, registers_to_save
 from perdure.node.snapshots.snapshot_format import ChainPosition, SnapshotSet
+from perdure.node.snapshots.status import BackupStatistics
 from perdure.storage.object_store import Contended, ObjectStore
 
 log = logger("snapshots")
@@ -55,19 +56,6 @@ class ContinuousBackupPorts(msgspec.Struct, frozen=True, kw_only=True):
     current_registers: Callable[[], Mapping[str, Versioned]]
     clock: Clock
     entropy: Entropy
-
-
-class BackupStatistics(msgspec.Struct, frozen=True, kw_only=True):
-    """The status of continuous backup."""
-
-    # The age of the oldest change that a restore would lose, or 0 if there is none.
-    lag_ms: int
-    # False until the chain's first set is saved.
-    has_set: bool
-    waiting_bytes: int
-    increments_stored: int
-    # Why the last upload failed, or None if it succeeded.
-    failure: str | None
 
 
 class ContinuousBackup:

@@ -37,7 +37,7 @@ from perdure.core.task_set import cancel_and_wait
 from perdure.node.partition.processor import Processor
 from perdure.node.snapshots.backup_queue import Cut
 from perdure.node.snapshots.consistent_cut import take_cut
-from perdure.node.snapshots.continuous_backup import BackupStatistics, ContinuousBackup
+from perdure.node.snapshots.continuous_backup import ContinuousBackup
 from perdure.node.snapshots.increment_pruning import (
     delete_increments,
     find_unreachable,
@@ -49,6 +49,7 @@ from perdure.node.snapshots.pin_keeper import PinKeeper
 from perdure.node.snapshots.policy import Progress, SnapshotPolicy, find_replaced, is_due, series_of
 from perdure.node.snapshots.saved_registers import ReadRegisters, is_worth_saving, registers_to_save
 from perdure.node.snapshots.snapshot_format import SavedRegisters, SetMember, SnapshotSet, pin_of
+from perdure.node.snapshots.status import SnapshotStatistics
 from perdure.node.snapshots.writer import BUSY, SnapshotWriter, discard_images, pinned_by
 
 if TYPE_CHECKING:  # Only clusters load this module.
@@ -71,9 +72,6 @@ SNAPSHOT_BUSY_WAIT_MS = 15_000
 OBJECT_STORE_RETRY_MS = 30_000
 # How often to test the store's conditional writes, which some stores silently ignore.
 OBJECT_STORE_TEST_MS = 24 * 3_600_000
-
-
-NO_DESTINATION = "no destination is set: set snapshots.destination and restart the node"
 
 
 class SnapshotCoordinator(Protocol):
@@ -116,26 +114,6 @@ class SnapshotSchedulerPorts(msgspec.Struct, frozen=True, kw_only=True):
     coordinator: SnapshotCoordinator | None = None
     # None in a cluster, or if continuous backup is turned off.
     backup: ContinuousBackup | None = None
-
-
-class SnapshotStatistics(msgspec.Struct, frozen=True, kw_only=True):
-    """The status of a node's snapshots."""
-
-    destination: str
-    # Whether the store passed its self-test, or None if that isn't known yet.
-    is_sound: bool | None
-    fault: str | None
-    is_taking: bool
-    sets_taken: int
-    failures: int
-    last_failure: str | None
-    # When the newest set was taken.
-    newest_ms: int | None
-    stored_bytes: int
-    # Each partition's archived LSN, up to which snapshots can replace its log.
-    archived: dict[int, int]
-    # None unless continuous backup is active.
-    backup: BackupStatistics | None = None
 
 
 class SnapshotScheduler:

@@ -1,6 +1,7 @@
 """Endpoints for listing, creating and pinning snapshot sets."""
 
 import asyncio
+from typing import TYPE_CHECKING
 
 from perdure.admin.api.cluster.snapshot_json import (
     Snapshots,
@@ -16,7 +17,10 @@ from perdure.admin.api.http.routes import Success
 from perdure.core.errors import SnapshotsUnavailable
 from perdure.node.access.permissions import Permission
 from perdure.node.snapshots import snapshot_format
-from perdure.node.snapshots.scheduler import NO_DESTINATION, SnapshotScheduler
+from perdure.node.snapshots.status import NO_DESTINATION
+
+if TYPE_CHECKING:
+    from perdure.node.snapshots.scheduler import SnapshotScheduler
 
 # How long a request waits for a snapshot. After that, the snapshot continues in the background.
 SNAPSHOT_RESPONSE_MS = 20_000
@@ -95,7 +99,7 @@ async def unpin_snapshot_set(context: Context, request: Request) -> SnapshotSet:
     return set_json(await pins.unpin(request.parameters["set"], dry_run=request.get(_DRY_RUN)))
 
 
-def _scheduler(context: Context) -> SnapshotScheduler:
+def _scheduler(context: Context) -> "SnapshotScheduler":
     if context.snapshotter is None:
         raise SnapshotsUnavailable(NO_DESTINATION)
     return context.snapshotter

@@ -15,7 +15,7 @@ from perdure.node.runtime import split_state
 from perdure.node.runtime.split_protocol import read_members, read_split
 from perdure.node.runtime.split_state import Phase, SplitState, stage_of
 from perdure.node.snapshots.saved_registers import SPLIT_KEY
-from perdure.node.snapshots.scheduler import NO_DESTINATION
+from perdure.node.snapshots.status import NO_DESTINATION
 
 PARTITIONS = parameters.number("partitions", "The new number.", 1, PARTITIONS_MAX, None)
 TIMEOUT = parameters.number(
