@@ -1,7 +1,7 @@
 """Sets up a node to take snapshots and to seed replicas from them."""
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from itertools import count
@@ -28,6 +28,7 @@ from perdure.core.task_set import TaskSet
 from perdure.core.task_supervisor import Supervisor
 from perdure.engine.commands.apply_version import RECOVERED_GENERATIONS
 from perdure.node.config.model import Config, SnapshotsConfig
+from perdure.node.partition.gateway import LocalPartition
 from perdure.node.partition.processor import Processor
 from perdure.node.runtime.base import Runtime
 from perdure.node.runtime.compaction_policy import reserve_bytes
@@ -241,6 +242,7 @@ class NodeSnapshots:
         self._scan_thread = PoolExecutor("downloads", 1)
         self._backup_thread = PoolExecutor("backup", 1)
         self._backup: ContinuousBackup | None = None
+        self._backed_up: Sequence[LocalPartition] = ()
         self._stop_deadline = 0.0
         self._unpack_numbers = count(1)
         self._tasks = TaskSet()
@@ -287,6 +289,7 @@ class NodeSnapshots:
         if cluster is None and not self._is_copy:
             self._backup = self._make_backup(processors(), registers)
         if self._backup is not None:
+            self._backed_up = runtime.partitions
             self._tasks.add(supervisor.start("backup", self._backup.run()))
         ports = SnapshotSchedulerPorts(
             generation=self._watch_recoveries(cluster) if cluster is not None else None,
@@ -306,6 +309,9 @@ class NodeSnapshots:
 
     async def stop(self) -> None:
         """Stops taking snapshots, once the set that continuous backup needs has been saved."""
+        # The ingress is closed, so steps that call it would use up their attempts during the wait.
+        for local in self._backed_up:
+            local.leader.step_down()
         timeout_s = max(self._config.shutdown_timeout_ms, BACKUP_STOP_MS_MIN) / 1000
         self._stop_deadline = self._context.clock.monotonic() + timeout_s
         if self.scheduler is not None:

@@ -27,6 +27,7 @@ from perdure.core.entropy import Entropy
 from perdure.core.errors import (
     ErasedDataPinned,
     ObjectStoreRefused,
+    ObjectStoreUnavailable,
     PerdureError,
     SnapshotForeign,
     SnapshotsUnavailable,
@@ -138,6 +139,7 @@ class SnapshotScheduler:
         self._started_at = self._taken_at = ports.clock.monotonic()
         self._tested_at: float | None = None
         self._sets_read_at = self._registers_read_at = self._incomplete_at = self._started_at
+        self._attempted_ms = 0  # the timestamp of the last set that this process began
         self._last_saved: str | None = None  # the name of the last set that this process saved
         self._is_collection_due = self._is_pruning_due = False
         self._is_sound: bool | None = None
@@ -192,9 +194,13 @@ class SnapshotScheduler:
         return await asyncio.shield(task)
 
     async def ensure_chain(self) -> None:
-        """Takes the set that continuous backup needs, if it is missing. A failure is logged."""
+        """Takes the set that continuous backup needs, if it is missing. A failure is logged.
+
+        This keeps retrying while the object store is unavailable, so call it with a timeout.
+        """
         if self._needs_chain:
             log.info("snapshots.backup.finishing", destination=self.destination)
+        while self._needs_chain:
             async with self._lock:
                 try:
                     await self._prepare()
@@ -202,6 +208,9 @@ class SnapshotScheduler:
                         await self._take("chain")
                 except PerdureError as error:
                     self._note_failure(error)
+                    if not isinstance(error, ObjectStoreUnavailable):
+                        return
+                    await asyncio.sleep(SNAPSHOT_CHECK_MS / 1000)
 
     @property
     def retain(self) -> int:
@@ -531,8 +540,9 @@ class SnapshotScheduler:
         ports, owner = self._ports, self._repository.owner
         began = ports.clock.monotonic()
         # Sets are ordered by this timestamp, so it must increase even if the clock was set back.
-        newest_ms = self.sets[0].created_ms if self.sets else 0
-        created_ms = max(ports.clock.now_ms(), newest_ms + 1)
+        # Failed sets count too, because their writes may still arrive.
+        newest_ms = max(self.sets[0].created_ms if self.sets else 0, self._attempted_ms)
+        created_ms = self._attempted_ms = max(ports.clock.now_ms(), newest_ms + 1)
         series_ms = series_of(self._policy, self._newest, created_ms) if reason == "chain" else None
         if ports.coordinator is None:
             members, (registry, registers), cut = await self._take_local(series_ms)

@@ -11,11 +11,12 @@ from tests.simulator.environment.loop import SimLoop, run
 from tests.simulator.environment.object_store import BucketFaults
 
 from perdure.cluster.metadata.register_store import Versioned
+from perdure.core.errors import ObjectStoreUnavailable
 from perdure.core.task_set import cancel_and_wait
 from perdure.engine.commands.apply_version import APPLY_VERSION
 from perdure.node.config.model import Config, SnapshotsConfig
 from perdure.node.runtime.scrubber import schedule_scrub
-from perdure.node.snapshots import backup_queue, continuous_backup
+from perdure.node.snapshots import backup_queue, continuous_backup, repository
 from perdure.node.snapshots.increment_format import Increment, decode_increment, increment_key
 from perdure.node.snapshots.increment_pruning import list_increments
 from perdure.node.snapshots.policy import SnapshotPolicy
@@ -166,6 +167,36 @@ def test_stop_uploads_the_rest(is_clean: bool) -> None:
         await node.stop(is_clean=is_clean)
         node.assert_backed_up()
         assert node.increments()[-1].is_final == is_clean
+
+    play(body)
+
+
+def test_stop_retries_the_first_set_during_an_outage() -> None:
+    async def body(node: Node) -> None:
+        node.store.faults = _DOWN
+        await node.restart()
+        await node.change()
+        asyncio.get_running_loop().call_later(25, setattr, node.store, "faults", BucketFaults())
+        await node.stop()
+        node.assert_backed_up()
+
+    play(body)
+
+
+def test_failed_set_never_outranks_its_successor(monkeypatch: pytest.MonkeyPatch) -> None:
+    """If its write arrived late, a restore would follow a chain that may have been abandoned."""
+    delayed = []
+
+    def time_out(store, document) -> None:
+        delayed.append(document)
+        raise ObjectStoreUnavailable("no response yet")
+
+    async def body(node: Node) -> None:
+        with monkeypatch.context() as patch, pytest.raises(ObjectStoreUnavailable):
+            patch.setattr(repository, "put_set", time_out)
+            await node.scheduler.create()
+        node.life.clock.offset_ms -= 60_000
+        assert (await node.scheduler.create()).name > delayed[0].name
 
     play(body)
 
