@@ -68,7 +68,7 @@ class _VirtualLoop(OrderedLoop):
             self.failures.append(context["exception"])
 
 
-class _OrderedSet(dict[T, None], MutableSet[T]):
+class OrderedSet(dict[T, None], MutableSet[T]):
     """Replaces sets of objects, whose order would depend on their addresses."""
 
     def add(self, value: T) -> None:
@@ -87,7 +87,7 @@ class _Worker:
         self.name, self.app, self.version = name, app, version
         self._backend = backend
         self._endpoint = Endpoint(app, backend.clock)
-        self._endpoint._attempts = _OrderedSet()
+        self._endpoint._attempts = OrderedSet()
         self.is_connected = asyncio.Event()
         program = connecting.Program(
             name=backend.new_name or "program", version=version, replaces=bool(backend.new_name)
@@ -175,7 +175,7 @@ class SingleNode:
             patch.object(embedded_node, "_NUMBERS", iter(range(1, 1000))),
             patch.object(async_client, "SystemClock", lambda: self.clock),
             patch.object(connecting, "random", self._dice),
-            patch.object(running_steps, "unfinished", _OrderedSet()),
+            patch.object(running_steps, "unfinished", OrderedSet()),
             cached_schemas(),
             simulated_handler_threads(self._dice),
         ):
