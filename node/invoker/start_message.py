@@ -75,7 +75,10 @@ def start_frame(
             add_changed_state(start, store, id, row.spec)
     _add_extensions(start, id, row, route, store, capabilities, step_report)
     if route.has_work_digests:
-        start.installation, start.derived_at_ms = installation, row.spec.derived_at_ms
+        start.installation = installation
+    # Steps' keys depend on this, and a worker may be newer than the SDK that registered its code.
+    if route.is_perdure_sdk:
+        start.derived_at_ms = row.spec.derived_at_ms
     if capabilities.retry_times:
         start.wakes_on_notifications = True
         start.marked_steps = " ".join(map(str, reserved_steps)) if reserved_steps else ""

@@ -261,7 +261,7 @@ class Step(Generic[P, R]):
     def _add_digest(self, attempt: HandlerAttempt, command: commands.Command) -> commands.Command:
         from perdure.sdk.steps.work_digests import digest_history  # not needed at startup
 
-        return commands.with_digest(command, digest_history(attempt, self.name))
+        return commands.with_digest(command, digest_history(attempt))
 
     def _hold(self, work: StepExecution, arguments: object) -> None:
         from perdure.sdk.steps.work_digests import digest_transaction  # not needed at startup

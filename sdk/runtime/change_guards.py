@@ -59,8 +59,11 @@ class ChangeGuards:
             guard = self._guards[name] = _Guard(GuardUse(name, location))
         # A later guard must not record a marker either, because a replay could consume it here.
         guard.use.is_retired |= is_retired
+        last_command = attempt.journal.last_command
         answer = guard.evaluate(attempt)
-        attempt.add_to_history(name, b"%d" % answer)
+        # Only a recorded True counts, or adding or removing a guard would change steps' keys.
+        if answer and attempt.journal.last_command > last_command:
+            attempt.add_to_history(name, b"true")
         return answer
 
     def uses(self) -> tuple[GuardUse, ...]:

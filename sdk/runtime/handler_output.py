@@ -52,7 +52,8 @@ def make_output(
         attempt.journal.last_signal,
         attempt.signals.consumed,
         attempt.cancellation.consumed,
-        attempt.signals_digest,
+        # Without an installation, the deployment may also have workers that ignore digests.
+        attempt.signals_digest if attempt.start.installation else None,
     )
     if ending and attempt.start.capabilities.knows_runs:
         output = commands.with_ending(output, ending)

@@ -57,7 +57,11 @@ class RunState(msgspec.Struct):
         return [each for each in self.appends if not journal.has_completion(each)]
 
     def encode_ending(
-        self, last_awakeable: int, signals: dict[str, int], cancels: int, signals_digest: bytes
+        self,
+        last_awakeable: int,
+        signals: dict[str, int],
+        cancels: int,
+        signals_digest: bytes | None,
     ) -> bytes:
         """Encodes the ``Ending`` message for the handler's output. It is empty if none is needed.
 

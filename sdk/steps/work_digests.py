@@ -19,14 +19,15 @@ from perdure.sdk.serialization.round_trip import field_names
 _DIGEST_BYTES = 8
 
 
-def digest_history(attempt: HandlerAttempt, name: str) -> bytes:
+def digest_history(attempt: HandlerAttempt) -> bytes:
     """Identifies a step by the values that its handler has received.
 
     A step can start before its command is stored, so this uses only values that every retry will
     see again. Any other value is represented by the run's start time, which a restore changes.
+    The step's name is left out, because a deploy may change it before the retry.
     """
     doubt = attempt.start.derived_at_ms if attempt.volatile_digest else 0
-    return _digest(name, attempt.history, attempt.cancellation.is_delivered, doubt)
+    return _digest(attempt.history, attempt.cancellation.is_delivered, doubt)
 
 
 def digest_transaction(
@@ -40,7 +41,7 @@ def digest_transaction(
     is_plain = inspect.isfunction(original) and not inspect.ismethod(function)
     described = _encode(arguments) if is_plain and not original.__closure__ else None
     if described is None:
-        described = _digest(digest_history(attempt, name), attempt.volatile_digest)
+        described = _digest(digest_history(attempt), attempt.volatile_digest)
     return _digest(name, attempt.signals_digest, described)
 
 

@@ -19,6 +19,7 @@ from tests.simulator.seeds import chosen, repeatable
 from perdure import (
     App,
     Object,
+    RetryLater,
     Service,
     Workflow,
     awakeable,
@@ -32,10 +33,12 @@ from perdure import (
     state,
     step,
 )
+from perdure.sdk.serving import connecting
 from perdure.sdk.steps.runners import Runner
 
 pytestmark = pytest.mark.slow
 HOPS = ("call", "send", "keyed", "unique", "object", "workflow", "continue", "sleep")
+OLD_SDK = "perdure-sdk-python/0.7.0"
 keys: list[str] = []  # of each attempt to pay
 awakeables: list[str] = []
 prices: list[int] = []
@@ -57,6 +60,12 @@ book.runner = Runner.INLINE  # the simulator has no threads for steps
 async def pay() -> None:
     keys.append(current_step().idempotency_key)
     await asyncio.sleep(0.05)
+
+
+@step
+async def fail_to_pay() -> None:
+    keys.append(current_step().idempotency_key)
+    raise RetryLater(after=5)
 
 
 @step
@@ -106,6 +115,8 @@ async def follow(hops: list[str], amount: int) -> None:
             await reply
         case "result":
             amount = await quote()
+        case "outage":
+            await fail_to_pay()
         case "clock":
             amount = round(now().timestamp() * 1000)
     return await follow(rest, amount)
@@ -256,3 +267,33 @@ def test_reruns_and_lost_calls_get_new_keys() -> None:
         assert count_bookings() == len(seen) == 5
 
     simulate(0, [], story)
+
+
+@pytest.mark.parametrize("hop", ["call", "continue"])
+def test_rollback_of_the_code_keeps_keys(hop: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(node: RestorableNode, order: Any) -> None:
+        app = App(shop, Account, Approval)
+        await node.deploy(app, "old")
+        await asyncio.sleep(5)
+        monkeypatch.undo()
+        await node.deploy(app, "new")
+        await asyncio.sleep(5)
+        await order.signal("start", "")
+        first = await node.take_key()
+        await node.deploy(app, "old")  # its deployment still names the SDK that registered it
+        assert await node.take_key() == first
+
+    monkeypatch.setattr(connecting, "SERVER", OLD_SDK)
+    simulate(0, [hop, "outage"], story)
+
+
+def test_deployment_that_may_have_old_workers_gets_fresh_seeds(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def story(node: RestorableNode, order: Any) -> None:
+        first = await node.play(order, 1)
+        await node.restore()
+        assert await node.play(order, 1) != first
+
+    monkeypatch.setattr(connecting, "SERVER", OLD_SDK)
+    simulate(0, ["continue"], story)
