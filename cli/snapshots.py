@@ -5,7 +5,7 @@
 
 import functools
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -31,6 +31,7 @@ from perdure.storage.object_store import ObjectStore
 
 if TYPE_CHECKING:
     from perdure.node.snapshots.generations import Generation
+    from perdure.node.snapshots.increment_format import Increment
     from perdure.node.snapshots.log_tail import Tail
     from perdure.node.snapshots.restore import Backup
     from perdure.node.snapshots.takeover import Takeover
@@ -192,7 +193,7 @@ def verify(store: ObjectStore, loaded: ResolvedConfig, set_name: str | None, as_
     backup = find_backup(store, set_name)
     document, tail = backup.document, open_tail(backup) if set_name is None else None
     verify_set(backup.store, document, _progress(document, "checked"))
-    for _ in tail.read(_throttled_progress("checked ")) if tail else ():
+    for _ in _read_increments(tail, "checked") if tail else ():
         pass  # Increments are verified while they are read.
     recovery = _report_recovery(backup, tail)
     words = f"is complete and intact, and restores the state of {_describe_recovery(recovery)}."
@@ -245,8 +246,8 @@ def restore(
     if document.registers is None:
         print_message(f"{style('note:', 'yellow', bold=True)} {PORTS_CLOSED}.")
     tail = open_tail(backup) if replays else None
-    report = _throttled_progress("checked " if dry_run else "replayed ")
-    increments = tail.read(report, accepts_loss=accept_data_loss) if tail else None
+    done = "checked" if dry_run else "replayed"
+    increments = _read_increments(tail, done, accepts_loss=accept_data_loss) if tail else None
     if dry_run:
         for _ in increments or ():
             pass  # Damage would change the recovery point.
@@ -439,6 +440,14 @@ def _progress(document: SnapshotSet, done: str) -> Callable[[SetMember], None]:
         )
 
     return report
+
+
+def _read_increments(
+    tail: "Tail", done: str, *, accepts_loss: bool = False
+) -> "Iterator[Increment]":
+    yield from tail.read(_throttled_progress(f"{done} "), accepts_loss=accepts_loss)
+    if len(tail.numbers) > 1 and tail.damage is None:  # Throttling usually hides the last count.
+        print_message(f"{done} all {len(tail.numbers):,} increments")
 
 
 def _throttled_progress(prefix: str = "") -> Callable[[str], None]:

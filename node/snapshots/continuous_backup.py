@@ -168,7 +168,8 @@ class ContinuousBackup:
             log.error(
                 "snapshots.backup.incomplete",
                 missing=f"the last {format_duration(lag_ms)}",
-                advice="keep the data directory, and start the node again to complete the backup",
+                advice="keep the data directory. Unless a restored node has replaced this one, "
+                "start it again to complete the backup",
             )
 
     def _check_registers(self) -> None:

@@ -76,7 +76,9 @@ def test_restore_continues_after_the_last_increment(machine: Machine) -> None:
     machine.chain.append(registers=(b"services", {"access": b"rotated"}))
     machine.chain.append(is_final=True)
     for command in ("list", "verify", "restore --dry-run", "restore"):
-        report = machine.run(*command.split()).json
+        done = machine.run(*command.split())
+        assert command == "list" or "all 2 increments" in done.err
+        report = done.json
         assert "T00:00:02" in report["recovery_point"] and report["is_final"]
     assert read_counter(machine.data) == 2
     assert machine.register("access").value == b"rotated"
