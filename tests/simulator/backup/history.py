@@ -45,7 +45,8 @@ class History:
         own = [(n, s) for n, s in enumerate(self.states) if s.fingerprint == restored.fingerprint]
         tables = [n for n, state in own if state.lsns == restored.lsns]
         require(tables, "one-moment", f"the node never was at the LSNs {restored.lsns}")
-        registers = [n for n, state in own if state.registers == restored.registers]
+        inherited = _inherited(restored)
+        registers = [n for n, state in own if _inherited(state) == inherited]
         is_current = registers and registers[-1] >= tables[0]
         require(is_current, "one-moment", "the registers are older than the tables")
         return min(tables[-1], registers[-1])
@@ -54,3 +55,9 @@ class History:
 def require(condition: object, invariant: str, message: str) -> None:
     if not condition:
         raise Violation(f"{invariant}: {message}")
+
+
+def _inherited(state: State) -> SavedRegisters:
+    """Returns the registers without the one that the first restore adds."""
+    registry, others = state.registers
+    return registry, {key: value for key, value in others.items() if key != "installation"}
