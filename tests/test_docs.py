@@ -30,6 +30,7 @@ SEARCH_TERMS = [
     "versioning",
     "worker",
 ]
+RELEASE_WORDS_MAX = 600
 _LINK = re.compile(r"\]\(([^)\s]+)\)")
 _FENCED = re.compile(r"^```(\w*)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 
@@ -80,6 +81,12 @@ def test_python_examples_parse() -> None:
     assert examples
     for name, body in examples:
         ast.parse(body, filename=name)
+
+
+def test_release_notes_are_short() -> None:
+    for section in (ROOT / "CHANGELOG.md").read_text().split("\n## ")[1:]:
+        release, *words = section.split()
+        assert len(words) <= RELEASE_WORDS_MAX, f"shorten the changelog of {release}"
 
 
 def test_language_models_get_the_same_index() -> None:
