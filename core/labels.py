@@ -41,7 +41,7 @@ def check_label(name: str, value: str = "") -> None:
         )
     if (size := len(value.encode())) > LABEL_VALUE_BYTES_MAX:
         raise ValueError(
-            f"the value of label {name!r} has {size} bytes, and the limit is "
+            f"the value of label {name!r} is {size} bytes, which exceeds the limit of "
             f"{LABEL_VALUE_BYTES_MAX}"
         )
 

@@ -103,7 +103,7 @@ def describe_coverage(report: CheckReport) -> str:
     if report.stored_values:
         text += f" and a sample of {report.stored_values:,} stored values"
     if report.state == "checking":
-        text += ", covering every handler, version and waiting place"
+        text += ", covering every handler, version and suspension point"
     return f"{text} ({report.reason})" if report.reason else text
 
 

@@ -179,7 +179,7 @@ class _Connection:
                 elif type(event) is End:
                     return WholeResponse(status, headers, b"".join(chunks))
                 elif type(event) is Broken and data:
-                    raise ConnectionError(f"the peer violated HTTP: {event.reason}")
+                    raise ConnectionError(f"the peer sent invalid HTTP: {event.reason}")
             if not data:
                 raise ConnectionError("the peer closed the connection")
 

@@ -382,7 +382,7 @@ class ClientConnection(asyncio.Protocol):
 
     def _on_broken(self, event: Broken) -> None:
         self.is_closed = True
-        self.close_reason = f"the peer violated HTTP: {event.reason}"
+        self.close_reason = f"the peer sent invalid HTTP: {event.reason}"
         self._fail_streams(StreamFailure("broken", self.close_reason))
         self._close_transport()
 

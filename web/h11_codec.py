@@ -250,7 +250,9 @@ class Server:
                         events.append(HEAD_TOO_LARGE)
                         return events
                     case h11.Request() if _has_two_lengths(event):
-                        events.append(Broken("content-length and transfer-encoding", 400))
+                        events.append(
+                            Broken("the request has both content-length and transfer-encoding", 400)
+                        )
                         return events
                     case h11.Request():
                         self._stream += 1

@@ -205,7 +205,7 @@ class Pool:
                 return
             self._waiting.popleft()
             if self._is_late(queued_at):
-                reason = "the request waited too long for a connection: it may be outdated"
+                reason = "the request expired while waiting for a connection"
                 stream.fail(StreamFailure("refused", reason))
             else:
                 connection.open(stream, self._authority)

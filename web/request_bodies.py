@@ -107,4 +107,4 @@ class IncomingBodies:
         """Responds with 408 to each request whose body has been stalled since the given time."""
         for incoming in self.all():
             if incoming.progress_at < since:
-                incoming.exchange.reject(408, "timeout while receiving the request's body")
+                incoming.exchange.reject(408, "timed out while receiving the request body")

@@ -96,7 +96,7 @@ class ArrivingPool(Pool):
             if connection.process == worker_id and connection.has_capacity():
                 connection.open(stream, self._authority)
                 return
-        failure = StreamFailure("refused", "the worker has no connection that can take a request")
+        failure = StreamFailure("refused", "no connection to the worker is available")
         asyncio.get_running_loop().call_soon(stream.fail, failure)
 
     def on_capacity(self, connection: ClientConnection) -> None:
