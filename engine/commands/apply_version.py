@@ -188,7 +188,7 @@ def check_known(partition: int, version: int, release: str, known: int) -> None:
     """
     if version > known:
         raise DataDirectoryTooNew(
-            f"partition {partition} needs release {release} or a later one: its "
-            f"records are applied by version {version}, and this release knows only {known}. Start "
-            f"release {release}; nothing was changed"
+            f"partition {partition} needs release {release} or later: it uses apply version "
+            f"{version}, but this release only supports versions up to {known}. Start release "
+            f"{release} instead; nothing was changed"
         )

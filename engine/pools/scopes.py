@@ -25,8 +25,8 @@ def parse_flow(scope: str, limit_key: str) -> FlowControl | None:
         check_scope(scope)
     if limit_key and not _LIMIT_KEY.fullmatch(limit_key):
         raise ScopeError(
-            f"limit key {limit_key!r} is invalid: use one or two parts, separated by a slash, of "
-            "1 to 36 characters of A-Z a-z 0-9 _ . -"
+            f"limit key {limit_key!r} is invalid: use one name, or two separated by a slash. Each "
+            "name must be 1 to 36 letters, digits, underscores, dots or hyphens"
         )
     if not scope:
         raise ScopeError("a limit key needs a scope")
@@ -40,7 +40,9 @@ def parse_priority(text: str) -> int:
         ScopeError: The text isn't a valid priority.
     """
     if len(text) != 1 or not "0" <= text <= str(PRIORITY_LOWEST):
-        raise ScopeError(f"urgency {text!r} is invalid: use 0 (first) to {PRIORITY_LOWEST}")
+        raise ScopeError(
+            f"urgency {text!r} is invalid: use 0 (highest priority) to {PRIORITY_LOWEST} (lowest)"
+        )
     return int(text)
 
 
@@ -52,4 +54,6 @@ def is_name(text: str) -> bool:
 def check_scope(scope: str) -> None:
     """Raises ``ScopeError`` if the scope is malformed."""
     if not is_name(scope):
-        raise ScopeError(f"scope {scope!r} is invalid: use 1 to 36 characters of A-Z a-z 0-9 _ . -")
+        raise ScopeError(
+            f"scope {scope!r} is invalid: use 1 to 36 letters, digits, underscores, dots or hyphens"
+        )

@@ -79,7 +79,7 @@ def test_unknown_version_is_refused_without_a_trace() -> None:
     harness = EngineHarness()
     (partition,) = harness.partitions
     tables = partition.tables()
-    with pytest.raises(DataDirectoryTooNew, match="partition 0 needs release 7 or a later one"):
+    with pytest.raises(DataDirectoryTooNew, match="partition 0 needs release 7 or later"):
         harness.propose(RaiseApplyVersion(APPLY_VERSION + 1, "7"), partition)
     assert partition.tables() == tables
 

@@ -115,7 +115,7 @@ def test_old_replica_has_same_tables_until_all_are_upgraded() -> None:
         await old.end("stop")
         old.apply_version = 1
         with pytest.raises(
-            DataDirectoryTooNew, match=f"needs release {VERSIONS[APPLY_VERSION]} or a later one"
+            DataDirectoryTooNew, match=f"needs release {VERSIONS[APPLY_VERSION]} or later"
         ):
             await old.start()
         assert old.life is not None

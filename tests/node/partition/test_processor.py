@@ -134,7 +134,7 @@ def test_record_of_later_release_stops_node(tmp_path: Path) -> None:
         processor.feed(later)
         (failure,) = failures
         assert isinstance(failure, DataDirectoryTooNew)
-        assert "needs release 9.1.0 or a later one" in failure.message
+        assert "needs release 9.1.0 or later" in failure.message
         assert (processor.store.applied_lsn, processor.halted) == (1, None)
         with pytest.raises(DataDirectoryTooNew):
             processor.replay(later)
