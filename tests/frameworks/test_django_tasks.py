@@ -344,13 +344,13 @@ def test_checks_find_what_cant_work() -> None:
             return [each.msg for each in task_backends["default"].check()]
 
     assert run_checks() == find() == []
-    assert find(OPTIONS={"ulr": "x"}) == ["OPTIONS: there is no option 'ulr'."]
+    assert find(OPTIONS={"ulr": "x"}) == ["OPTIONS: unknown option 'ulr'."]
     assert find(OPTIONS={"tries": 0}) == ["OPTIONS: 'tries' must be positive, not 0."]
-    assert find(OPTIONS={"tries": True}) == ["OPTIONS: 'tries' takes int, not True."]
+    assert find(OPTIONS={"tries": True}) == ["OPTIONS: 'tries' must be of type int, not True."]
     assert find(OPTIONS={"tries": 1, "timeout": 0.5, "token": None}) == []
     assert "start with http://" in find(OPTIONS={"url": "localhost:8080"})[0]
-    assert find(OPTIONS={"database": "x"}) == ["OPTIONS: DATABASES has no 'x'."]
-    assert find(OPTIONS={"outbox": 1}) == ["OPTIONS: 'outbox' takes bool, not 1."]
+    assert find(OPTIONS={"database": "x"}) == ["OPTIONS: 'x' is not an alias in DATABASES."]
+    assert find(OPTIONS={"outbox": 1}) == ["OPTIONS: 'outbox' must be of type bool, not 1."]
     assert "needs PostgreSQL, and DATABASES['default'] is SQLite" in find(OPTIONS=OUTBOX)[0]
     assert find(QUEUES=["my mail"]) == ["QUEUES: 'my mail' is invalid."]
     with override_settings(INSTALLED_APPS=[]):

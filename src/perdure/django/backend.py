@@ -216,7 +216,9 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
         """Yields configuration errors and warnings for ``manage.py check``."""
         name = f"TASKS[{self.alias!r}]"
         if not apps.is_installed("perdure.django"):
-            hint: str | None = 'Add "perdure.django" to INSTALLED_APPS, for `manage.py perdure`.'
+            hint: str | None = (
+                'Add "perdure.django" to INSTALLED_APPS to enable `manage.py perdure`.'
+            )
             yield checks.Error("perdure.django is not installed.", hint, name, "perdure.E001")
         for option, value in self.options.items():
             problem, hint = _find_problem(option, value)
@@ -435,9 +437,9 @@ def _find_problem(option: str, value: Any) -> tuple[str, str | None]:
     """Returns an error message and a hint for an invalid option, or ``("", None)`` if valid."""
     kinds = _OPTIONS.get(option)
     if kinds is None:
-        return f"there is no option {option!r}", f"Valid options: {', '.join(_OPTIONS)}."
+        return f"unknown option {option!r}", f"Valid options: {', '.join(_OPTIONS)}."
     if not isinstance(value, kinds) or (isinstance(value, bool) and bool not in kinds):
-        return f"{option!r} takes {kinds[0].__name__}, not {value!r}", None
+        return f"{option!r} must be of type {kinds[0].__name__}, not {value!r}", None
     if int in kinds and not value > 0:
         return f"{option!r} must be positive, not {value!r}", None
     if option.endswith("url"):
@@ -450,5 +452,5 @@ def _find_problem(option: str, value: Any) -> tuple[str, str | None]:
             if not isinstance(queue, str) or not _QUEUE.fullmatch(queue):
                 return f"{queue!r} in {option!r} is not a valid queue name", None
     if option == "database" and value not in connections:
-        return f"DATABASES has no {value!r}", None
+        return f"{value!r} is not an alias in DATABASES", None
     return "", None

@@ -336,10 +336,10 @@ class _Unidentified(Handle[Any]):
     def id(self) -> str:  # type: ignore[override]  # it is read-only in `Started` as well
         if self._delivery.id is None:
             raise RuntimeError(
-                f"{self._delivery.message} has no invocation ID yet, because a call that has a "
-                "unique key, or is debounced or batched, may join another invocation. Use the "
-                "handle after the commit. With the outbox, or in a test without the `durable` "
-                "fixture, it never gets an ID: use lookup(unique=...) or list(labels=...) later"
+                f"{self._delivery.message} has no invocation ID yet, because a unique, debounced "
+                "or batched call may join another invocation. Use the handle after the commit. If "
+                "you use the outbox, or test without the `durable` fixture, the handle never gets "
+                "an ID: find the invocation with lookup(unique=...) or list(labels=...) later"
             )
         return self._delivery.id
 

@@ -120,8 +120,8 @@ class Delivery:
             raise_after_callbacks(transactions, error)
         if promised_id not in (None, self.id):
             _log.error(
-                "%s has the ID %s instead of %s. Declare the handler with the same options as in "
-                "the program that serves it",
+                "%s was given the ID %s instead of the predicted %s. Declare the handler with the "
+                "same options as in the program that serves it",
                 *(self.message, self.id, promised_id),
             )
 

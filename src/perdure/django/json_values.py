@@ -19,7 +19,8 @@ def to_json_value(value: Any, *, allows_nan: bool = False) -> Any:
         return _convert(normalize_json(value), allows_nan, DJANGO_VALUE_DEPTH_MAX)
     except RecursionError:
         raise ValueError(
-            f"the value contains itself, or is nested more than {DJANGO_VALUE_DEPTH_MAX} deep"
+            f"the value contains itself, or is nested more than {DJANGO_VALUE_DEPTH_MAX} levels "
+            "deep"
         ) from None
 
 
@@ -53,7 +54,9 @@ def _convert(value: Any, allows_nan: bool, depth_left: int) -> Any:
             items = value.items()
             found = {_key(key): _convert(each, allows_nan, depth_left - 1) for key, each in items}
             if len(found) < len(value):
-                raise ValueError('a dict has keys that are the same in JSON, such as 1 and "1"')
+                raise ValueError(
+                    'a dict has keys that become duplicates in JSON, such as 1 and "1"'
+                )
             return found
 
 

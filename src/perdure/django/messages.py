@@ -131,7 +131,7 @@ def parse_change(path: str, body: bytes, headers: Mapping[str, str]) -> Message 
     elif match := _AWAKEABLE.fullmatch(path):
         target, name, kind = unquote(match[1]), None, match[2]
         if (awakeable := parse_awakeable_id(target)) is None:
-            raise ValueError(f"no invocation can wait for the awakeable {target!r}")
+            raise ValueError(f"{target!r} is an awakeable ID in an unsupported format")
         id = format_invocation_id(awakeable[0])
     else:
         return None
@@ -199,12 +199,15 @@ def _check_request(name: str, key: str | None, headers: dict[str, str], scope: s
         if text is not None and len(text.encode()) > KEY_BYTES_MAX:
             raise ValueError(f"the {what} of {name[:100]} exceeds {KEY_BYTES_MAX} bytes")
     if scope is not None and not re.fullmatch(_NAME, scope):
-        raise ValueError(f"scope {scope!r} is invalid: use 1 to 36 characters of A-Z a-z 0-9 _ . -")
+        raise ValueError(
+            f"scope {scope!r} is invalid: use 1 to 36 letters, digits, underscores, dots or hyphens"
+        )
     limit_key = headers.get("x-restate-limit-key")
     if limit_key and not (scope and re.fullmatch(f"{_NAME}(/{_NAME})?/?", limit_key)):
         raise ValueError(
-            f"limit_key {limit_key!r} is invalid: it needs a scope, and consists of one or two "
-            "names of 1 to 36 characters of A-Z a-z 0-9 _ . -, separated by a slash"
+            f"limit_key {limit_key!r} is invalid: it needs a scope, and must be one name, or two "
+            "separated by a slash. Each name must be 1 to 36 letters, digits, underscores, dots "
+            "or hyphens"
         )
     for header, value in headers.items():
         if not _HEADER_NAME.fullmatch(header) or _CONTROL_CHARACTER.search(value):

@@ -180,7 +180,8 @@ def find_problem(database: str) -> tuple[str, str] | None:
     for each in _FILES:
         if each in known.settings_dict["OPTIONS"]:
             return (
-                f"'outbox' can't use {each!r} in {place}, which only this process can read",
+                f"'outbox' can't use {each!r} in {place}, because that option relies on a local "
+                "file",
                 "Set HOST, NAME, USER and PASSWORD instead.",
             )
     return None

@@ -38,8 +38,8 @@ def services_for(queues: Iterable[str]) -> list[str]:
     if others := wanted - separate:
         if missing := shared - others:
             raise ValueError(
-                f"the queue {min(others)!r} shares its workers with {min(missing)!r}: name both, "
-                "or list one of them in the backend's 'separate_queues' option"
+                f"the queue {min(others)!r} shares its workers with {min(missing)!r}: pass both "
+                "to --queues, or list one of them in the backend's 'separate_queues' option"
             )
         found.add(SHARED_GROUP)
     return sorted(found)

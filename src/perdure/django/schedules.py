@@ -91,7 +91,10 @@ def check_schedules() -> Iterator[Any]:
         yield checks.Error(problem, id="perdure.E005")
     for path in sorted({*scheduled_tasks, *pooled_tasks, *named_tasks.values()}):
         if not _is_discovered(path):
-            message = f"Workers may not import {path}, and would miss its schedule, name or pools."
+            message = (
+                f"Workers might not import {path}, in which case its schedule, name and pools "
+                "would be ignored."
+            )
             hint = "Move the task to the `tasks` module of an installed app, or import it there."
             yield checks.Warning(message, hint, id="perdure.W005")
 

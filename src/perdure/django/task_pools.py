@@ -43,7 +43,9 @@ def declare_pools(path: str, pools: str | Pool | Sequence[str | Pool]) -> TaskPo
     names = metadata[MEMBERSHIPS]
     roots = {name.partition("/")[0] for name in names.split()}
     if QUEUES_POOL in roots:
-        raise ValueError(f"the pools of {path} can't include {QUEUES_POOL}, which holds the queues")
+        raise ValueError(
+            f"the pools of {path} can't include {QUEUES_POOL}, which is reserved for task queues"
+        )
     if len(roots) >= SHARED_POOLS_PER_CALL_MAX:
         raise ValueError(f"{path} is limited to {SHARED_POOLS_PER_CALL_MAX - 1} pools")
     metadata[MEMBERSHIPS] = _POINTER.sub(lambda match: f"{{header:{_header(match[1])}}}", names)

@@ -41,12 +41,13 @@ class Command(BaseCommand):  # type: ignore[misc]  # Django has no types
     """
 
     help = (
-        "Runs the tasks of this project, with a server and its web UI. With DEBUG, this is "
-        "`perdure dev`, which reloads changed files, otherwise `perdure up`. Further options are "
-        "those of that command: `manage.py perdure --help`. With `--connect URL`, it only starts "
-        "workers, as `perdure run` does. `--queues a,b` limits the workers to these queues. "
-        "`manage.py perdure COMMAND` runs any other command, such as `check`, `reload`, `debug ID` "
-        "or `invocations list`, with this project's program, admin URL, token and codec."
+        "Runs this project's tasks, along with a server and its web UI. If DEBUG is True, it runs "
+        "`perdure dev`, which reloads changed files. Otherwise, it runs `perdure up`. Other "
+        "options are passed to that command: see `manage.py perdure --help`. With `--connect "
+        "URL`, it only starts workers, as `perdure run` does. `--queues a,b` limits the workers "
+        "to these queues. `manage.py perdure COMMAND` runs any other command, such as `check`, "
+        "`reload`, `debug ID` or `invocations list`, with this project's program, admin URL, "
+        "token and codec."
     )
 
     def run_from_argv(self, argv: list[str]) -> None:
