@@ -68,8 +68,8 @@ class Run(AbstractContextManager["Run"]):
             question, *others = error.args[0]
             if others:
                 raise StepFailed(
-                    "a synchronous function called a subgraph that raised several interrupts at "
-                    "once. Make the function `async`, and await `ainvoke`"
+                    "a synchronous function called a subgraph that raised several interrupts "
+                    "concurrently. Make the function `async`, and await `ainvoke`"
                 ) from error
             schema = getattr(question, "response_schema", None)
             options = {"response_schema": schema} if schema is not None else {}

@@ -49,7 +49,7 @@ def check_duration(name: str, duration: object) -> None:
     ``name`` is the name of the option, for the error message.
     """
     if not to_seconds(name, duration) >= 0:
-        raise TypeError(f"{name} can't be negative, but is {duration!r}")
+        raise TypeError(f"{name} can't be negative: got {duration!r}")
 
 
 def make_options(kind: type[T], options: dict[str, Any]) -> T:

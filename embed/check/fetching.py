@@ -107,7 +107,7 @@ async def fetch_frames(admin: Admin, invocation: str) -> bytes:
         del frames[count:]  # entries that were added after the first page
         return b"".join(encode_frame(frame.type, frame.payload, frame.flags) for frame in frames)
     raise TerminalError(
-        f"{invocation} keeps starting new runs while its journal is fetched",
+        f"can't fetch the journal of {invocation}, because it keeps starting new runs",
         code=HTTPStatus.CONFLICT,
     )
 

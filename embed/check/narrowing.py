@@ -50,7 +50,7 @@ class _Comparison:
             return
         types, now = _types(old), _types(new)
         if now and (not types or not all(_is_in(kind, now) for kind in types)):
-            yield f"{_name(place)} was {_describe(old)} and is {_describe(new)} now"
+            yield f"{_name(place)} changed from {_describe(old)} to {_describe(new)}"
             return
         yield from _compare_values(old, new, _name(place))
         yield from self._compare_fields(old, new, place, depth)
@@ -66,7 +66,7 @@ class _Comparison:
             if field in taken:
                 yield from self.compare(schema, taken[field], f"{place}.{field}", depth + 1)
             elif new.get("additionalProperties") is False:
-                yield f"{_name(f'{place}.{field}')} is refused"
+                yield f"{_name(f'{place}.{field}')} is no longer accepted"
 
 
 def _compare_values(old: Schema, new: Schema, name: str) -> Iterator[str]:

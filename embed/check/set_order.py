@@ -21,7 +21,7 @@ from perdure.sdk.serving.check.checker import Checker
 from perdure.sdk.serving.program import load_for_command
 from perdure.sdk.serving.replay import Recording
 
-_ADVICE = "Use `sorted(...)`, behind `changed()` for invocations that are in flight."
+_ADVICE = "Use `sorted(...)`, and guard the change with `changed()` for in-flight invocations."
 CONFIRMED = (
     "The handler depends on the order of a set: this journal replays correctly with the workers' "
     f"hash seed, but not with another. {_ADVICE}"

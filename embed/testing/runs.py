@@ -97,14 +97,14 @@ class Run(Generic[R]):
     @property
     def journal(self) -> list[str]:
         """A summary of the journal so far, such as ``["step charge", "sleep 7d"]``."""
-        self._check_thread("this reads a journal", "journal(run)")
+        self._check_thread("reading a journal", "journal(run)")
         entries = self._durable.read_journal(self.id)
         return [describe_entry(entry) for entry in entries if entry.get("name") not in _MARKERS]
 
     @property
     def published(self) -> list[Any]:
         """The messages in the invocation's main stream, excluding any that were retracted."""
-        self._check_thread("this reads a stream", "published(run)")
+        self._check_thread("reading a stream", "published(run)")
         return self._durable.read_stream(self.id)
 
     def tries(self, step: str) -> int:
@@ -123,12 +123,12 @@ class Run(Generic[R]):
             value: The value to deliver. Defaults to None.
             times: How many times to send the signal. Defaults to 1.
         """
-        self._check_thread("this sends a signal", f"signal(run, {name!r}, ...)")
+        self._check_thread("sending a signal", f"signal(run, {name!r}, ...)")
         self._durable.signal(self.id, name, value, times)
 
     def cancel(self) -> None:
         """Cancels the invocation, as an operator would."""
-        self._check_thread("this cancels an invocation", "cancel(run)")
+        self._check_thread("cancelling an invocation", "cancel(run)")
         self._durable.cancel(self.id)
 
     def rerun(
@@ -144,14 +144,17 @@ class Run(Generic[R]):
             force: If True, rerun even if a compensation has failed, or work that it reuses may be
                 undone or killed.
         """
-        self._check_thread("this reruns an invocation", "rerun(run)")
+        self._check_thread("rerunning an invocation", "rerun(run)")
         return self._durable.rerun(self, from_step, interrupt, force)
 
     restart = rerun  # the name used before 0.7.0
 
     def _check_thread(self, what: str, call: str) -> None:
         if asyncio._get_running_loop() not in (None, self._durable.loop):
-            raise RuntimeError(f"{what}. In an async test, use `await durable_async.{call}`")
+            raise RuntimeError(
+                f"{what} would block the event loop. In an async test, use `await "
+                f"durable_async.{call}`"
+            )
 
 
 def describe_entry(entry: dict[str, Any]) -> str:

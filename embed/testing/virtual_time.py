@@ -64,7 +64,9 @@ class VirtualClock:
         seen, now_s = datetime.now(UTC), self._now_s()
         seen_s = seen.timestamp()
         if seen_s < 0:
-            raise ValueError(f"the test's clock shows {seen}, but the engine's starts in 1970")
+            raise ValueError(
+                f"the test's clock is set to {seen}, but times before 1970 aren't supported"
+            )
         if seen_s < self._followed_s - _CORRECTION_S:
             now_s = seen_s
         self.skip(seen_s - now_s)

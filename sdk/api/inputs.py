@@ -208,6 +208,6 @@ def _unreadable(
         pause_s,
         f"{handler.service_name}/{handler.name} ({place}) can't read an input that earlier code "
         f"accepted: {failure}. The invocation will be retried until you deploy compatible code. "
-        "Keep the old arguments and types until such calls have completed, and give new "
+        "Keep the old arguments and types until the existing calls have completed, and give new "
         "arguments and fields a default",
     )

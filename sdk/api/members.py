@@ -80,8 +80,8 @@ def check_members(kind: type[Any], members: Mapping[str, object], handlers: Iter
         if is_own and isinstance(each, list | dict | set) and not each:
             what = type(each).__name__
             text = (
-                f"{owner}.{name} is a single {what} that all objects share, and is lost when the "
-                f"process exits. Use `{name} = state(factory={what})`"
+                f"{owner}.{name} is a single {what} that all objects share, and its contents are "
+                f"lost when the process exits. Use `{name} = state(factory={what})`"
             )
             warnings.warn(text, RuntimeWarning, stacklevel=3)
     for name, member in members.items():

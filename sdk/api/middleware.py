@@ -153,7 +153,7 @@ class _Stack:
                 if raised is not error and not is_settled:
                     error, trace = raised, raised.__traceback__
                 elif raised is not error:
-                    text = "middleware at %s failed, which doesn't change the outcome in %s"
+                    text = "middleware at %s failed, but the outcome of %s is unaffected"
                     _log.exception(text, describe_function(function), self.attempt.invocation_id)
             # Restore the traceback. Otherwise it would point at the `yield`, and form a reference
             # cycle with this frame.

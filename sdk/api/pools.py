@@ -77,11 +77,16 @@ def pool_metadata(pools: str | Pool | Sequence[str | Pool]) -> dict[str, str]:
         names.append("/".join(_parts(pool)))
         wanted = _limits_of(pool)
         if wanted and limits.setdefault(pool.pattern, wanted) != wanted:
-            raise ValueError(f"a handler declares the pool {pool.pattern} with different limits")
+            raise ValueError(
+                f"a handler declares the pool {pool.pattern} twice, with different limits"
+            )
     # A call counts at every level of its pool, so only the innermost name is needed.
     names = [n for n in dict.fromkeys(names) if not any(o.startswith(f"{n}/") for o in names)]
     if limits and len({name.partition("/")[0] for name in names}) < len(names):
-        raise ValueError(f"pools with the same first part must be nested: {', '.join(names)}")
+        raise ValueError(
+            "a handler's pools must be nested if their names start with the same segment: "
+            f"{', '.join(names)}"
+        )
     found = {MEMBERSHIPS: " ".join(names)}
     return {**found, LIMITS: msgspec.json.encode(limits).decode()} if limits else found
 
@@ -103,8 +108,8 @@ def warn_of_unused(options: Iterable[str | Pool | Sequence[str | Pool]]) -> None
         if pattern.partition("/")[0] in roots:
             _unused.discard(pattern)
             _log.warning(
-                "the limits of the Pool %s have no effect, because no handler has it in pools=. To "
-                "limit one value of a template, use `perdure limits set`",
+                "the limits of the Pool %s have no effect, because no handler lists it in pools=. "
+                "To set a limit for one value of a templated pool, use `perdure limits set`",
                 pattern,
             )
 

@@ -71,9 +71,8 @@ class RerunStates(States):
             error = NeedsCorrection(
                 f"this rerun would overwrite newer state: {fields} has changed since the original "
                 "run read it. The object stays locked until you act. Either kill the rerun and "
-                "finish its work by hand, including any compensations, or interrupt it with a "
-                "rerun from the start, which repeats all its steps. Cancelling it is like killing "
-                "it: no compensations will run"
+                "finish its work manually, or interrupt it with a rerun from the start, which "
+                "repeats every step. If you kill or cancel it, no compensations will run"
             )
             self.invocation.abort(error)
         self._outdated -= keys

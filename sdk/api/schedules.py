@@ -128,7 +128,7 @@ def _find_problem(schedule: Schedule | Duration | str, signature: Signature) -> 
             was, now = {name: was[name] for name in found}, found
         for lost in find_differences(was, now):  # such as ``bytes``, which JSON lacks
             if not (lost.is_declared or lost.is_sequence or lost.is_json_form):
-                return f"the schedule's `input` doesn't survive serialization: {lost}"
+                return f"the schedule's `input` changes when it is serialized: {lost}"
     return ""
 
 

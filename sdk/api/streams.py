@@ -25,8 +25,9 @@ _ATTEMPTS_MAX = 1024
 _ENTROPY = SystemEntropy()
 _pieces: OrderedDict[str, set[str]] = OrderedDict()
 _NO_INVOCATION = (
-    "there is no running invocation to publish to. Call streams.open() in a step, with perdure 0.3 "
-    "or later as the server. In a step's thread, use `copy_context().run`"
+    "there is no running invocation to publish to. Call streams.open() in a step. If the step "
+    "starts a thread, run the thread's function with `copy_context().run`. Streams require server "
+    "0.3 or later"
 )
 stand_in_writer: "ContextVar[Callable[[], StreamWriter] | None]" = ContextVar(
     "stand_in_writer", default=None
@@ -124,8 +125,8 @@ def _claim(attempt: str, piece: str) -> str:
             _pieces.popitem(last=False)
         if piece in known:
             raise ValueError(
-                f"this invocation already has a piece {piece!r}. Give each step a different name, "
-                f'such as piece=f"{piece}-{{turn}}"'
+                f"this invocation already has a piece {piece!r} in its stream. Use a different "
+                f'piece name in each step, such as piece=f"{piece}-{{turn}}"'
             )
         known.add(piece)
     return piece

@@ -349,15 +349,16 @@ class Client:
             target = {"target": "workflow", "workflowName": service, "workflowKey": key}
         elif declared.options.unique is not None and key is None and not scope:
             raise TypeError(
-                f"{declared!r} has a unique key, so an idempotency key doesn't determine its "
-                "invocation. Pass unique= instead, or repeat the call with the same keys"
+                f"{declared!r} has a unique key, so its invocations can't be looked up by "
+                "idempotency key. Pass unique= instead, or repeat the call with the same keys"
             )
         elif idempotency_key:
             target = {"target": "idempotentInvocation", "idempotencyKey": idempotency_key}
             target |= {"service": service, "handler": declared.name, "key": key}
         else:
             raise TypeError(
-                f"{declared!r} is not a workflow's run, so pass idempotency_key= or unique="
+                f"{declared!r} is not a workflow's `run` handler, so pass idempotency_key= or "
+                "unique="
             )
         started = self.invocation(handler, await self._lookup_id({**target, "scope": scope}))
         try:

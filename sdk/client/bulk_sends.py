@@ -63,9 +63,9 @@ def list_sends(target: Any, inputs: Iterable[Any], key: str | None) -> Iterator[
             name = parameters[0].name
             if problem := _find_mismatch(signature.arguments[name], input):
                 raise TypeError(
-                    f"each input is passed to {handler!r} as its argument {name}, which can't be "
-                    f"this tuple: {problem}. Tuples are unpacked only for handlers with several "
-                    "required parameters, so use send() to pass optional arguments"
+                    f"{handler!r} doesn't accept this tuple as its argument {name}: {problem}. "
+                    "Tuples are unpacked only for handlers with several required parameters, so "
+                    "use send() to pass optional arguments"
                 )
         yield own_key, input if required > 1 else (input,)
 

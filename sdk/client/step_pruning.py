@@ -75,7 +75,7 @@ def prune_step_table(
     """
     seconds = int(to_seconds("older_than", older_than))
     if seconds < 0:
-        raise ValueError(f"older_than can't be negative, but is {older_than!r}")
+        raise ValueError(f"older_than can't be negative: got {older_than!r}")
 
     async def prune(opener: Opener) -> int:
         if opener.is_async:

@@ -55,8 +55,8 @@ _MIX_UP_MARKER = "results were mixed up"
 _MIX_UP_STEP = describe(commands.run(0, _MIX_UP_MARKER))
 _ACCEPT_ADVICE = "If the recorded results are still valid, resume it with --accept-arguments."
 _RERUN_ADVICE = (
-    "An interrupted step was repeated with another step's arguments, so no order can match. "
-    f"Rerun the invocation from before the loop. {_ACCEPT_ADVICE}"
+    "An interrupted step was repeated with another step's arguments, so no order can match the "
+    f"journal. Rerun the invocation from before the loop. {_ACCEPT_ADVICE}"
 )
 
 
@@ -368,7 +368,7 @@ class Journal:
         """
         if mix_up is not None and self.mismatch is None:
             self.take_output()  # unsent commands may be based on the wrong results
-            advice = "Restore the old order or, if steps have run since, rerun the invocation. "
+            advice = "Restore the old order, or rerun the invocation if steps have run since. "
             advice += _ACCEPT_ADVICE
             if self._has_foreign_result:  # restoring the old order would silently use that result
                 self.send(*commands.run(self.next_completion(), _MIX_UP_MARKER))
@@ -411,7 +411,7 @@ class Journal:
         The result would otherwise be lost, and its step would run again.
         """
         if completion in map(commands.read_completion, self._recorded):
-            self.check_complete("the code waits without it")
+            self.check_complete("the code waits before reaching it")
 
     def take_notification(self) -> Notification:
         """Removes and returns the next notification. The queue must not be empty."""

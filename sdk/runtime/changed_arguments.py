@@ -24,8 +24,8 @@ def warn_of_changed_arguments(invocation: str, comparison: "ArgumentComparison")
         if len(_reported_locations) < _LOCATIONS_MAX:
             _reported_locations.add(difference.location)
             _log.warning(
-                "%s replayed %s (#%d, %s) with different arguments, and keeps what it has "
-                "recorded. Unless a deploy has changed them, the handler isn't deterministic, "
+                "%s replayed %s (#%d, %s) with different arguments, but the recorded result still "
+                "applies. Unless a deploy changed the arguments, the handler isn't deterministic, "
                 "for example because it iterates over a set",
                 *(invocation, difference.description, difference.command, difference.location),
             )

@@ -267,7 +267,7 @@ class HandlerAttempt:
             if self.steps.are_stopping:
                 self.journal.take_output()  # it was held back, and the next attempt repeats it
                 self.has_ended = False
-            message = "the service was stopped while this was running"
+            message = "the service was stopped during this attempt"
             self._fail(encode_fault(FAILED, message, delay_ms=0))
             self._detach()
             self.flush()
@@ -681,7 +681,7 @@ class HandlerAttempt:
             if not self.journal.notifications:
                 break
             self._deliver(self.journal.take_notification())
-        self.journal.check_complete("the code waits without it")
+        self.journal.check_complete("the code waits before reaching it")
         if self.signals.contested and self.runs_steps:
             self.signals.report_abandoned(self, self._task)
         if self.journal.arguments is not None and self.runs_steps:
@@ -855,7 +855,9 @@ def current() -> HandlerAttempt:
     """
     invocation = current_if_any()
     if invocation is None:
-        raise OutsideHandler("this only works in a handler that perdure runs, and not in a step")
+        raise OutsideHandler(
+            "this function can only be called in a running handler, and not in a step"
+        )
     return invocation
 
 

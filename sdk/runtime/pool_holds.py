@@ -27,7 +27,7 @@ def hold_pool(journal: Journal, error: BaseException) -> bool:
             journal.send(MessageType.HOLD, encode_hold(Hold("/".join(parts), duration_ms)))
             return True
     _log.warning(
-        "%s can't hold back the pool %s. Either the pool isn't in its handler's `pools`, or a "
+        "%s can't put the pool %s on hold. Either the pool isn't in its handler's `pools`, or a "
         "server is older than perdure 0.6.0",
         start.name,
         primary.hold,

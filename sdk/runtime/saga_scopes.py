@@ -251,7 +251,7 @@ class SagaScopes:
     def warn_of_open_sagas(self) -> None:
         if self._blocks and self._attempt.runs_steps:
             _log.warning(
-                "a run of %s has ended while a task was in a saga, which will neither finish nor "
-                "compensate. Await the task, or cancel it",
+                "a run of %s ended while one of its tasks was still in a saga. The saga will "
+                "neither finish nor compensate. Await the task, or cancel it",
                 self._attempt.description,
             )

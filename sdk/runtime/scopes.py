@@ -209,9 +209,10 @@ class ScopeTree:
         attempt = self._attempt
         if attempt.runs_steps and attempt.journal.peek() is None:
             _log.warning(
-                "a saga in %s has stopped waiting for the cancelled call %s after %d minutes, "
-                "because it holds its object's lock. If that call's cleanup calls the object, use "
-                "`send`. Otherwise, check that the call had no effect after its compensation",
+                "a saga in %s has stopped waiting for the cancelled call %s after %d minutes, to "
+                "avoid a deadlock on its object's lock. If the call's cleanup calls this object, "
+                "use `send` there. Otherwise, check that the call didn't take effect after it was "
+                "compensated",
                 attempt.description,
                 self._commands[completion][0].callee,
                 _LOCKED_WAIT_MINUTES,

@@ -186,9 +186,9 @@ def wait(awaitable: Awaitable[T]) -> T:
     if is_in_handler():
         raise OutsideHandler(
             f"{find_user_code()} would block an async handler: write `await x.start(...)` instead "
-            "of `x(...)`, or make the handler a plain function"
+            "of `x(...)`, or make the handler synchronous"
         )
-    raise OutsideHandler("this only works in a handler that perdure runs")
+    raise OutsideHandler("this function can only be called in a running handler")
 
 
 def are_computing() -> bool:

@@ -256,7 +256,8 @@ def _missing_types(schema: dict[str, Any]) -> dict[str, Any]:
     if bracket and any(map(variables_of, found.values())) and not _PLAIN.fullmatch(arguments):
         name, fields = kind.__name__, ", ".join(found)
         raise LostField(
-            f"{name}[...] inherits {fields} from a generic base class. Declare it again in {name}"
+            f"{name}[...] inherits {fields} from a generic base class. Repeat the declaration in "
+            f"{name}"
         )
     return found
 

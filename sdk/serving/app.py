@@ -143,8 +143,8 @@ class App:
         if not (codec is None or hasattr(codec, "full_coverage") or self._has_warned_of_codec):
             self._has_warned_of_codec = True
             _log.warning(
-                "the codec %s leaves errors and streams in plain text. Set its attribute "
-                "full_coverage to True to encode them, or to False to silence this warning",
+                "the codec %s leaves errors and streams in plain text. Set its full_coverage "
+                "attribute to True to encode them, or to False to silence this warning",
                 type(codec).__name__,
             )
         services = (*declared, *self.services.values())

@@ -349,7 +349,10 @@ class Endpoint:
         a connected worker.
         """
         if not self.is_worker and (sticky := find_sticky(self._app.services.values())):
-            reason = f"{sticky} has sticky=True, which needs a worker: use `perdure run --connect`"
+            reason = (
+                f"{sticky} has sticky=True, which needs a connected worker: use `perdure run "
+                "--connect`"
+            )
             _refuse(exchange, 422, reason)  # a server can't choose among the hosts at an address
             return
         accept = (exchange.header(b"accept") or b"").decode("latin-1")

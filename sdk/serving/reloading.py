@@ -215,7 +215,7 @@ def _request(path: Path, timeout_s: float) -> dict[str, Any]:
     except (OSError, ValueError) as error:
         raise WorkerFailed(f"{name} didn't respond: see its log") from error
     if "error" in response:
-        raise WorkerFailed(f"{name} keeps its old workers: {response['error']}")
+        raise WorkerFailed(f"{name} is still running its old workers: {response['error']}")
     return response
 
 

@@ -64,12 +64,12 @@ def connected(
     app = services[0] if services and isinstance(services[0], App) else App(*services)
     if not app.services:
         raise ValueError(
-            "the program declares no services: import the modules with @handler before the web "
-            "application starts"
+            "the program declares no services: import the modules that define your handlers "
+            "before the web application starts"
         )
     address = url or os.environ.get(URL_VARIABLE)
     if not address and _PYTEST_PLUGIN in sys.modules:
-        _log.info("Not connected: tests need %s, or the argument `url`", URL_VARIABLE)
+        _log.info("Not connected: to connect during tests, set %s or pass `url`", URL_VARIABLE)
         return nullcontext()
     address = address or DEFAULT_URL
     check_url(address)
@@ -77,7 +77,9 @@ def connected(
         from perdure.sdk.steps.django_tests import is_real_server
 
         if is_real_server(address):
-            _log.warning("Not connected: a Django test would take real work from %s", address)
+            _log.warning(
+                "Not connected: this Django test would run real invocations from %s", address
+            )
             return nullcontext()
     program = Program(
         name=name or name_of_module(sys._getframe(1).f_globals),

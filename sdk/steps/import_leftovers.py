@@ -35,7 +35,10 @@ def check_leftovers(inherited: list[Descriptor]) -> None:
         gc.collect()  # they may belong to garbage
         leftovers += _find_connections(inherited)
     if leftovers:
-        raise UnsafeToFork(f"the import leaves {', '.join(leftovers)}, so it is unsafe to fork")
+        raise UnsafeToFork(
+            "it is unsafe to fork, because importing the program leaves behind "
+            f"{', '.join(leftovers)}"
+        )
 
 
 def _find_connections(inherited: list[Descriptor]) -> list[str]:

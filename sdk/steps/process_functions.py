@@ -145,6 +145,6 @@ def _find_importing_module() -> str | None:
 
 def _describe_unreachable(step_name: str) -> str:
     return (
-        f"process=True needs a function that a new process can import, but {step_name} isn't one. "
-        "Define it and its step at the top level of a module or class"
+        "process=True requires an importable function, but a new process can't import "
+        f"{step_name}. Define both the function and its step at the top level of a module or class"
     )

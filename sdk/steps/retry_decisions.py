@@ -136,8 +136,8 @@ def lose_outcome(step: str, cause: BaseException | None) -> OutcomeUnknown:
 
 def ask_for_server(step: str) -> NeedsCorrection:
     return NeedsCorrection(
-        f"step {step} has at_most_once=True, which this server can't guarantee. Use a release of "
-        "perdure after 0.7.0 on every node, then resume the invocation"
+        f"step {step} has at_most_once=True, which this server can't guarantee. Use perdure 0.8.0 "
+        "or later on every node, then resume the invocation"
     )
 
 
@@ -199,7 +199,7 @@ def _has_timeout(error: BaseException) -> bool:
 
 def _ask_for_database(attempt: FailedAttempt, cause: BaseException) -> NeedsCorrection:
     error = NeedsCorrection(
-        f"step {attempt.step} may have committed, and its row couldn't be read: "
+        f"step {attempt.step} may have committed, but the query to confirm this failed: "
         f"{describe_error(cause)}. Resume the invocation when the database is available"
     )
     error.__cause__ = cause

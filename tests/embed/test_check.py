@@ -262,7 +262,7 @@ def test_interfaces_are_compared(tmp_path: Path) -> None:
         {"id": "dp_2", "services": [{"name": "Other"}]},
     ]
     assert [each.text for each in find_changes(program, services, deployments)] == [
-        "Shop/buy: the input was integer and is string now",
+        "Shop/buy: the input changed from integer to string",
         "Shop/sell was removed",
         "Stock was removed",
     ]
@@ -309,8 +309,8 @@ _ORDER = {"type": "object", "properties": {"item": {"type": "string"}}, "require
     ("old", "new", "expected"),
     [
         ({"type": "integer"}, {"type": "number"}, []),
-        ({"type": "number"}, {"type": "integer"}, ["the input was number and is integer now"]),
-        ({}, {"type": "string"}, ["the input was any value and is string now"]),
+        ({"type": "number"}, {"type": "integer"}, ["the input changed from number to integer"]),
+        ({}, {"type": "string"}, ["the input changed from any value to string"]),
         ({"type": "string"}, {}, []),
         ({"type": "string"}, _OPTIONAL, []),
         (_OPTIONAL, {"type": "string"}, ["the input can no longer be null"]),
@@ -324,11 +324,11 @@ _ORDER = {"type": "object", "properties": {"item": {"type": "string"}}, "require
         ({"type": "string", "maxLength": 9}, {"type": "string", "maxLength": 8}, ["maxLength 8"]),
         (_ORDER, {**_ORDER, "required": ["item", "count"]}, ["count is required"]),
         ({**_ORDER, "required": []}, _ORDER, ["item is required"]),
-        (_ORDER, {"type": "object", "additionalProperties": False}, ["item is refused"]),
+        (_ORDER, {"type": "object", "additionalProperties": False}, ["item is no longer accepted"]),
         (
             {"type": "array", "items": _ORDER},
             {"$defs": {"O": {"type": "integer"}}, "type": "array", "items": {"$ref": "#/$defs/O"}},
-            ["[] was object and is integer now"],
+            ["[] changed from object to integer"],
         ),
     ],
 )

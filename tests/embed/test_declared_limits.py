@@ -115,7 +115,7 @@ def test_retry_later_holds_back_the_pool(
 
 def test_hold_of_another_pool_warns(durable: Durable, caplog: pytest.LogCaptureFixture) -> None:
     durable.start(ask, "a", "embed")
-    assert "can't hold back the pool @embed" in caplog.text
+    assert "can't put the pool @embed" in caplog.text
     assert durable.start(index, "a", 0).has_ended
 
 

@@ -333,7 +333,7 @@ def test_stub_replaces_a_handler_of_another_program(durable: Durable) -> None:
 
 def test_what_a_handler_waits_for_is_named(durable: Durable) -> None:
     durable.stub(send_mail)
-    with pytest.raises(Stuck, match="the handler waits for an awakeable, and no timer is set"):
+    with pytest.raises(Stuck, match="the handler is waiting for an awakeable, and no timer"):
         _ = durable.run(ask).result
 
 

@@ -457,7 +457,7 @@ def test_mismatch_by_waiting_shows_the_wait(program: Program) -> None:
 
     program.start(before).body = after
     ((title, line),) = list_stacks(program.inspect())
-    assert "the code waits without it" in title
+    assert "the code waits before reaching it" in title
     assert line == 'await signal("approval", bool)'
 
 

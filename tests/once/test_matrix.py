@@ -157,7 +157,7 @@ REFUSALS: dict[Function, str | None] = {
 
 def refusal_of_setup(setup: Setup) -> str | None:
     if setup.opener == "several_binds":
-        return "several and no default"
+        return "isn't bound to a default database"
     if setup.opener == "nested":
         return "inside another `atomic` block"
     is_harmless = (setup.server, setup.mode) == ("sqlite", "autocommit")
@@ -289,7 +289,7 @@ def is_right(function: Function, expected: str | None, refusal: str | None, rows
     if expected is not None:
         return rows == 0 and expected in (refusal or "")
     if function is commits_in_driver and refusal is not None:  # perdure can't prevent this commit
-        return rows == 1 and "has committed its transaction itself" in refusal
+        return rows == 1 and "committed its own transaction" in refusal
     return rows == 1 and refusal is None
 
 

@@ -25,7 +25,7 @@ def find_older_code(attempt: HandlerAttempt, handler: Handler[..., Any], frames:
         name = attempt.definition.definition_name
         return (
             f"  recorded     by a definition that had replaced {name}\n"
-            f"  now          {name} fits the journal best"
+            f"  now          {name} is the best match for the journal"
         )
     if (guard := _find_moved_guard(attempt, frames)) is not None:
         return (

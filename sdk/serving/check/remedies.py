@@ -25,7 +25,9 @@ def keep_definition(handler: Handler[..., Any], lead: str = "Keep") -> str:
 
 
 def keep_old_values(handler: Handler[..., Any]) -> str:
-    return keep_definition(handler, "If you changed these values and later code relies on it, keep")
+    return keep_definition(
+        handler, "If you changed these values and later code relies on the change, keep"
+    )
 
 
 def keep_wait(handler: Handler[..., Any]) -> str:

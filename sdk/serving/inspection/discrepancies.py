@@ -32,7 +32,7 @@ def _check_guard(halted: Halted) -> str:
     if refusal is None:
         return ""
     return (
-        "The replay blocked a side effect, so from there on it may differ from production: "
+        "The replay blocked a side effect, so the rest of it may differ from production: "
         f"{refusal}."
     )
 

@@ -26,10 +26,10 @@ _ADAPTERS = {
     "django": "perdure.sdk.steps.once.django",
 }
 _SUPPORTED = (
-    f"it works with {', '.join(_ADAPTERS)}. Return a session or connection, or "
+    f"only {', '.join(_ADAPTERS)} are supported. Return a session or connection, or "
     "`transaction.atomic()` without entering it. Use other drivers through SQLAlchemy"
 )
-_NEEDS_SYNC = "a plain function needs a session or connection without `await`"
+_NEEDS_SYNC = "a synchronous function needs a synchronous session or connection"
 _NEEDS_ASYNC = "an async function needs an async session or connection"
 _log = logging.getLogger("perdure.handlers")
 
@@ -103,7 +103,7 @@ class Opener(NamedTuple):
     def _refuse(self, made: Any, reason: str) -> NoReturn:
         if inspect.iscoroutine(made):
             made.close()
-        raise WrongConnection(self.name, f"its option `once` returns {made!r}, but {reason}")
+        raise WrongConnection(self.name, f"its `once` function returned {made!r}, but {reason}")
 
 
 async def transact(database: Database, work: Callable[[], Awaitable[T]], *, commit: bool) -> T:

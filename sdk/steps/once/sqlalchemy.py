@@ -19,8 +19,8 @@ _AUTOCOMMIT = (
     'another isolation level, such as `engine.execution_options(isolation_level="SERIALIZABLE")`'
 )
 _SEVERAL_BINDS = (
-    "its session has no database, or several and no default. Pass the engine that the step writes "
-    "to as the session's `bind`"
+    "its session isn't bound to a default database. Pass the engine that the step writes to as "
+    "the session's `bind`"
 )
 # A dummy write, which makes a session with read/write routing choose its primary database.
 _WRITE = sa.update(sa.table(TABLE))

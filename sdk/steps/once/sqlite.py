@@ -94,7 +94,10 @@ def _authorize(guard: Guard, action: int, keyword: str | None, *_: object) -> in
         guard.check_open()
         if action == sqlite3.SQLITE_TRANSACTION and keyword != "ROLLBACK":
             guard.refuse(
-                CONTROLS.format(f"runs {keyword}, as `with connection` and `executescript` also do")
+                CONTROLS.format(
+                    f"runs {keyword}, either directly or through `with connection` or "
+                    "`executescript`"
+                )
             )
     except Refused:
         return sqlite3.SQLITE_DENY

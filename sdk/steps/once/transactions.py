@@ -142,7 +142,7 @@ class _Attempt:
                 raise
             if self._has_begun_commit:
                 _log.error(
-                    "step %s has committed, so this error doesn't fail it",
+                    "step %s has committed, so this error is ignored",
                     self._record.name,
                     exc_info=error,
                 )
@@ -192,8 +192,8 @@ class _Attempt:
             return None
         if rows and rows[0][0] is None:
             raise NeedsCorrection(
-                f"step {self._record.name} has committed its transaction itself, so its result is "
-                "unknown. Remove the commit from it, and check what it has written. To run it "
+                f"step {self._record.name} committed its own transaction, so its result wasn't "
+                "recorded. Remove the commit from the step, and check what it wrote. To run it "
                 f"again, delete the row {self._record.id} of {TABLE} and resume the invocation"
             )
         return bytes(rows[0][0]) if rows else None

@@ -362,7 +362,7 @@ def test_error_after_the_yield_fails_a_step_but_not_a_handler(durable, seen, cap
 
     assert durable.run(buy).result == "bought"
     assert seen == [*[("read_scope", "failed", OSError, False)] * 2, ("", "succeeded", None, True)]
-    assert "doesn't change the outcome" in caplog.text
+    assert "is unaffected" in caplog.text
 
 
 def test_committed_once_step_does_not_fail(durable, seen, tmp_path):

@@ -377,9 +377,9 @@ def test_wrong_connections_are_refused() -> None:
     async def waiting(_: Any) -> None: ...
 
     for function, maker, reason in (
-        (plain, async_sessions, "a plain function needs a session or connection without `await`"),
+        (plain, async_sessions, "a synchronous function needs a synchronous session"),
         (waiting, open_plain, "an async function needs an async session or connection"),
-        (waiting, open_nothing, "returns 1, but it works with sqlalchemy, psycopg"),
+        (waiting, open_nothing, "returned 1, but only sqlalchemy, psycopg"),
     ):
         with pytest.raises(TypeError, match=reason):
             asyncio.run(step(once=maker)(function)())  # type: ignore[call-overload]

@@ -51,7 +51,7 @@ def _report_any(day: str = "today", city: str = "Paris") -> None: ...
         (
             Schedule(every="1h", input=b"a"),
             _report_file,
-            "doesn't survive serialization: the value is of type bytes",
+            "changes when it is serialized: the value is of type bytes",
         ),
     ],
 )

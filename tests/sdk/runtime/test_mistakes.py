@@ -342,7 +342,7 @@ def _make_object(**members: Any) -> None:
         ),
         (lambda: Service("Shop", elsewhere=True, retention=-1), "retention can't be negative"),
         (lambda: step(charge.function, timeout=0), "would fail every attempt"),
-        (lambda: Retry(first=-1), "first can't be negative, but is -1"),
+        (lambda: Retry(first=-1), "first can't be negative: got -1"),
         (lambda: Gather(quiet=True), "quiet must be a number of seconds"),
         (lambda: App(charge), "is not a Service"),
         (lambda: target_of(Stock.reserve), r'reserve without an object key. Use Stock\("key'),

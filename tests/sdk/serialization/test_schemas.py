@@ -198,7 +198,7 @@ def test_field_of_a_generic_base_has_its_type() -> None:
 
 def test_field_whose_type_pydantic_loses_is_refused_where_it_is_declared() -> None:
     with pytest.raises(
-        TypeError, match=r"inherits items from a generic base class\. Declare it again in"
+        TypeError, match=r"inherits items from a generic base class\. Repeat the declaration in"
     ):
         codec_for(Sorted[date])
 

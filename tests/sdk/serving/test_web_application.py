@@ -139,7 +139,7 @@ def test_tests_need_no_server(
     caplog.set_level("INFO", "perdure.handlers")
     with TestClient(site):
         (record,) = caplog.records
-    assert record.getMessage().startswith("Not connected: tests need PERDURE_INGRESS_URL")
+    assert "to connect during tests, set PERDURE_INGRESS_URL" in record.getMessage()
 
 
 def test_program_has_the_name_of_the_module_with_the_application(
