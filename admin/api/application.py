@@ -107,7 +107,7 @@ from perdure.admin.api.triggers import (
 from perdure.admin.maintenance.cluster_status import NODE_NUMBER
 from perdure.admin.ui.csrf import browser_guard
 from perdure.admin.ui.site import Site
-from perdure.core.errors import BodyTooLarge, PerdureError, TooManyRequests
+from perdure.core.errors import BodyTooLarge, NotFound, PerdureError, TooManyRequests
 from perdure.core.ids import partition_key_of
 from perdure.core.limits import ADMIN_BODY_BYTES_MAX
 from perdure.core.structured_logging import logger
@@ -314,9 +314,15 @@ class AdminApplication:
             CredentialsMissing, CredentialsRefused, RightMissing: The request isn't authorized.
             NotFound, MethodNotAllowed, BadRequest: No route matches the request.
         """
-        match, unknown = None, None
+        match = None
+        unknown: PerdureError | None = None
         try:
             match = self._router.match(exchange.method, exchange.target)
+        except NotFound as error:
+            unknown = NotFound(
+                f"{error.message} on the admin port. To call handlers or connect a worker, use "
+                f"the ingress at {self._context.ingress_url}"
+            )
         except PerdureError as error:
             unknown = error
         if match is not None and match.route.permission is PublicAccess.FREE:

@@ -361,15 +361,19 @@ class IngressApplication:
             self._call(exchange, known, catalogue)
             return
 
-        def type_of(name: str) -> ServiceType | None:
+        def type_of(name: str) -> ServiceType:
             # Checked before the lookup, so that a denied caller can't learn which services exist.
             if not caller.has_partial_access(Permission.CALL, name):
                 check_permission(caller, Permission.CALL, name)
             service = catalogue.service(name)
+            if service is not None:
+                return service.type
             # An unknown service may belong to the workers that haven't connected yet.
-            if service is None and self._health.missing_workers_reason():
+            if self._health.missing_workers_reason():
                 raise HandlersMissing("the server's program is not connected yet: retry shortly")
-            return service.type if service is not None else None
+            from perdure.node.ingress.suggestions import unknown_service  # rare
+
+            raise unknown_service(name, catalogue, caller)
 
         request: Request = parse_path(exchange.target, type_of)
         match request:
@@ -453,6 +457,10 @@ class IngressApplication:
         if not (self._accepts_calls or call.is_send):
             raise Draining(_STOPPING)
         route = catalogue.latest(call.service, call.handler)
+        if route is None:
+            from perdure.node.ingress.suggestions import unknown_handler  # rare
+
+            raise unknown_handler(call, catalogue, exchange.caller)
         rule = catalogue.coalescing_rule(call.service, call.handler)
         choose_partition_key = self._gateway.choose_partition_key
         make_command = make_invoke if bulk is None else bulk.make_invoke
@@ -469,7 +477,6 @@ class IngressApplication:
         pools = catalogue.pools_of(call.service, call.handler)
         if pools is not None:
             command = enter_pools(command, pools, combine(exchange.headers), exchange.body)
-        assert route is not None  # ``make_invoke`` has rejected unknown handlers
         has_options = bool(command.labels or command.deadline_ms)
         if has_options or command.host or command.coalescing or command.flow or route.reusable_kind:
             has_options |= command.coalescing is not None and command.coalescing.on_conflict > 0

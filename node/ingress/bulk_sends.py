@@ -133,7 +133,7 @@ class PendingBulkSend(Pending):
     def make_invoke(
         self,
         call: Call,
-        route: Route | None,
+        route: Route,
         request: Exchange,
         recorded: RecordedHeaders,
         clock: Clock,

@@ -31,7 +31,13 @@ from perdure.node.access.caller import ANONYMOUS, Caller
 from perdure.node.access.permissions import Permission
 from perdure.node.ingress.awakeables import make_signal, read_value, signal_key_digest
 from perdure.node.ingress.pending_requests import Pending, PendingSignal
-from perdure.node.ingress.routes import INVOCATIONS, check_method, decode_segment, parse_id
+from perdure.node.ingress.routes import (
+    INVOCATIONS,
+    OTHER_PORT,
+    check_method,
+    decode_segment,
+    parse_id,
+)
 from perdure.node.partition.gateway import FoundInvocation, Gateway
 from perdure.proto.automatic_keys import is_automatic
 from perdure.web.exchange import Exchange
@@ -77,7 +83,9 @@ class InvocationChanges:
             PerdureError: The request is rejected.
         """
         path = exchange.target.partition("?")[0].removeprefix(INVOCATIONS).rstrip("/")
-        check_method(exchange.method, *(("POST", "PUT") if "/signals/" in path else ("POST",)))
+        methods = ("POST", "PUT") if "/signals/" in path else ("POST",)
+        # The admin API has routes with the same prefix.
+        check_method(exchange.method, *methods, advice=f". {OTHER_PORT}")
         change = parse_change(exchange, path)
         self._check_caller(exchange.caller, change.permission)
         if isinstance(change.command, SignalOnce):
@@ -154,7 +162,7 @@ def parse_change(exchange: Exchange, path: str) -> Change:
             if exchange.method == "PUT":
                 raise BadRequest("sending a signal with PUT requires an idempotency-key header")
             return Change(target, signal, Permission.COMPLETE)
-    raise BadRequest(f"bad path: expected {_FORMS}")
+    raise BadRequest(f"bad path: expected {_FORMS}. {OTHER_PORT}")
 
 
 def find_rejection(

@@ -11,7 +11,7 @@ from urllib.parse import parse_qsl
 
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
-from perdure.core.errors import BadRequest, MethodNotAllowed, NotFound
+from perdure.core.errors import BadRequest, MethodNotAllowed
 from perdure.core.hashing import service_bucket_partition_key
 from perdure.core.host_names import HOST_HEADER
 from perdure.engine.commands.commands import Invoke
@@ -89,7 +89,7 @@ class HttpRequest(Protocol):
 
 def make_invoke(
     call: Call,
-    route: Route | None,
+    route: Route,
     request: HttpRequest,
     recorded: RecordedHeaders,
     clock: Clock,
@@ -103,10 +103,8 @@ def make_invoke(
     ``new_invocation_id``.
 
     Raises:
-        NotFound, BadRequest, MethodNotAllowed: The request is invalid.
+        BadRequest, MethodNotAllowed: The request is invalid.
     """
-    if route is None:
-        raise NotFound(f"service {call.service!r} has no handler {call.handler!r}")
     kind, fields = route.handler.kind, _read_headers(call, route, request)
     idempotency_key = fields.get("idempotency-key")
     if kind == HandlerKind.WORKFLOW_RUN and not route.reusable_kind:

@@ -33,6 +33,7 @@ READY = "/ready"
 """The readiness probe. It can't clash with a call, whose path has at least two segments."""
 HEALTH_PATHS = (READY, f"/{RESERVED}/health", f"/{_RESTATE}/health")
 INVOCATIONS = f"/{RESERVED}/invocations/"
+OTHER_PORT = "For the web UI and the admin API, use the admin port (9070 by default)"
 _FETCH_VERBS = ("attach", "output", "status")
 _ON_HOST = f"{HOST_PATH_PREFIX}/"
 _SIGNAL_INDEX_MIN = 16
@@ -41,8 +42,8 @@ _SIGNAL_INDEX_MIN = 16
 _KNOWN_CALLS_MAX = 1_000
 _KNOWN_MAX = 500  # only targets with fewer characters than this are cached
 
-TypeOf = Callable[[str], ServiceType | None]
-"""Returns the type of a registered service, or None."""
+TypeOf = Callable[[str], ServiceType]
+"""Returns the type of a registered service, or raises ``NotFound``."""
 
 
 class Verb(Enum):
@@ -141,11 +142,11 @@ class KnownCalls:
             self._calls[target] = call
 
 
-def check_method(method: str, *methods: str) -> None:
+def check_method(method: str, *methods: str, advice: str = "") -> None:
     """Raises ``MethodNotAllowed`` unless ``method`` is one of ``methods``."""
     if method not in methods:
         allowed = ", ".join(methods)
-        raise MethodNotAllowed(f"this path accepts {allowed}, not {method}", allowed)
+        raise MethodNotAllowed(f"this path accepts {allowed}, not {method}{advice}", allowed)
 
 
 def parse_path(target: str, type_of: TypeOf) -> Request:
@@ -167,7 +168,7 @@ def parse_path(target: str, type_of: TypeOf) -> Request:
     if first in _PREFIXES:
         route = _PREFIXES[first].get(segments[1])
         if route is None:
-            raise NotFound(f"there is no route /{first}/{segments[1]}")
+            raise NotFound(f"there is no route /{first}/{segments[1]} on the ingress. {OTHER_PORT}")
         return route(segments[2:], type_of)
     if first == "openapi":
         raise NotFound("OpenAPI documents are served on the admin port: /services/{name}/openapi")
@@ -223,18 +224,9 @@ def _segments(path: str) -> list[str]:
     if not INGRESS_PATH_SLASHES_MIN <= path.count("/") <= INGRESS_PATH_SLASHES_MAX:
         raise BadRequest(
             "bad path: call a handler at /{service}/{handler} or /{service}/{key}/{handler}, or "
-            f"use one of the routes under /{RESERVED}"
+            f"use one of the routes under /{RESERVED}. {OTHER_PORT}"
         )
     return path[1:].split("/")
-
-
-def _require_type(service: str, type_of: TypeOf) -> ServiceType:
-    service_type = type_of(service)
-    if service_type is None:
-        raise NotFound(
-            f"there is no service {service!r}: start its program, or register its deployment"
-        )
-    return service_type
 
 
 # --- Calls --------------------------------------------------------------------------------------
@@ -243,7 +235,7 @@ def _require_type(service: str, type_of: TypeOf) -> ServiceType:
 def _short_call(segments: list[str], type_of: TypeOf) -> Call | BulkSend:
     """Parses the short form of a call: ``/{service}[/{key}]/{handler}[/send|/send-many]``."""
     service = segments[0]
-    is_keyed = _require_type(service, type_of).is_keyed
+    is_keyed = type_of(service).is_keyed
     size = 3 if is_keyed else 2
     is_send = len(segments) == size + 1 and segments[-1] in ("send", SEND_MANY)
     if len(segments) != size and not is_send:
@@ -280,7 +272,7 @@ def _long_call(rest: list[str], type_of: TypeOf, is_send: bool, scope: str | Non
     """Parses ``{service}[/{key}]/{handler}`` after a prefix such as ``/perdure/call``."""
     if not rest:
         raise BadRequest("bad path: expected a service and a handler after the verb")
-    is_keyed = _require_type(rest[0], type_of).is_keyed
+    is_keyed = type_of(rest[0]).is_keyed
     if len(rest) != (3 if is_keyed else 2):
         form = "{service}/{key}/{handler}" if is_keyed else "{service}/{handler}"
         raise BadRequest(f"bad path: expected {form} after the verb, and nothing else")
@@ -303,8 +295,10 @@ def _invocation(rest: list[str], type_of: TypeOf) -> Fetch:
         verb = _parse_verb(rest[1])
         return Fetch(parse_id(rest[0]), verb)
     if len(rest) < 2:
-        raise BadRequest(f"bad path: expected /{RESERVED}/invocations/{{id}}/attach|output|status")
-    is_keyed = _require_type(rest[0], type_of).is_keyed
+        raise BadRequest(
+            f"bad path: expected /{RESERVED}/invocations/{{id}}/attach|output|status. {OTHER_PORT}"
+        )
+    is_keyed = type_of(rest[0]).is_keyed
     if len(rest) != (5 if is_keyed else 4):
         form = "{service}/{key}/{handler}" if is_keyed else "{service}/{handler}"
         raise BadRequest(f"bad path: expected {form}/{{idempotency key}}/attach|output|status")

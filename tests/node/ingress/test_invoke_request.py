@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from tests.node.ingress.services import DEPLOYMENT, make_registry
 
 from perdure.core.entropy import SystemEntropy
-from perdure.core.errors import BadRequest, MethodNotAllowed, NotFound, PerdureError
+from perdure.core.errors import BadRequest, MethodNotAllowed, PerdureError
 from perdure.core.hashing import idempotent_invocation_id, workflow_invocation_id
 from perdure.core.ids import partition_key_of
 from perdure.core.limits import KEY_BYTES_MAX
@@ -184,15 +184,13 @@ BAD = FakeRequest(
 
 def test_order_of_the_checks() -> None:
     """Each step corrects the fault of the last error; then the next check fails."""
-    sent, call = BAD, Call("Flow", "nothing", "w", False, "bad scope")
+    sent, call = BAD, Call("Flow", "hidden", "w", False, "bad scope")
 
     def refusal() -> PerdureError:
         with pytest.raises(PerdureError) as caught:
             invoke(call, sent)
         return caught.value
 
-    assert "no handler" in refusal().message and isinstance(refusal(), NotFound)
-    call = replace(call, handler="hidden")
     assert "private" in refusal().message
     call = replace(call, handler="run")
     assert "idempotency-key" in refusal().message

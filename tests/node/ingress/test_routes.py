@@ -33,8 +33,14 @@ ID_TEXT = format_invocation_id(ID)
 AWAKEABLE = format_awakeable_id(ID, 17)
 
 
+def type_of(name: str) -> ServiceType:
+    if name not in TYPES:
+        raise NotFound(f"there is no service {name!r}")
+    return TYPES[name]
+
+
 def parse(target: str) -> Request:
-    return parse_path(target, TYPES.get)
+    return parse_path(target, type_of)
 
 
 CALLS = [
