@@ -101,7 +101,12 @@ class Handler(Generic[P, R]):
         self.kind = kind
         self.final = to_exceptions("final", final)
         self.options = options
-        self.signature: Signature = read_signature(function, skips_self=has_self)
+        try:
+            self.signature: Signature = read_signature(function, skips_self=has_self)
+        except NameError as error:
+            from perdure.sdk.serialization.signature_advice import explain_undefined  # rare
+
+            raise explain_undefined(function, error) from None
         if options.schedule is not None:
             check_schedule(options.schedule, self.signature, function)
         self.is_async = inspect.iscoroutinefunction(function)

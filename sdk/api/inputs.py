@@ -118,7 +118,9 @@ def read_input(handler: "Handler[..., Any]", invocation: "HandlerAttempt") -> di
         is_present = declared is None or is_same(declared, declared_by(handler))
         if _has_begun(invocation) or not is_present:
             raise _unreadable(handler, invocation, failure) from failure
-        raise
+        from perdure.sdk.serialization.signature_advice import explain_input  # rarely needed
+
+        raise explain_input(signature, payload, failure) from failure.__cause__
 
 
 def wait_for_new_code(attempt: "HandlerAttempt", problem: str, cause: Exception) -> None:

@@ -38,6 +38,11 @@ _MISSING_WAITS = {
     "_PendingCoroutine": "`sync.wait(...)`",
     "Pending": "`.result()` or an `await`",
 }
+_NESTED_LOOP = re.compile(
+    "from a running event loop|while another loop is running|Already running asyncio"
+    "|AsyncToSync in the same thread"
+)
+"""Matches the errors of asyncio, anyio and asgiref for starting one event loop inside another."""
 
 
 class CommandPlace(NamedTuple):
@@ -174,6 +179,11 @@ def describe_error(error: BaseException) -> str:
     message = text_of(primary) if has_own_text else name_error(primary)
     if isinstance(primary, AttributeError | TypeError) and (match := _UNAWAITED.search(message)):
         message += f". Is {_MISSING_WAITS.get(match[2], 'an `await`')} missing?"
+    if isinstance(primary, RuntimeError) and _NESTED_LOOP.search(message):
+        message = (
+            f"{message.rstrip('.')}. Use `perdure.sync.wait(...)` in a synchronous handler, or "
+            "`await` in async code. If the coroutine performs I/O, make it a @step"
+        )
     origin = find_raising_line(primary) or find_raising_line(error)
     if origin not in message:
         message += f" ({origin})"

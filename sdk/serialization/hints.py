@@ -28,6 +28,10 @@ class LostField(TypeError):
     """Raised when serializing a type would drop a field or lose the field's type."""
 
 
+class UndefinedType(TypeError):
+    """Raised when a model's field refers to a type that isn't defined yet."""
+
+
 def annotations_of(owner: Any) -> dict[str, Any]:
     """Returns the annotations of a class or callable, even if some names are still undefined."""
     if sys.version_info >= (3, 14):

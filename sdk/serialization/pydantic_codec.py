@@ -3,14 +3,14 @@
 from collections.abc import Iterator
 from functools import cache, partial
 from itertools import islice
-from typing import Any, get_args, get_origin
+from typing import Any, get_args, get_origin, get_type_hints
 
 import pydantic
 import pydantic_core
 
+from perdure.sdk.serialization import hints
 from perdure.sdk.serialization.codec_interface import JSON, Codec
 from perdure.sdk.serialization.constant_defaults import with_constant_defaults
-from perdure.sdk.serialization.hints import has_bytes
 from perdure.sdk.serialization.json_text import dump_json, mark_items
 from perdure.sdk.serialization.markers import with_text_or_base64
 from perdure.sdk.serialization.round_trip import check_names, make_record
@@ -54,7 +54,7 @@ def model_codec(hint: Any) -> Codec:
         TypeError: pydantic can't encode the type.
     """
     codec = _codec_of(_make_adapter(hint))
-    if not has_bytes(hint):
+    if not hints.has_bytes(hint):
         return codec
     if get_origin(hint) is list:
         return mark_items(codec, model_codec(get_args(hint)[0]))
@@ -133,12 +133,27 @@ def _make_adapter(hint: Any) -> Any:
     except pydantic.errors.PydanticUserError as failure:
         reason = str(failure).partition("\n")[0].partition(". Set ")[0]
         if "not fully defined" in reason:
+            hints.has_part(hint, _check_defined, hints.types_of_fields)
             reason = "it refers to an undefined type. If the type is recursive, declare it "
             reason += "as a TypeAliasType"
         raise TypeError(reason) from None
     if is_object:
         raise TypeError("functions, classes and arbitrary Python objects are not JSON-serializable")
     return adapter
+
+
+def _check_defined(kind: Any) -> bool:
+    """Raises ``UndefinedType`` with the name that a class is missing, which pydantic omits.
+
+    Otherwise returns False, so that ``has_part`` continues with the nested types.
+    """
+    if isinstance(kind, type) and not getattr(kind, "__pydantic_complete__", False):
+        try:
+            get_type_hints(kind)
+        except NameError as error:
+            problem = f"{kind.__name__} refers to {error.name}, which isn't defined yet"
+            raise hints.UndefinedType(problem) from None
+    return False
 
 
 @cache

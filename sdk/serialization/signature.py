@@ -223,6 +223,10 @@ def read_signature(function: Callable[..., Any], *, skips_self: bool = False) ->
                 f"{function.__qualname__}: {parameter.name} can't be positional-only. Remove the "
                 "`/`"
             )
+    if found and found[0].name not in hints:
+        from perdure.sdk.serialization.signature_advice import warn_of_context  # rarely needed
+
+        warn_of_context(function, found[0])
     for each in found:
         hint = hints.get(each.name, Any)
         if each.default is None and hint is not Any and (hint is not bytes or len(found) > 1):
@@ -315,13 +319,11 @@ def explaining_type(function: Callable[..., Any], name: str) -> Iterator[None]:
     try:
         yield
     except TypeError as failure:
+        from perdure.sdk.serialization.signature_advice import advise_on_type  # rarely needed
+
         function = _innermost(function)
         reason = str(failure).splitlines()[-1]  # msgspec first explains its own options
-        advice = advise(
-            function,
-            "Use a dataclass, a TypedDict, a pydantic model or a built-in type, or register the "
-            "type with perdure.register_type",
-        )
+        advice = advise(function, advise_on_type(name, failure))
         raise TypeError(
             f"{function.__qualname__} ({describe_function(function)}): the type of {name} can't be "
             f"serialized: {reason}. {advice}"

@@ -15,6 +15,7 @@ If the process crashes, ``buy`` resumes after its last completed step. The publi
 documented in docs/python/api.md.
 """
 
+import sys
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
@@ -152,7 +153,7 @@ __all__ = sorted(_PLACES)
 
 def __getattr__(name: str) -> Any:
     if name not in _PLACES:
-        raise AttributeError(f"module 'perdure' has no attribute {name!r}")
+        raise _missing_name(__name__, name)
     with needing_server(f"perdure.{name}"):
         found = getattr(import_module(_PLACES[name]), name)
     globals()[name] = found
@@ -161,3 +162,14 @@ def __getattr__(name: str) -> Any:
 
 def __dir__() -> list[str]:
     return [*globals(), *__all__]
+
+
+def _missing_name(module: str, name: str) -> Exception:
+    """Returns the error for a module's ``__getattr__`` to raise."""
+    caller = sys._getframe(1).f_back
+    # Probes by ``hasattr`` and the import system aren't mistakes, and mustn't import anything.
+    if caller is None or name not in caller.f_code.co_names:
+        return AttributeError(f"module {module!r} has no attribute {name!r}")
+    from perdure.sdk.import_advice import explain_missing_name
+
+    return explain_missing_name(module, name, caller)

@@ -1,5 +1,8 @@
 """The ``perdure`` API for synchronous handlers, which are written without ``await``."""
 
+from typing import TYPE_CHECKING
+
+from perdure import _missing_name  # noqa: ICN003 - defined there, not re-exported
 from perdure.sdk.api.context import changed, invocation, now, reject, resolve, rng, uuid4
 from perdure.sdk.api.continuation import continue_as_new
 from perdure.sdk.api.gathering import Gather
@@ -91,3 +94,8 @@ __all__ = [
     "uuid4",
     "wait",
 ]
+
+if not TYPE_CHECKING:  # type checkers would otherwise accept any name
+
+    def __getattr__(name: str) -> object:
+        raise _missing_name(__name__, name)

@@ -230,7 +230,7 @@ def test_callers_need_not_know_new_arguments(
     found = _run(now, before.encode((argument,), {}), declare_input(now.signature))
     assert isinstance(found, pb.OutputCommandMessage)
     if isinstance(expected, str):
-        assert (found.failure.code, found.failure.message) == (400, expected)
+        assert found.failure.code == 400 and found.failure.message.startswith(expected)
     else:
         assert msgspec.json.decode(found.value.content) == expected
 
