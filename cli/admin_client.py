@@ -61,6 +61,15 @@ class AdminResponse(msgspec.Struct, frozen=True):
     document: Document
 
 
+class RawBody(msgspec.Struct, frozen=True):
+    """A request body that is already serialized, with its headers."""
+
+    content: bytes
+    headers: dict[str, str] = msgspec.field(
+        default_factory=lambda: {"content-type": "application/json"}
+    )
+
+
 class AdminClient:
     """A client for the admin API at a URL, or at the Unix socket of a local node.
 
@@ -116,7 +125,8 @@ class AdminClient:
         request = f"{method} {self.url}{target}"
         is_fast = method == "GET" and not path.startswith(_SLOW_READS)
         timeout_s = timeout_s or (_READ_TIMEOUT_S if is_fast else _TIMEOUT_S)
-        status, content = self._exchange(method, target, body, timeout_s)
+        raw = None if body is None else RawBody(json.dumps(body).encode())
+        status, content = self._exchange(method, target, raw, timeout_s)
         if len(content) > _RESPONSE_BYTES_MAX:
             self.close()  # the unread part of the response makes the connection unusable
             what = (
@@ -137,6 +147,18 @@ class AdminClient:
                 f"{request} returned {status} without JSON: this isn't a node's admin API"
             )
         return AdminResponse(status, document or {})
+
+    def post(self, path: str, body: RawBody) -> bytes:
+        """Posts to a route that the node forwards to its ingress, and returns the response body.
+
+        Raises:
+            AdminApiError: The node or the handler returned an error.
+            NodeUnreachable: The connection failed or timed out.
+        """
+        status, content = self._exchange("POST", path, body, _TIMEOUT_S)
+        if status >= 300:
+            raise _error_of(f"POST {self.url}{path}", status, _decode(content), content)
+        return content
 
     def events(self, path: str, *, is_live: bool) -> Iterator[tuple[str, str]]:
         """Yields the type and data of each server-sent event at ``path``.
@@ -190,15 +212,15 @@ class AdminClient:
             self._connection = None
 
     def _exchange(
-        self, method: str, target: str, body: Document | None, timeout_s: float
+        self, method: str, target: str, body: RawBody | None, timeout_s: float
     ) -> tuple[int, bytes]:
         headers = {"accept": "application/json", "user-agent": f"perdure/{perdure.__version__}"}
         if self._token:
             headers["authorization"] = f"Bearer {self._token}"
         content = None
         if body is not None:
-            headers["content-type"] = "application/json"
-            content = json.dumps(body).encode()
+            headers |= body.headers
+            content = body.content
         try:
             connection, prefix = self._connect()
             if (sock := cast(socket.socket | None, connection.sock)) is not None:

@@ -96,6 +96,8 @@ def debug(
     from perdure.cli.debugging.session import Session, check_sdk
     from perdure.sdk.serving.program import UnusableProgram, load_for_command
 
+    if not _is_invocation(source) and _is_invocation(program):
+        raise click.UsageError(f"the invocation comes first: `perdure debug {program} {source}`")
     is_interactive = save_test is None and not as_json
     if breakpoints and not is_interactive:
         raise click.UsageError("--break can't be combined with --save-test or --json")
@@ -120,6 +122,11 @@ def debug(
         report = _report(session, subject, program, save_test, run_step)
     if as_json:
         emit_json(report)
+
+
+def _is_invocation(argument: str) -> bool:
+    """Returns whether an argument looks like an invocation's ID or exported file."""
+    return argument.endswith(".json") or (argument.startswith("inv_1") and "." not in argument)
 
 
 def _load_subject(source: str, url: str | None, ca_file: Path | None) -> "tuple[Subject, str]":

@@ -155,6 +155,8 @@ class _Printer:
         title = style(f"{', '.join(report.services)} can be called", "green", bold=True)
         kept = "kept after exit" if self._place.endswith("/") else "discarded on exit"
         changes = ["  Watching for code changes.", ""] if self._is_reloading else []
+        is_default = report.admin_url.rstrip("/").endswith(":9070")
+        admin_use = "used by `perdure` commands" if is_default else "pass it as --admin-url"
         pages = f"  Web UI   {ui_url(report.admin_url):<32} inspect and debug invocations"
         return "\n".join(
             [
@@ -162,7 +164,7 @@ class _Printer:
                 f"  {title} ({took_ms} ms)",
                 "",
                 f"  Ingress  {report.ingress_url:<32} call services here",
-                f"  Admin    {report.admin_url:<32} used by `perdure` commands",
+                f"  Admin    {report.admin_url:<32} {admin_use}",
                 *([pages] if self.has_pages else []),
                 f"  Data     {self._place:<32} {kept}",
                 "",

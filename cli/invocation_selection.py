@@ -30,7 +30,7 @@ STATUSES = (
 )
 # The outcomes of completed invocations, for which the admin API has a separate filter.
 OUTCOMES = ("succeeded", "failed", "cancelled", "killed")
-_UNFINISHED = ("scheduled", "inboxed", "invoked", "suspended", "paused")
+_UNFINISHED = SYNONYMS["unfinished"]
 _GROUPS = {"inboxed": ("pending",), "invoked": ("ready", "running", "backing-off")}
 # The statuses that each command applies to, which are also its default for --status.
 ELIGIBLE = {

@@ -26,6 +26,7 @@ from perdure.cli.invocation_selection import (
     selection_options,
     show_preview,
 )
+from perdure.cli.invocation_signal import signal
 from perdure.cli.invocation_text import (
     awaited_text,
     entry_word,
@@ -91,6 +92,7 @@ def invocations() -> None:
 invocations.add_command(watch)
 invocations.add_command(retry)
 invocations.add_command(inspect)
+invocations.add_command(signal)
 
 
 @invocations.command()

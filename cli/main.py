@@ -17,7 +17,7 @@ import perdure
 from perdure.cli import exit_codes
 from perdure.cli.errors import AdminApiError
 from perdure.cli.output import print_error
-from perdure.core.errors import NodeUnreachable, PerdureError, UnexpectedAnswer
+from perdure.core.errors import DataDirectoryLocked, NodeUnreachable, PerdureError, UnexpectedAnswer
 from perdure.core.extras import ServerMissing, needing_server
 
 # The commands by task, with their summaries, so that `perdure --help` needn't import any of them.
@@ -26,6 +26,7 @@ SECTIONS = {
     "Development": {
         "init": "Create a starter project.",
         "dev": "Run a Python program for development, reloading it on save.",
+        "call": "Call a handler, follow its steps and print its result.",
         "check": "Check that new code is compatible with in-flight invocations.",
         "debug": "Replay an invocation locally in a debugger.",
     },
@@ -90,6 +91,11 @@ _ADVICE = {
     "META0103": "see `perdure services list`",
     "SNAP0004": "check snapshots.destination in `perdure config`, and the node's log",
 }
+_SECOND_NODE = (
+    "a second node on this machine needs its own data directory and three ports, such as "
+    "`--base-dir second-data --ingress-address 127.0.0.1:8081 --admin-address 127.0.0.1:9071 "
+    "--bind-address 127.0.0.1:6122`. Other commands then need `--admin-url localhost:9071`"
+)
 
 
 class _Verbs(click.Group):
@@ -154,13 +160,13 @@ def run(arguments: list[str]) -> int:
         print_error("interrupted")
         return exit_codes.INTERRUPTED
     except click.ClickException as error:
-        error.show()
+        _print_click_error(error, arguments)
         return error.exit_code
     except AdminApiError as refused:
         _print_refusal(refused)
         return exit_codes.FAILED
     except PerdureError as error:
-        print_error(error.message, error.code, advice=_advice(error))
+        print_error(error.message, error.code, advice=_advice(error, arguments[:1]))
         return exit_codes.exit_code(error)
     except ServerMissing as missing:
         print_error(str(missing))
@@ -193,13 +199,23 @@ def _discard_output() -> None:
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
+def _print_click_error(error: click.ClickException, arguments: list[str]) -> None:
+    from perdure.cli.usage_advice import advise
+
+    if isinstance(error, click.UsageError) and (explained := advise(error, arguments)):
+        message, advice = explained
+        print_error(message, advice=advice)
+    else:
+        error.show()
+
+
 def _print_refusal(refused: AdminApiError) -> None:
     advice = _ADVICE.get(refused.code or "")
     where = f"{refused.request} (status {refused.status})"
     print_error(refused.message, refused.code, where, advice)
 
 
-def _advice(error: PerdureError) -> str | None:
+def _advice(error: PerdureError, command: list[str]) -> str | None:
     if isinstance(error, NodeUnreachable):
         return (
             "start a node with `perdure up`, or point --admin-url or PERDURE_ADMIN_URL at a "
@@ -207,6 +223,10 @@ def _advice(error: PerdureError) -> str | None:
         )
     if isinstance(error, UnexpectedAnswer):
         return "pass the URL of the node's admin API (port 9070 by default) with --admin-url"
+    is_port_taken = getattr(error.__cause__, "errno", None) == errno.EADDRINUSE
+    is_starting = command in (["up"], ["server"])
+    if is_starting and (is_port_taken or isinstance(error, DataDirectoryLocked)):
+        return _SECOND_NODE
     return None
 
 

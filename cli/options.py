@@ -105,6 +105,22 @@ def ca_file_option(command: Callable[..., T]) -> Callable[..., T]:
     )(command)
 
 
+def idempotency_key_option(command: Callable[..., T]) -> Callable[..., T]:
+    """Adds the ``--idempotency-key`` option to a command."""
+
+    def parse(text: str) -> str:
+        if not (text.isascii() and text.isprintable()):
+            raise click.BadParameter("use only printable ASCII characters")
+        return identifier(text)
+
+    return click.option(
+        "--idempotency-key",
+        metavar="KEY",
+        type=parse,
+        help="Make the command safe to repeat: it takes effect only once per key.",
+    )(command)
+
+
 def client_options(command: Callable[..., T]) -> Callable[..., T]:
     """Adds ``--admin-url``, ``--ca-file`` and ``--json`` to a command that opens its own client."""
     json_option = click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")

@@ -1,5 +1,6 @@
 """``perdure up``: starts a node, and prints its addresses and suggested next steps."""
 
+import os
 from collections.abc import Sequence
 
 import click
@@ -8,13 +9,14 @@ import msgspec
 import perdure
 from perdure.cli.browser import open_page, ui_url
 from perdure.cli.config_options import add_notice, engine_processes_option, settings_options
-from perdure.cli.output import print_message, style
+from perdure.cli.exit_codes import FAILED
+from perdure.cli.output import print_error, print_message, style
 from perdure.cli.program_options import program_options
 from perdure.cli.run_node import emit_ready, serve
 from perdure.node.config.enums import LogLevel, UiMode
 from perdure.node.config.resolution import DEFAULT, ResolvedConfig
 from perdure.server.local_workers import HandlerOptions
-from perdure.server.ready_info import ReadyInfo
+from perdure.server.ready_info import EXIT_NO_PROGRAM, ReadyInfo
 
 
 @click.command()
@@ -41,6 +43,13 @@ def up(
     processes divide the partitions between them and share the same ports.
     """
 
+    if handlers is not None and not loaded.config.is_clustered:
+        handlers = msgspec.structs.replace(handlers, must_load=True)
+        file = handlers.program.partition(":")[0]
+        if file.endswith(".py") and not (os.path.exists(file) or loaded.config.base_dir.exists()):
+            raise click.UsageError(
+                f"{file} doesn't exist: check the name, or create a project with `perdure init`"
+            )
     has_pages = loaded.config.ui.mode is not UiMode.OFF
     if is_opened and not has_pages:
         loaded = add_notice(loaded, "--open is ignored: ui.mode is off")
@@ -56,6 +65,10 @@ def up(
             open_page(ui_url(infos[0].admin_url))
 
     code = serve(_log_only_warnings(loaded), on_ready, handlers)
+    if code == EXIT_NO_PROGRAM and handlers is not None:
+        advice = f"fix the error above, or use `perdure dev {handlers.program}` to reload on save"
+        print_error(f"the node stopped because {handlers.program} failed to load", advice=advice)
+        return FAILED
     if code == 0:
         workers = loaded.config.engine_processes
         how = f" {handlers.program}" if handlers is not None else ""

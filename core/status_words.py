@@ -24,6 +24,7 @@ STATUS_WORDS = {
 SYNONYMS: dict[str, tuple[str, ...]] = {
     **{word: (name,) for name, word in STATUS_WORDS.items() if word != name},
     "queued": ("pending", "ready"),
+    "unfinished": ("scheduled", "inboxed", "invoked", "suspended", "paused"),
 }
 """Display names that filters accept as aliases for statuses."""
 

@@ -26,6 +26,10 @@ PROCESSES_MAX = 4
 """Caps the default number of workers, since each may open its own database connections."""
 
 
+class ProgramNeverLoaded(Exception):
+    """Stops a node whose worker has exited before any service was ever registered."""
+
+
 class HandlerOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Specifies which user program a node runs in its worker subprocesses, and how to run it."""
 
@@ -35,6 +39,8 @@ class HandlerOptions(msgspec.Struct, frozen=True, kw_only=True):
     worker: WorkerOptions = WorkerOptions()
     # Whether the program takes over services that belong to others.
     replaces: bool = False
+    # Whether to stop with ``ProgramNeverLoaded``, rather than keep restarting the workers.
+    must_load: bool = False
     show: Show
     # Called with the program's service names once they are ready for calls.
     on_connected: Callable[[Sequence[str]], None]
@@ -89,7 +95,9 @@ class LocalWorkers:
         return f"the handlers of {self.options.program} are not connected yet: {reason}"
 
 
-def start_local_workers(node: "Node", workers: LocalWorkers, clock: Clock) -> None:
+def start_local_workers(
+    node: "Node", workers: LocalWorkers, clock: Clock, fail: Callable[[Exception], None]
+) -> None:
     """Launches the user's program in ``perdure run`` subprocesses that connect to ``node``.
 
     The node must already be running, because the workers need its Unix socket.
@@ -116,6 +124,9 @@ def start_local_workers(node: "Node", workers: LocalWorkers, clock: Clock) -> No
             options.on_connected(sorted(deployment.services))
 
     def on_crash(worker: WorkerProcess) -> bool:
+        if options.must_load and not node.components.registry.registry.deployments:
+            fail(ProgramNeverLoaded())
+            return False
         cause = summarize_failure(worker.describe_failure())
         programs.crash_loops.on_exit(worker.name, socket.gethostname(), cause, clock.now_ms())
         return True

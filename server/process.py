@@ -32,10 +32,15 @@ from perdure.node.process_setup import (
 )
 from perdure.server.host_process import HostProcess
 from perdure.server.listeners import HttpListeners
-from perdure.server.local_workers import HandlerOptions, LocalWorkers, start_local_workers
+from perdure.server.local_workers import (
+    HandlerOptions,
+    LocalWorkers,
+    ProgramNeverLoaded,
+    start_local_workers,
+)
 from perdure.server.node import Node
 from perdure.server.process_signals import handle_report_signals, stop_signals
-from perdure.server.ready_info import EXIT_REMOVED, ReadyInfo
+from perdure.server.ready_info import EXIT_NO_PROGRAM, EXIT_REMOVED, ReadyInfo
 from perdure.web.codec_selection import load_native_codec
 
 if TYPE_CHECKING:  # only machines with several engine processes load it
@@ -116,7 +121,7 @@ async def _run_until_stopped(
         if on_ready is not None:
             on_ready(info)
         if workers is not None:
-            start_local_workers(node, workers, clock)
+            start_local_workers(node, workers, clock, supervisor.fail)
         await asyncio.wait((failed, signalled), return_when=asyncio.FIRST_COMPLETED)
     failure = failed.result() if failed.done() else None
     if isinstance(failure, NodeReplaced) and failure.is_planned:
@@ -127,9 +132,7 @@ async def _run_until_stopped(
             node.end_drain()  # Pending calls can't finish before the restart.
     elif failure is not None:
         signalled.cancel()
-        log.error("node.failed", cause=failure)
-        await node.stop(is_clean=False)
-        return 1
+        return await _stop_after_failure(node, failure)
     failed.cancel()
     signalled.cancel()
     if info is not None:
@@ -140,6 +143,14 @@ async def _run_until_stopped(
     if isinstance(failure, RestartRequested):
         return 0 if stopped.is_set() else None
     return EXIT_REMOVED if failure is not None and machine is not None else 0
+
+
+async def _stop_after_failure(node: Node, failure: BaseException) -> int:
+    never_loaded = isinstance(failure, ProgramNeverLoaded)  # the worker has printed the reason
+    if not never_loaded:
+        log.error("node.failed", cause=failure)
+    await node.stop(is_clean=False)
+    return EXIT_NO_PROGRAM if never_loaded else 1
 
 
 def _handle_repeated_signals(node: Node, stopping: list[signal.Signals]) -> None:

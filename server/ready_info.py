@@ -14,6 +14,8 @@ log = structured_logging.logger("node")
 
 # The exit code with which a removed engine process asks its parent not to restart it.
 EXIT_REMOVED = 79
+# The exit code of an engine process that has nothing to serve, because its program never loaded.
+EXIT_NO_PROGRAM = 78
 
 
 class ReadyInfo(msgspec.Struct, frozen=True, kw_only=True):

@@ -29,7 +29,7 @@ from perdure.server.joint_stop import JointStop
 from perdure.server.machine_status import MachineStatus
 from perdure.server.preloading import ADMIN_MODULES, CLUSTER_MODULES, preload
 from perdure.server.process_signals import REPORT_SIGNALS, stop_signals
-from perdure.server.ready_info import EXIT_REMOVED, ReadyInfo
+from perdure.server.ready_info import EXIT_NO_PROGRAM, EXIT_REMOVED, ReadyInfo
 
 log = structured_logging.logger("workers")
 
@@ -194,7 +194,8 @@ class EngineSupervisor:
             engine.is_removed = code == EXIT_REMOVED
             if engine.is_removed or self._is_stopping():
                 continue
-            if not self._is_announced and not was_ready and code > _TRANSIENT_FAILURE:
+            is_first_start = not self._is_announced and not was_ready
+            if code == EXIT_NO_PROGRAM or (is_first_start and code > _TRANSIENT_FAILURE):
                 self._failed = code  # The process has already printed the reason.
                 return
             self._restart_later(engine, code)

@@ -22,6 +22,7 @@ ID = "inv_1"
 # For each command that asks a node: its arguments, in one or several uses.
 USES = {
     "check": ("{folder}/probed_program.py",),
+    "call": (f"--attach {ID}",),
     "reload": ("", "--check"),
     "erase": ("--label a=b --yes", "--status"),
     "deployments register": ("http://127.0.0.1:1",),
@@ -35,6 +36,7 @@ USES = {
     "services config patch": ("A --public",),
     "services config reset": ("A",),
     "invocations watch": (ID,),
+    "invocations signal": (f"{ID} paid 1", f"{ID} paid --reject no"),
     "invocations stream": (ID,),
     "invocations list": ("",),
     "invocations describe": (ID,),

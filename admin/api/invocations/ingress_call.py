@@ -1,4 +1,4 @@
-"""A proxy that lets the web UI call handlers through the node's own ingress.
+"""A proxy that lets the web UI and the CLI send calls and signals through the node's own ingress.
 
 A page may send requests only to its own origin, so the admin port forwards these calls with their
 headers. Responses are sandboxed, so that a browser won't execute their content.
@@ -35,10 +35,23 @@ async def call_handler(context: Context, request: Request) -> Response:
     if "key" in request.parameters:
         before, _, *after = path.removeprefix("/").split("/")
         path = "/".join(("", before, quote(request.parameters["key"], safe=""), *after))
-    target = f"{path}?{query}" if query else path
+    return await _forward(context, request, request.method, f"{path}?{query}" if query else path)
+
+
+async def send_signal(context: Context, request: Request) -> Response:
+    """Send a signal through the node's ingress. The body is its value or failure message."""
+    id, name = (quote(request.parameters[each], safe="") for each in ("id", "name"))
+    verb = request.target.partition("?")[0].rstrip("/").rpartition("/")[2]
+    # The ingress rejects a PUT if it would have to ignore the idempotency key.
+    method = "PUT" if b"idempotency-key" in dict(request.headers) else "POST"
+    target = f"/perdure/invocations/{id}/signals/{name}/{verb}"
+    return await _forward(context, request, method, target)
+
+
+async def _forward(context: Context, request: Request, method: str, target: str) -> Response:
     headers = [field for field in request.headers if field[0] not in _KEPT_BACK]
     ingress = InProcessServer(context.ingress, caller=request.caller)
-    open_stream = partial(ingress.open, request.method, target, headers)
+    open_stream = partial(ingress.open, method, target, headers)
     response = await fetch(open_stream, request.body)
     if isinstance(response, StreamFailure):
         raise Unreachable(f"the ingress did not respond: {response.message}")
@@ -63,3 +76,14 @@ for _path, _id in (
         ),
         id=_id,
     )(call_handler)
+
+for _verb in ("resolve", "reject"):
+    ROUTES.add(
+        "POST",
+        f"/perdure/signals/{{id}}/{{name}}/{_verb}",
+        permission=Permission.COMPLETE,
+        is_filtered=True,
+        has_raw_body=True,
+        returns=(Success(202, meaning="The signal was sent."),),
+        id=f"{_verb}_signal",
+    )(send_signal)

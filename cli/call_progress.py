@@ -1,0 +1,122 @@
+"""The progress lines of ``perdure call``: a condensed form of ``invocations watch``, on stderr."""
+
+from http import HTTPStatus
+from typing import cast
+
+from perdure.cli.admin_client import Document, path_to, rows_of
+from perdure.cli.errors import AdminApiError
+from perdure.cli.invocation_cause import FAILING
+from perdure.cli.invocation_text import entry_word, event_word
+from perdure.cli.invocation_timeline import Step, Timeline
+from perdure.cli.invocation_watch import poll, wait
+from perdure.cli.options import CliContext
+from perdure.cli.output import plain, print_message, style
+from perdure.core.errors import NodeUnreachable
+
+# Polling starts quickly, because most calls are short.
+_INTERVAL_S_MIN = 0.02
+_INTERVAL_S_MAX = 0.5
+_SHOWN_ENTRIES = ("Run", "Call", "OneWayCall", "Sleep")
+# The status reasons of an invocation that may be waiting for another one.
+_BLOCKED = ("call", "several", "key_held")
+
+
+def follow(context: CliContext, id: str, flags: str) -> Timeline:
+    """Prints an invocation's progress until it ends, even if the node restarts in the meantime.
+
+    ``flags`` are appended to the commands that it suggests.
+    """
+    progress, interval_s = _Progress(context, id, flags), _INTERVAL_S_MIN
+    while True:
+        try:
+            progress.update()
+        except (NodeUnreachable, AdminApiError) as error:
+            if isinstance(error, AdminApiError) and error.status < HTTPStatus.BAD_GATEWAY:
+                raise
+            progress.show_status(f"waiting for the node: {error.message}")
+        else:
+            if progress.timeline.is_over:
+                return progress.timeline
+            if "next_from" in progress.timeline.state:
+                continue
+        wait(interval_s)
+        interval_s = min(interval_s * 2, _INTERVAL_S_MAX)
+
+
+class _Progress:
+    """Prints each finished step, each failure, and what the invocation is waiting for."""
+
+    def __init__(self, context: CliContext, id: str, flags: str) -> None:
+        self.timeline = Timeline(state={"id": id})
+        self._context, self._id, self._flags = context, id, flags
+        self._unfinished: list[Step] = []
+        self._status = ""
+        self._failing_id: object = None
+
+    def update(self) -> None:
+        known = len(self.timeline.steps)
+        changes = poll(self._context, self._id, self.timeline)
+        for change in changes:
+            if change["change"] == "event" and "failure" in change:
+                _show("!", "yellow", f"{event_word(change)}: {_message(change['failure'])}")
+        steps = self._unfinished + self.timeline.steps[known:]
+        self._unfinished = [step for step in steps if step.is_waiting]
+        for step in steps:
+            if not step.is_waiting and step.entry["type"] in _SHOWN_ENTRIES:
+                _show_step(step)
+        if not self.timeline.is_over and "next_from" not in self.timeline.state:
+            self._show_reason()
+
+    def show_status(self, text: str) -> None:
+        if text != self._status:
+            self._status = text
+            _show("…", "yellow", text)
+
+    def _show_reason(self) -> None:
+        cause, prefix = self.timeline.state, ""
+        if _reason(cause).get("code") in _BLOCKED:
+            for link in self._fetch_chain()[1:]:
+                if _reason(link).get("code") in FAILING:
+                    cause, prefix = link, f"{link.get('target', link['id'])}: "
+        reason = _reason(cause)
+        if reason.get("code") in FAILING:
+            self.show_status(f"{prefix}{reason['sentence']}")
+            if cause["id"] != self._failing_id:
+                self._failing_id = cause["id"]
+                command = f"perdure invocations describe {plain(cause['id'])}{self._flags}"
+                print_message(f"    For the traceback, run `{command}`.")
+        elif reason.get("code") == "working":
+            if step := cast(Document | None, cause.get("running_step")):
+                self.show_status(f"running {step['name']}")
+        elif reason:
+            self.show_status(str(reason["short"]))
+
+    def _fetch_chain(self) -> list[Document]:
+        try:
+            why = self._context.client.get(path_to("/perdure/invocations", self._id, "why"))
+        except AdminApiError as error:
+            if error.status != HTTPStatus.NOT_FOUND:
+                raise
+            return []  # it has just ended, which the next poll reports
+        return rows_of(why, "chain")
+
+
+def _show_step(step: Step) -> None:
+    subject = step.entry.get("target") or step.entry.get("name") or ""
+    text = f"{entry_word(step.entry)} {subject}".rstrip()
+    if step.failure is None:
+        _show("✓", "green", text)
+    else:
+        _show("✗", "red", f"{text}: {_message(step.failure)}")
+
+
+def _show(mark: str, colour: str, text: str) -> None:
+    print_message(f"  {style(mark, colour)} {plain(text)}")
+
+
+def _reason(invocation: Document) -> Document:
+    return cast(Document, invocation.get("reason", {}))
+
+
+def _message(failure: object) -> object:
+    return cast(Document, failure).get("message")

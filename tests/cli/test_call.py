@@ -1,0 +1,152 @@
+"""``perdure call`` and ``perdure invocations signal``, against a real node and worker."""
+
+import re
+import shlex
+import signal
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+from tests.sdk.connected_processes import Server
+from tests.support.polling import DEADLINE_SECONDS, wait_for
+
+from perdure.cli import exit_codes
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    program = str(Path(__file__).with_name("called_program.py"))
+    node = Server(tmp_path_factory.mktemp("call") / "data", program, "--processes=1", command="up")
+    node.start()
+    try:
+        wait_for(lambda: node.admin("GET", "services")["services"], bool)
+        yield node
+    finally:
+        node.kill()
+
+
+@pytest.fixture
+def perdure(node, terminal):
+    def run(line, stdin=""):
+        return terminal.type(*shlex.split(line), "--admin-url", node.admin_url, answer=stdin)
+
+    return run
+
+
+@contextmanager
+def calling(node, log, line):
+    command = [sys.executable, "-m", "perdure", "call", f"--admin-url={node.admin_url}"]
+    # A background job ignores SIGINT, and its children would inherit that.
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    with (
+        log.open("w") as stderr,
+        subprocess.Popen(command + line.split(), stdout=subprocess.PIPE, stderr=stderr) as process,
+    ):
+        signal.signal(signal.SIGINT, before)
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+@pytest.mark.parametrize(
+    ("line", "result"),
+    [
+        ("Shop/buy item=a=b card=4242 count=2 tip=1", ["a=b", "4242", 2, 1.0]),
+        ("Shop/buy item=null card= tip=null", ["null", "", 1, None]),
+        ("""Shop/buy '{"item": "a=b", "card": "1"}'""", ["a=b", "1", 1, None]),
+        ("Shop/greet name=7", "7"),
+        ("Shop/greet -", "piped"),
+        ("Shop/ship zip=10115 floor=2", {"zip": "10115", "floor": 2}),
+        ("""Shop/ship 'address={"zip": "1"}'""", {"zip": "1", "floor": 0}),
+        ("Shop/upload content=raw --json", "raw"),
+        ("'Counter/a/b ?é/add' amount=-2", -2),
+    ],
+)
+def test_arguments_get_the_declared_types(perdure, line, result):
+    done = perdure(f"call {line}", '"piped"')
+    assert done.code == 0, done.err
+    assert done.json == result
+
+
+@pytest.mark.parametrize(
+    ("line", "advice"),
+    [
+        ("shop/buy", "Counter, Order, Shop"),
+        ("Shop buy", "Shop/buy"),
+        ("Counter/add", "Counter/KEY/add"),
+        ("Shop/a/buy", "doesn't take a key"),
+        ("Shop/buy", "item=STRING card=STRING [count=INTEGER]"),
+        ("Shop/buy item=a card=1 cuont=2", "unknown argument 'cuont'"),
+        ("Shop/buy item=a card=1 count=two", "not a valid value for count"),
+        ("Shop/buy item=a item=b", "twice"),
+        ("Shop/greet Ada", "name=STRING"),
+        ("Shop/greet nmae=Ada", "name=STRING"),
+        ("Order/a/run a=1", "no arguments"),
+    ],
+)
+def test_mistakes_are_usage_errors(perdure, line, advice):
+    done = perdure(f"call {line}")
+    assert done.code == exit_codes.USAGE
+    assert advice in done.err
+
+
+def test_steps_and_terminal_errors_go_to_stderr(perdure):
+    assert "✓ Step charge" in perdure("call Shop/buy item=a card=1").err
+    done = perdure("call Shop/buy item=a card=stolen")
+    assert (done.code, done.out) == (exit_codes.FAILED, "")
+    assert "✗ Step charge" in done.err and "[402] card declined" in done.err
+
+
+def test_missing_result_is_reported(perdure):
+    done = perdure("call Shop/forget")
+    assert done.code == exit_codes.FAILED and "not retained" in done.err
+
+
+def test_idempotency_key_runs_the_handler_once(perdure):
+    first, second = (perdure("call Counter/once/add 1 --idempotency-key k") for _ in range(2))
+    assert (first.json, second.json) == (1, 1)
+    assert "already started" in second.err
+
+
+def test_send_signal_and_attach(perdure):
+    id = perdure("call Order/sent/run --send").out.strip()
+    assert id in perdure("invocations list --status unfinished").out
+    for _ in range(2):
+        assert perdure(f"invocations signal {id} paid 990 --idempotency-key k").code == 0
+        assert perdure(f"call --attach {id}").json == 990
+    assert id not in perdure("invocations list --status unfinished").out
+    assert "has completed" in perdure(f"invocations signal {id} paid 1").err
+
+
+def test_rejected_signal_fails_the_call(perdure):
+    id = perdure("call Order/rejected/run --send --json").json["invocation_id"]
+    perdure(f"invocations signal {id} paid --reject 'no funds'")
+    assert "no funds" in perdure("call Order/rejected/run").err
+
+
+@pytest.mark.parametrize(("name", "error"), [("crash", "KeyError"), ("delegate", "bank is down")])
+def test_retries_are_shown_until_ctrl_c(node, terminal, perdure, tmp_path, name, error):
+    log = tmp_path / "stderr"
+    with calling(node, log, f"Shop/{name}") as process:
+        wait_for(log.read_text, lambda text: error in text)
+        process.send_signal(signal.SIGINT)
+        assert process.wait(DEADLINE_SECONDS) == exit_codes.INTERRUPTED
+    attach = re.search(r"perdure (call --attach (\S+).*)", log.read_text())
+    assert perdure(f"invocations kill {attach[2]} --yes").code == 0
+    assert "killed" in terminal.type(*attach[1].split()).err
+
+
+def test_call_outlasts_a_crash_of_the_node(node, perdure, tmp_path):
+    log = tmp_path / "stderr"
+    with calling(node, log, "Order/crash/run") as process:
+        id = wait_for(lambda: re.search(r"inv_\w+", log.read_text()), bool)[0]
+        node.kill()
+        wait_for(log.read_text, lambda text: "waiting for the node" in text)
+        node.start()
+        perdure(f"invocations signal {id} paid 5")
+        assert process.communicate(timeout=DEADLINE_SECONDS)[0] == b"5\n"
