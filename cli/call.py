@@ -11,8 +11,8 @@ from http import HTTPStatus
 import click
 from click.core import ParameterSource
 
-from perdure.cli.admin_client import AdminClient, RawBody, path_to, rows_of
-from perdure.cli.call_input import encode_input
+from perdure.cli.admin_client import AdminClient, Document, RawBody, path_to, rows_of
+from perdure.cli.call_input import encode_input, input_error
 from perdure.cli.call_progress import follow
 from perdure.cli.errors import AdminApiError
 from perdure.cli.exit_codes import FAILED, INTERRUPTED
@@ -63,10 +63,17 @@ def call(
         context.client.get(path_to("/perdure/invocations", attach), {"limit": "1"})  # must exist
         _await_result(context, attach)
         return
-    path, body = _prepare(context.client, target or "", arguments)
+    handler, path = _find_handler(context.client, target or "")
+    body = encode_input(handler, arguments)
     if not send:  # a reusable workflow distinguishes calls from sends
         body.headers["x-perdure-query"] = "true"
-    id, is_new = _submit(context.client, path, body, idempotency_key)
+    try:
+        id, is_new = _submit(context.client, path, body, idempotency_key)
+    except AdminApiError as error:
+        # The ingress reports a missing input as a missing header.
+        if not body.content and "content-type" in error.message.lower():
+            raise input_error(handler, "missing argument") from error
+        raise
     if not is_new:
         print_message(f"An earlier call already started {id}, so no new invocation was created.")
     elif not send:
@@ -77,8 +84,8 @@ def call(
         _await_result(context, id)
 
 
-def _prepare(client: AdminClient, target: str, arguments: tuple[str, ...]) -> tuple[str, RawBody]:
-    """Checks a call against the registered handler, and returns the path and body to send."""
+def _find_handler(client: AdminClient, target: str) -> tuple[Document, str]:
+    """Returns the registered handler that ``target`` names, and the path for sending to it."""
     name, _, rest = target.removeprefix("/").partition("/")
     key, has_key, handler_name = rest.rpartition("/")
     services = {str(each["name"]): each for each in rows_of(client.get("/services"), "services")}
@@ -97,7 +104,7 @@ def _prepare(client: AdminClient, target: str, arguments: tuple[str, ...]) -> tu
         problem = "needs a key" if is_keyed else "doesn't take a key"
         raise click.UsageError(f"{name} {problem}: call {prefix}/{handler_name}")
     path = path_to(_INGRESS, name, *([key] if is_keyed else []), handler_name, "send")
-    return path, encode_input(handlers[handler_name], arguments)
+    return handlers[handler_name], path
 
 
 def _submit(client: AdminClient, path: str, body: RawBody, key: str | None) -> tuple[str, bool]:
@@ -114,9 +121,10 @@ def _submit(client: AdminClient, path: str, body: RawBody, key: str | None) -> t
 
 
 def _await_result(context: CliContext, id: str) -> None:
-    subject = f"{id}{_connection_flags(context.client)}"
+    flags = _connection_flags(context.client)
+    subject = f"{id}{flags}"
     try:
-        timeline = follow(context, id, _connection_flags(context.client))
+        timeline = follow(context, id, flags)
         if timeline.is_gone:
             advice = "increase the handler's `retention`, or call it over HTTP"
             print_error(f"{id} has ended, but its result was not retained", advice=advice)

@@ -41,9 +41,14 @@ def encode_input(handler: Document, words: Sequence[str]) -> RawBody:
     try:
         content = signature.encode(words)
     except ValueError as error:
-        usage = f"{handler['name']} takes {signature.describe()}"
-        raise click.UsageError(plain(f"{error}. {usage}")) from error
+        raise input_error(handler, str(error)) from error
     return RawBody(content, {"content-type": signature.content_type} if content else {})
+
+
+def input_error(handler: Document, problem: str) -> click.UsageError:
+    """Returns an error that states ``problem`` and lists the handler's arguments."""
+    usage = f"{handler['name']} takes {_Signature(handler).describe()}"
+    return click.UsageError(plain(f"{problem}. {usage}"))
 
 
 def json_type(text: str) -> str | None:

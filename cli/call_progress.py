@@ -51,14 +51,16 @@ class _Progress:
         self._context, self._id, self._flags = context, id, flags
         self._unfinished: list[Step] = []
         self._status = ""
-        self._failing_id: object = None
+        self._failing_id = ""
 
     def update(self) -> None:
         known = len(self.timeline.steps)
         changes = poll(self._context, self._id, self.timeline)
+        current = _reason(self.timeline.state).get("error")  # shown with the status
         for change in changes:
-            if change["change"] == "event" and "failure" in change:
-                _show("!", "yellow", f"{event_word(change)}: {_message(change['failure'])}")
+            is_failure = change["change"] == "event" and "failure" in change
+            if is_failure and (message := _message(change["failure"])) != current:
+                _show("!", "yellow", f"{event_word(change)}: {message}")
         steps = self._unfinished + self.timeline.steps[known:]
         self._unfinished = [step for step in steps if step.is_waiting]
         for step in steps:
@@ -75,30 +77,40 @@ class _Progress:
     def _show_reason(self) -> None:
         cause, prefix = self.timeline.state, ""
         if _reason(cause).get("code") in _BLOCKED:
-            for link in self._fetch_chain()[1:]:
+            for link in rows_of(self._fetch(self._id, "why"), "chain")[1:]:
                 if _reason(link).get("code") in FAILING:
                     cause, prefix = link, f"{link.get('target', link['id'])}: "
         reason = _reason(cause)
         if reason.get("code") in FAILING:
-            self.show_status(f"{prefix}{reason['sentence']}")
-            if cause["id"] != self._failing_id:
-                self._failing_id = cause["id"]
-                command = f"perdure invocations describe {plain(cause['id'])}{self._flags}"
-                print_message(f"    For the traceback, run `{command}`.")
+            self._show_failure(str(cause["id"]), prefix, reason)
         elif reason.get("code") == "working":
             if step := cast(Document | None, cause.get("running_step")):
                 self.show_status(f"running {step['name']}")
         elif reason:
             self.show_status(str(reason["short"]))
 
-    def _fetch_chain(self) -> list[Document]:
+    def _show_failure(self, id: str, prefix: str, reason: Document) -> None:
+        text = f"{prefix}{reason['sentence']}"
+        # While a worker retries a step on its own, only the step's history has the error.
+        if text != self._status and "error" not in reason:
+            for history in rows_of(self._fetch(id, "times"), "attempt_histories"):
+                for attempt in rows_of(history, "attempts")[-1:]:
+                    if "message" in attempt:
+                        step = history.get("step", "attempt")
+                        _show("!", "yellow", f"{prefix}{step} failed: {attempt['message']}")
+        self.show_status(text)
+        if id != self._failing_id:
+            self._failing_id = id
+            command = f"perdure invocations describe {plain(id)}{self._flags}"
+            print_message(f"    For the traceback, run `{command}`.")
+
+    def _fetch(self, id: str, part: str) -> Document:
         try:
-            why = self._context.client.get(path_to("/perdure/invocations", self._id, "why"))
+            return self._context.client.get(path_to("/perdure/invocations", id, part))
         except AdminApiError as error:
             if error.status != HTTPStatus.NOT_FOUND:
                 raise
-            return []  # it has just ended, which the next poll reports
-        return rows_of(why, "chain")
+            return {}  # it has just ended, which the next poll reports
 
 
 def _show_step(step: Step) -> None:

@@ -84,6 +84,7 @@ def test_arguments_get_the_declared_types(perdure, line, result):
         ("Shop/buy item=a card=1 cuont=2", "unknown argument 'cuont'"),
         ("Shop/buy item=a card=1 count=two", "not a valid value for count"),
         ("Shop/buy item=a item=b", "twice"),
+        ("Shop/greet", "name=STRING"),
         ("Shop/greet Ada", "name=STRING"),
         ("Shop/greet nmae=Ada", "name=STRING"),
         ("Order/a/run a=1", "no arguments"),
