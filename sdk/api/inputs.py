@@ -7,7 +7,7 @@ invalid input counts as the caller's error only if the signature hasn't changed.
 
 import asyncio
 from collections.abc import Mapping
-from functools import lru_cache, partial
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, unquote
 from zlib import crc32
@@ -19,17 +19,9 @@ from perdure.proto.input_declarations import NEEDS_NEW_CODE, SENDER_HEADER, is_s
 from perdure.sdk.api.encoded_inputs import decode_input
 from perdure.sdk.errors import RetryLater, TerminalError, UndecodablePayload
 from perdure.sdk.runtime.payloads import refuse
-from perdure.sdk.serialization.codec_interface import BINARY
-from perdure.sdk.serialization.compatibility import (
-    check_bytes,
-    check_fields,
-    check_renamed,
-    encode_names,
-)
-from perdure.sdk.serialization.json_text import split_object
-from perdure.sdk.serialization.markers import marker_of
+from perdure.sdk.serialization.compatibility import encode_names
 from perdure.sdk.serialization.payloads import ENCRYPTED
-from perdure.sdk.serialization.signature import PLAIN_RULES, Signature, checked
+from perdure.sdk.serialization.signature import Signature
 from perdure.sdk.source_location import describe_function
 
 if TYPE_CHECKING:
@@ -44,8 +36,6 @@ The server retains earlier values, so it can report which signature a call was m
 _PAUSE_S_MAX = 60
 _ENCODED = ENCRYPTED, b'["[encoded item: ', b'"[encoded task: '
 _NO_CODEC = "the input is encrypted, and this worker has no key: pass an AesGcmCodec to its App"
-_PLAIN = f":{crc32(msgspec.json.encode(PLAIN_RULES)):08x}"
-"""The suffix of the ``declare_input`` string for a handler that takes raw ``bytes``, not JSON."""
 
 
 class UnreadableInput(RetryLater):
@@ -105,7 +95,9 @@ def read_input(handler: "Handler[..., Any]", invocation: "HandlerAttempt") -> di
         if declared and not is_same(declared, declared_by(handler)):
             declared = _choose_declaration(handler, invocation, declared)
             if not is_same(declared, declared_by(handler)):
-                return signature.complete(_read_former(signature, declared, payload))
+                from perdure.sdk.api.former_inputs import read_former  # rarely needed
+
+                return signature.complete(read_former(signature, declared, payload))
         return signature.complete(signature.decode(payload))
     except TerminalError as failure:
         if payload.startswith(_ENCODED):
@@ -154,45 +146,6 @@ def _choose_declaration(
     has_added = sent.count(",") > accepted.partition(":")[0].count(",")
     is_caught_up = has_added and names <= handler.signature.arguments.keys()
     return sent if is_caught_up or is_same(sent, declared_by(handler)) else accepted
-
-
-def _read_former(signature: Signature, declared: str, payload: bytes) -> dict[str, Any]:
-    """Deserializes an input written for an earlier signature of the handler.
-
-    ``declared`` describes the earlier signature (see ``declare_input``). Raises ``TerminalError``
-    if the input can't be safely mapped to the current parameters.
-    """
-    arguments, is_plain = signature.arguments, signature.content_type == BINARY
-    quoted, _, types = declared.partition(":")
-    names, fields = [unquote(name) for name in quoted.split(",") if name], types.partition(":")[2]
-    was_plain = declared.endswith(_PLAIN)
-    is_single = len(names) == len(arguments) == 1
-    if (is_single or names == [*arguments]) and was_plain == is_plain:
-        values = signature.decode(payload)
-        if not is_plain:
-            checked("the body", partial(check_bytes, payload, lambda: signature.encode((), values)))
-            checked("the body", partial(check_fields, payload, signature.schema(), fields))
-        return values
-    if is_single:
-        names = [*arguments]  # the payload doesn't contain a single argument's name
-    found: Mapping[str, bytes] = {}
-    if was_plain:
-        found = {names[0]: msgspec.json.encode(payload)}
-    elif is_single and marker_of(payload) is None:
-        raise TerminalError(f"{names[0]} wasn't declared as bytes")
-    elif len(names) == 1 and payload:
-        found = {names[0]: payload}
-    elif names and payload:
-        found = checked("the body", partial(split_object, payload))
-    gone = [name for name in names if name in found and name not in arguments]
-    new = [name for name in arguments if name not in names]
-    checked("the arguments", partial(check_renamed, gone, new))
-    values = signature.decode_each(found)
-    for name in arguments.keys() & found.keys():
-        checked(name, partial(check_fields, found[name], arguments[name].schema(), fields))
-    if was_plain and values.get(names[0], payload) != payload:
-        raise TerminalError(f"{names[0]} was declared as bytes")
-    return values
 
 
 def _has_begun(invocation: "HandlerAttempt") -> bool:
