@@ -55,6 +55,11 @@ class _RestartableCommand(click.Command):
     "it raises.",
 )
 @click.option(
+    "--middleware",
+    is_flag=True,
+    help="Run your middleware too, with its real side effects, so that its variables are set.",
+)
+@click.option(
     "--save-test",
     metavar="[FILE]",
     is_flag=False,
@@ -69,6 +74,7 @@ def debug(
     program: str,
     breakpoints: tuple[str, ...],
     run_step: bool,
+    middleware: bool,
     save_test: str | None,
     admin_url: str | None,
     ca_file: Path | None,
@@ -108,7 +114,9 @@ def debug(
     subject, mismatch_note = _load_subject(source, admin_url, ca_file)
     with redirect_stdout(sys.stdout if is_interactive else sys.stderr):  # the program may print
         try:
-            session = Session(subject, load_for_command(program), program, mismatch_note)
+            session = Session(
+                subject, load_for_command(program), program, mismatch_note, middleware
+            )
         except UnusableProgram as error:
             check_sdk(subject)
             summary, *details = str(error).split("\n")
@@ -188,7 +196,7 @@ def _report(
     the default path, or None to write no test.
     """
     from perdure.cli.debugging.account import show_account
-    from perdure.cli.debugging.saved_test import default_path, save_test
+    from perdure.cli.debugging.saved_test import default_path, describe_coverage, save_test
 
     def on_halt(account: "Account") -> dict[str, object]:
         report = msgspec.structs.asdict(account)
@@ -198,10 +206,9 @@ def _report(
         file = Path(test) if test else default_path(subject)
         journal = save_test(file, subject, program, session.replay, may_run_step)
         print_message(plain(f"Wrote {file}. Run it with `pytest {file}`."))
+        print_message(plain(describe_coverage(session.replay)))
         if account.failing_step and not may_run_step:
             print_message("It fails until you allow it to run the step: see MAY_RUN_STEP in it.")
-        elif not (account.failing_step or account.error):
-            print_message("The replay doesn't fail, so the test only checks for compatibility.")
         print_warning(f"{journal} contains production data. Review it before you commit it")
         return report | {"test": str(file), "journal": str(journal)}
 

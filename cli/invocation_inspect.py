@@ -16,8 +16,8 @@ from perdure.cli.errors import AdminApiError
 from perdure.cli.exit_codes import FAILED
 from perdure.cli.invocation_cause import describe_cause, fetch_why
 from perdure.cli.options import CliContext, admin_options, identifier
-from perdure.cli.output import emit_facts, plain, print_error, print_message
-from perdure.core.limits import INSPECTION_PAGE_MAX
+from perdure.cli.output import emit_facts, plain, print_error, print_message, print_warning
+from perdure.core.limits import INSPECTED_ARGUMENTS_BYTES_MAX, INSPECTION_PAGE_MAX, MIB
 
 if TYPE_CHECKING:
     from perdure.proto.inspection import InspectedCommand
@@ -45,8 +45,16 @@ _EXTRA_REPLAYS_MAX = 3
     show_default=True,
     help="Maximum number of steps and calls to show.",
 )
+@click.option(
+    "--step",
+    metavar="INDEX",
+    type=click.IntRange(min=0),
+    help="Show only the step or call at this journal index, with its arguments in full.",
+)
 @admin_options
-def inspect(context: CliContext, invocation_id: str, first: int, limit: int) -> None:
+def inspect(
+    context: CliContext, invocation_id: str, first: int, limit: int, step: int | None
+) -> None:
     """Show the arguments of an invocation's steps and calls, and its Python stack.
 
     A worker recovers them by replaying the journal in a separate process. No step runs, and the
@@ -58,6 +66,10 @@ def inspect(context: CliContext, invocation_id: str, first: int, limit: int) -> 
 
     path = path_to("/perdure/invocations", invocation_id)
     query = {"from": str(first), "limit": str(limit)}
+    if step is not None:
+        if not (_is_default("first") and _is_default("limit")):
+            raise click.UsageError("--step can't be combined with --from or --limit")
+        query = {"from": str(step), "limit": "1", "whole": "true"}
     try:
         document = context.client.request("POST", f"{path}/inspect", query=query).document
     except AdminApiError as error:
@@ -70,6 +82,8 @@ def inspect(context: CliContext, invocation_id: str, first: int, limit: int) -> 
         document = {**document, "report": msgspec.to_builtins(response.report)}
     if context.as_json:
         click.echo(json.dumps(document, indent=2))  # in ASCII, which escapes all control characters
+    elif response.report is not None and step is not None:
+        _show_step(response.with_report(response.report), step)
     elif response.report is not None:
         _show(context, path, response.with_report(response.report))
     elif response.encoded_report is not None:
@@ -131,10 +145,35 @@ def _show(context: CliContext, path: str, inspection: "Inspection") -> None:
         click.echo("\n".join(plain(line) for each in subjects for line in format_command(each)))
     if inspection.next_from is not None:
         print_message(f"To see more steps and calls, add --from {inspection.next_from}.")
+    if any("…" in each.value for command in (*commands, *subjects) for each in command.arguments):
+        print_message("To see a step's arguments in full, add --step with its number.")
     with suppress(AdminApiError):  # the key may lack the `look` permission
         if cause := describe_cause(fetch_why(context.client, path)):
             click.echo()
             emit_facts(cause)
+
+
+def _show_step(inspection: "Inspection", index: int) -> None:
+    """Prints one step or call, with its arguments as indented JSON."""
+    from perdure.sdk.client.inspection import format_command
+
+    for warning in inspection.warnings:
+        print_warning(warning)
+    command = next((each for each in inspection.commands if each.index == index), None)
+    if command is None:
+        print_error(f"the replay has no step or call #{index}", advice="omit --step to list them")
+        raise click.exceptions.Exit(FAILED)
+    lines = [*format_command(msgspec.structs.replace(command, arguments=()))]
+    for argument in command.arguments:
+        if not argument.json:
+            print_warning(
+                f"{argument.name} may be truncated: either the arguments exceed "
+                f"{INSPECTED_ARGUMENTS_BYTES_MAX // MIB} MiB, or the worker or server is older "
+                "than 0.8. Use `perdure debug` instead"
+            )
+        text = msgspec.json.format(argument.json) if argument.json else argument.value
+        lines += (f"      {line}" for line in f"{argument.name} = {text}".split("\n"))
+    click.echo("\n".join(map(plain, lines)))
 
 
 def _is_default(parameter: str) -> bool:

@@ -337,6 +337,8 @@ def _note(row: Document) -> str:
     reason = row.get("reason")
     if isinstance(reason, dict):
         found = cast(Document, reason)
+        if blocker := found.get("blocker"):
+            return f"held up by a {blocker} call: {found['short']}"
         is_obvious = found["code"] in _OBVIOUS and "cancel_reason" not in row
         return "" if is_obvious else str(found["short"]).removeprefix("failed: ")
     return _note_without_reason(row)

@@ -632,6 +632,8 @@ CHECK_POLL_MS = 1_000
 LOOKUP_INVOCATIONS_MAX = 200
 # A page is cut short at this size, because failures and names can be as large as log records.
 INSPECTION_BYTES_MAX = 8 * MIB
+# One step's untruncated arguments, as JSON. A report quotes that JSON, which can double its size.
+INSPECTED_ARGUMENTS_BYTES_MAX = 3 * MIB
 # The default and maximum size of a journal payload or state value in a JSON response.
 PAYLOAD_SHOWN_BYTES = 64 * KIB
 PAYLOAD_SHOWN_BYTES_MAX = 8 * MIB
@@ -863,6 +865,7 @@ assert FUNCTION_BODY_BYTES_MAX > FRAME_BYTES_MAX
 assert INGRESS_BUFFERED_BYTES_MAX > 2 * MESSAGE_BYTES_MAX
 assert INSPECTION_BYTES_MAX < ADMIN_FORWARD_BYTES_MAX < FABRIC_MESSAGE_BYTES_MAX - MIB
 assert INSPECTED_JOURNAL_BYTES_MAX <= ADMIN_FORWARD_BYTES_MAX <= FRAME_BYTES_MAX
+assert 2 * INSPECTED_ARGUMENTS_BYTES_MAX < INSPECTION_BYTES_MAX
 assert INSPECTION_IMPORT_MS < INSPECTION_REPLAY_MS < INSPECTION_WAIT_MS
 assert STATE_SHOWN_BYTES_MAX < ADMIN_FORWARD_BYTES_MAX
 # SQL queries

@@ -22,6 +22,7 @@ from perdure.node.registry.discovery_protocol import Endpoint
 from perdure.node.registry.edits import normalize_uri
 from perdure.node.registry.manifest import Discovered
 from perdure.node.registry.registration import make_candidate, store_deployment
+from perdure.node.registry.versions import SOURCE
 from perdure.node.runtime.service_registration import check_discovered, prepare_hooks
 from perdure.node.schedules.declared import without_declarations
 from perdure.sdk.client.async_client import Client
@@ -45,6 +46,7 @@ class EmbeddedNode:
 
     ``enabled`` lists the ports to open, ``has_schedules`` enables the schedules that handlers
     declare, and ``allows_private`` lets tests call private handlers through the ingress.
+    ``source`` is the file or module of the program.
     """
 
     def __init__(
@@ -56,12 +58,14 @@ class EmbeddedNode:
         *,
         has_schedules: bool = True,
         allows_private: bool = False,
+        source: str = "",
     ) -> None:
         parts = host_process or HostProcess(SystemClock())
         self.supervisor = Supervisor()
         self._services = services
         self._has_schedules = has_schedules
         self._allows_private = allows_private
+        self._source = source
         self._clock = parts.clock
         self._host = f"{next(_NUMBERS)}.{HOST}"
         self._listeners = EmbeddedListeners(config, parts.clock, enabled, self._host)
@@ -119,6 +123,7 @@ class EmbeddedNode:
             SystemEntropy(),
             overwrites=True,
             allows_breaking=True,
+            metadata={SOURCE: self._source} if self._source else None,
         )
         registry, rule_store = self.node.components.registry, self.node.components.rule_store
         await prepare_hooks(rule_store, registry.catalogue, discovery.discovered.services)

@@ -98,6 +98,7 @@ class Embedded(Client):
             InProcessServer(self._endpoint, self._endpoint.on_head),
             enabled,
             HostProcess(storage=MemoryStorage() if folder is None else None),
+            source=app._origin.source,
         )
         self._shared: dict[Listener, socket] = {}  # ports that outlive this process
         self._is_running = False

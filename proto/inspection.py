@@ -25,11 +25,15 @@ class CodeLocation(msgspec.Struct, frozen=True, kw_only=True):
     source: tuple[SourceLine, ...] = ()
 
 
-class InspectedArgument(msgspec.Struct, frozen=True, kw_only=True):
-    """An argument, with the name of its parameter. Long values are truncated."""
+class InspectedArgument(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """An argument, with the name of its parameter. A long `value` is truncated in the middle.
+
+    `json` is the untruncated value as JSON text. It is included only on request.
+    """
 
     name: str
     value: str
+    json: str = ""
 
 
 class InspectedCommand(msgspec.Struct, frozen=True, kw_only=True):

@@ -40,6 +40,7 @@ class InspectionRequest(msgspec.Struct, frozen=True, kw_only=True):
         is_authenticated: Whether the server has identified the caller.
         started_at_ms: When the invocation started, so that the worker can warn about files that
             were edited later. It is 0 if the server can compare versions itself.
+        is_whole: Whether to report only the first command, with its untruncated arguments.
     """
 
     invocation: str
@@ -52,6 +53,7 @@ class InspectionRequest(msgspec.Struct, frozen=True, kw_only=True):
     limit: int
     is_authenticated: bool
     started_at_ms: int = 0
+    is_whole: bool = False
 
 
 class NoReport(msgspec.Struct, frozen=True):

@@ -1,5 +1,6 @@
 """Writes a pytest test that replays a journal up to its failure."""
 
+import asyncio
 import os
 import re
 import sys
@@ -13,6 +14,7 @@ from perdure.embed.check.reproduction import Replay
 # Every value is inserted with `repr`, so that users' text can't become code.
 _HEADER = '''"""Replays an invocation up to its failure. Written by `perdure debug --save-test`.
 
+Completed steps return their recorded results, so this test can't check a fix inside one of them.
 The journal contains production data: review it before you commit or share it.
 """
 
@@ -71,6 +73,8 @@ def save_test(file: Path, subject: Subject, program: str, replay: Replay, may_ru
         options = f", run_step={replay.index_of(step)}"
     elif replay.first_cleanup is not None:
         options = f", failed_at={replay.first_cleanup}"
+    if replay.runs_middleware:
+        options += ", middleware=True"
     try:
         folder.mkdir(parents=True)
         journal = journals.save(folder, subject.description.id, subject.recording)
@@ -89,6 +93,21 @@ def save_test(file: Path, subject: Subject, program: str, replay: Replay, may_ru
         message = f"can't write {error.filename or file}: {error.strerror}"
         raise CannotDebug(message, "choose another location with --save-test FILE") from error
     return journal
+
+
+def describe_coverage(replay: Replay) -> str:
+    """Explains what a saved test can show, and what it can't."""
+    error = replay.halted.error
+    if replay.failing_step is not None:
+        check = f"step {replay.failing_step.name} doesn't raise an exception on this machine"
+    elif error is None or isinstance(error, asyncio.CancelledError):
+        return "The replay doesn't fail, so the test already passes. It only checks compatibility."
+    else:
+        check = "the handler gets past this error"
+    return (
+        f"The test only checks that {check}. Earlier steps return their recorded results, so if "
+        "one of them returned a wrong value, fixing it won't make the test pass."
+    )
 
 
 def _django_parts(program: str, folder: Path, *, runs_step: bool) -> dict[str, str]:

@@ -38,7 +38,9 @@ _SHORT.maxstring = _SHORT.maxother = 200
 class Session:
     """A debugging session, which replays one invocation against a program."""
 
-    def __init__(self, subject: Subject, app: App, program: str, mismatch_note: str) -> None:
+    def __init__(
+        self, subject: Subject, app: App, program: str, mismatch_note: str, middleware: bool = False
+    ) -> None:
         description = subject.description
         failing = {each.command_index or each.step for each in description.step_attempts}
         failure = description.failure
@@ -48,7 +50,7 @@ class Session:
         def is_latest(step: ReplayedCommand) -> bool:
             return step.number == failure.command_index or step.completion == failure.completion_id
 
-        self.replay = Replay(app, subject.recording, failing, is_latest)
+        self.replay = Replay(app, subject.recording, failing, is_latest, runs_middleware=middleware)
         self._subject = subject
         self._app = app
         self._program = program

@@ -1,8 +1,8 @@
 """Runs a single step of a replayed invocation locally, so that its failure can be debugged.
 
-The step runs once, and its result isn't recorded. Retries, timeouts and middleware don't apply, and
-stream messages are discarded. Even a ``process=True`` step runs in this process, where a debugger
-can reach it.
+The step runs once, and its result isn't recorded. Retries and timeouts don't apply, and stream
+messages are discarded. Middleware runs only if it ran in the replay. Even a ``process=True`` step
+runs in this process, where a debugger can reach it.
 """
 
 import asyncio
@@ -14,6 +14,7 @@ from typing import Any, NoReturn, cast
 
 from perdure.core.entropy import SystemEntropy
 from perdure.core.executor import start_thread
+from perdure.sdk.api.middleware import Attempt, MiddlewareStack, around_steps
 from perdure.sdk.api.resources import close_resources
 from perdure.sdk.api.steps import Step
 from perdure.sdk.api.streams import StreamWriter, stand_in_writer
@@ -63,9 +64,13 @@ def run_locally(invocation: HandlerAttempt, command: ReplayedCommand, context: C
     def run() -> None:
         stand_in.set(current)
         stand_in_writer.set(_DiscardingWriter)
+        middleware, error = MiddlewareStack(Attempt(invocation, command.name)), None
         try:
+            middleware.enter(around_steps if invocation.runs_middleware else [])
             results.append(_call(command))
-        except BaseException as error:  # bulkhead: re-raised in the calling thread
+        except BaseException as raised:  # bulkhead: re-raised in the calling thread
+            error = raised
+        if (error := middleware.exit(error, is_settled=False)) is not None:
             errors.append(error)
         has_ended.set()
 

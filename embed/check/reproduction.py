@@ -49,14 +49,18 @@ class Replay:
         recording: Recording,
         failing: Collection[int | str] = (),
         is_latest: Callable[[ReplayedCommand], bool] = lambda _: False,
+        *,
+        runs_middleware: bool = False,
     ) -> None:
         """Prepares to replay ``recording`` against the handlers in ``app``.
 
         Args:
             failing: The numbers or names of the steps that the server reports as failing.
             is_latest: Returns whether the server's most recent error belongs to a given step.
+            runs_middleware: Whether middleware runs around the handler and ``run_step``.
         """
         self.nondeterminism: dict[str, None] = {}
+        self.runs_middleware = runs_middleware
         self._app = app
         self._recording = recording
         self._failing = failing
@@ -163,6 +167,7 @@ class Replay:
 
     def _on_start(self, invocation: HandlerAttempt) -> None:
         self._invocation = invocation
+        invocation.runs_middleware = self.runs_middleware
         if invocation.loop.watch is None:  # in a test, the fixture's guard is stricter
             guard.protect(invocation.loop, self.nondeterminism.setdefault)
             # Report I/O without blocking it. Debuggers need it, and the handler should behave as it
@@ -194,14 +199,14 @@ class Replay:
 
 
 async def find_recurring_error(
-    app: App, recording: Recording, run_step: int | None, failed_at: int | None
+    app: App, recording: Recording, run_step: int | None, failed_at: int | None, middleware: bool
 ) -> BaseException | None:
     """Replays a journal to find out whether the current code still fails.
 
     Returns the exception for the test to raise, or None if the failure is fixed. See
-    ``Durable.reproduce`` for the meaning of ``run_step`` and ``failed_at``.
+    ``Durable.reproduce`` for the meaning of the last three arguments.
     """
-    replay = Replay(app, recording)
+    replay = Replay(app, recording, runs_middleware=middleware)
     if run_step is not None:
         failed_at = run_step + 1
     if failed_at is not None:

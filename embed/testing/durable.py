@@ -373,6 +373,7 @@ class Durable:
         *,
         run_step: int | None = None,
         failed_at: int | None = None,
+        middleware: bool = False,
     ) -> None:
         """Replays one saved journal up to its failure, and raises the error if it recurs.
 
@@ -386,6 +387,7 @@ class Durable:
             failed_at: The journal index of the first entry that was recorded because of the
                 failure, such as a compensation. The code may diverge from there on. Defaults to the
                 invocation's result, if that is a failure.
+            middleware: Whether to run the program's middleware, with its real side effects.
 
         Raises:
             ReplayDiffers: The code diverges from the journal before the failure.
@@ -398,7 +400,7 @@ class Durable:
         if (saved := load_file(Path(journal))) is None:
             raise FileNotFoundError(f"{journal} is not a saved journal, such as Shop/buy/inv_1.v7")
         app = load_app(fspath(program))
-        error = self._do(find_recurring_error(app, saved[1], run_step, failed_at))
+        error = self._do(find_recurring_error(app, saved[1], run_step, failed_at, middleware))
         if isinstance(error, JournalMismatch):
             raise ReplayDiffers(str(error)).with_traceback(error.__traceback__)
         if error is not None:

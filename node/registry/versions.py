@@ -16,6 +16,8 @@ PROGRAM, VERSION = "perdure.program", "perdure.program-version"
 
 The latter isn't called ``perdure.version``, which could be mistaken for perdure's own version.
 """
+SOURCE = "perdure.program-source"
+"""The deployment metadata key for the file or module that `perdure debug` should load."""
 
 
 class Succession(Enum):

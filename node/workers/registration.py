@@ -27,7 +27,7 @@ from perdure.node.registry.edits import (
 )
 from perdure.node.registry.model import Deployment, Registry, Service
 from perdure.node.registry.overrides import recover_overrides
-from perdure.node.registry.versions import PROGRAM, preferred_version
+from perdure.node.registry.versions import PROGRAM, SOURCE, preferred_version
 from perdure.node.workers.ownership import (
     OWNER,
     PROJECT,
@@ -57,6 +57,8 @@ class Announcement(msgspec.Struct, frozen=True, kw_only=True):
     # True if a node started the worker. The operator then chose this program explicitly, so it is
     # accepted even if its name has changed.
     is_beside: bool = False
+    # The file or module that the worker has loaded.
+    source: Annotated[str, msgspec.Meta(max_length=4096)] = ""
     manifest: msgspec.Raw
 
 
@@ -160,12 +162,17 @@ def announce(
     uris = _addresses(announcement, declared, own)
     uri = next((uri for uri in uris if find_by_address(registry, uri) is None), uris[-1])
     services = tuple(service for name, service in declared.items() if name in own)
+    source = {SOURCE: announcement.source} if announcement.source else {}
     candidate = replace(
         candidate,
         id=id_of(uri),
         uri=uri,
         discovered=replace(candidate.discovered, services=services),
-        metadata={**candidate.metadata, **_identity(registry, announcement, claimant, own)},
+        metadata={
+            **candidate.metadata,
+            **source,
+            **_identity(registry, announcement, claimant, own),
+        },
     )
     return register(registry, candidate)
 

@@ -95,7 +95,7 @@ def step_middleware(function: M) -> M:
 
 def enter_handler(invocation: HandlerAttempt) -> None:
     """Runs the handler middleware up to its ``yield``. The rest runs when the attempt ends."""
-    stack = _Stack(Attempt(invocation))
+    stack = MiddlewareStack(Attempt(invocation))
     context = invocation.context
     assert context is not None, "the middleware has to finish in the same context"
     invocation.on_end = lambda task: context.run(_exit_handler, stack, invocation, task)
@@ -115,14 +115,14 @@ def wrap_step(
     invocation: HandlerAttempt, step: "StepAttempt", function: Callable[[], Any], *, is_async: bool
 ) -> Callable[[], Any]:
     """Returns a step's function, wrapped in the step middleware."""
-    stack = _Stack(Attempt(invocation, step.name))
+    stack = MiddlewareStack(Attempt(invocation, step.name))
     if is_async:
         return partial(_run_async, stack, step, function)
     context = copy_context()
     return partial(context.run, _run_sync, stack, step, function, context)
 
 
-class _Stack:
+class MiddlewareStack:
     """Tracks an attempt's middleware generators while they are suspended at their ``yield``."""
 
     def __init__(self, attempt: Attempt) -> None:
@@ -205,7 +205,9 @@ def _outcome_of(error: BaseException | None) -> Outcome:
     return "succeeded" if error is None else "failed"
 
 
-def _exit_handler(stack: _Stack, invocation: HandlerAttempt, task: "asyncio.Task[bytes]") -> None:
+def _exit_handler(
+    stack: MiddlewareStack, invocation: HandlerAttempt, task: "asyncio.Task[bytes]"
+) -> None:
     attempt, error = stack.attempt, invocation.journal.mismatch or invocation.fault
     if not invocation.runs_steps:
         attempt.outcome, error = "checked", None
@@ -221,7 +223,7 @@ def _exit_handler(stack: _Stack, invocation: HandlerAttempt, task: "asyncio.Task
 
 
 def _run_sync(
-    stack: _Stack, step: "StepAttempt", function: Callable[[], Any], context: Context
+    stack: MiddlewareStack, step: "StepAttempt", function: Callable[[], Any], context: Context
 ) -> Any:
     value, error = None, None
     try:
@@ -235,7 +237,9 @@ def _run_sync(
     return _unwrap(value, stack.exit(step.stop_error or error, is_settled=_has_committed(value)))
 
 
-async def _run_async(stack: _Stack, step: "StepAttempt", function: Callable[[], Any]) -> Any:
+async def _run_async(
+    stack: MiddlewareStack, step: "StepAttempt", function: Callable[[], Any]
+) -> Any:
     async def enter_and_call() -> Any:
         stack.enter(around_steps)
         return await function()
@@ -244,13 +248,13 @@ async def _run_async(stack: _Stack, step: "StepAttempt", function: Callable[[], 
 
 
 async def _continue_in(
-    context: Context, stack: _Stack, step: "StepAttempt", work: Awaitable[Any]
+    context: Context, stack: MiddlewareStack, step: "StepAttempt", work: Awaitable[Any]
 ) -> Any:
     return _unwrap(*await asyncio.create_task(_finish(stack, step, work), context=context))
 
 
 async def _finish(
-    stack: _Stack, step: "StepAttempt", work: Awaitable[Any]
+    stack: MiddlewareStack, step: "StepAttempt", work: Awaitable[Any]
 ) -> tuple[Any, BaseException | None]:
     value, error = None, None
     try:

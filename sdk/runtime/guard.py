@@ -58,7 +58,7 @@ _FILE_MODULES = (
     *("tarfile", "tempfile", "threading", "xml", "zipfile"),
 )
 _THREAD_WRAPPERS = ("start_observed", "submit_wrapped")  # see ``stdlib_patches``
-_WRITES = os.O_WRONLY | os.O_RDWR | os.O_CREAT
+_WRITES = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 _QUIET_MODULES = ("logging", "platform")  # their I/O doesn't affect the handler
 # Functions that have no audit event. These too are rejected only if user code calls them.
 _UNAUDITED = {
@@ -124,12 +124,13 @@ def protect(loop: DurableLoop, on_nondeterminism: Callable[[str], None] | None =
     """Enables the side effect check for one loop, without the other development checks.
 
     The handler may still read clocks and generate random numbers. If given, ``on_nondeterminism``
-    is called with a description of each such use. This monitoring slows the handler down, and can
-    be turned off by setting ``loop.watch`` to None.
+    is called with a description of each such use, and file reads are reported to it instead of
+    being rejected. Watching clocks slows the handler down, and can be turned off by setting
+    ``loop.watch`` to None.
     """
     _add_hook()
     _add_thread_hook()
-    loop.is_guarded = True
+    loop.is_guarded, loop.on_file_read = True, on_nondeterminism
     loop.watch = partial(_observe, on_nondeterminism) if on_nondeterminism else None
 
 
@@ -158,16 +159,29 @@ def _audit(event: str, args: tuple[Any, ...]) -> None:
     if event in _FILES:
         if isinstance(args[0], str | bytes) and _opens_for_user():
             path = os.fsdecode(args[0])
-            if _FILES[event] != "lists" or not _is_constant(os.path.abspath(path)):
+            if _FILES[event] != "lists":
                 _refuse(f"{_FILES[event]} {path}")
+            _check_read(loop, "lists", path)
     elif event != "open":
         if not _is_called_by(_QUIET_MODULES):
             _refuse(_EFFECTS[event])
     elif isinstance(args[0], str | bytes) and _opens_for_user():
         path = os.fsdecode(args[0])
-        is_written = args[2] & _WRITES and path != os.devnull
-        if is_written or not _is_constant(os.path.abspath(path)):
+        if args[2] & _WRITES and path != os.devnull:
             _refuse(f"opens {path}")
+        _check_read(loop, "opens", path)
+
+
+def _check_read(loop: DurableLoop, verb: str, path: str) -> None:
+    if _is_constant(os.path.abspath(path)):
+        return
+    if loop.on_file_read is None or strict_mode.is_enabled:  # which rejected the real read too
+        _refuse(f"{verb} {path}")
+    else:
+        loop.on_file_read(
+            f"{loop.find_caller()} reads {path}, which may have changed since the invocation ran. "
+            "Read it in a function with @step"
+        )
 
 
 def _refuse(audited: str) -> None:

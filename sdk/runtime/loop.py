@@ -229,6 +229,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
     watch: Any = None  # the profile function that ``guard`` installs for handler code
     task_kind: type[DurableTask[Any]] = DurableTask  # ``guard`` replaces this too
     is_guarded = False  # side effects are rejected on this loop, even outside strict mode
+    on_file_read: Callable[[str], None] | None = None  # reports reads instead of rejecting them
     sagas: "SagaScopes | None" = None  # created by the first saga
     thread_task: DurableTask[Any] | None = None  # the task whose thread has paused the loop
 

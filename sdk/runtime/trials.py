@@ -129,6 +129,7 @@ class _Trial(HandlerAttempt):
         self.steps = StepTable(self.journal)
         self.runs_steps = False
         self.loop.is_guarded = attempt.loop.is_guarded
+        self.loop.on_file_read = attempt.loop.on_file_read
         self.context = copy_context()  # with the variables that middleware has set
 
     def _fail_with_mismatch(self, mismatch: JournalMismatch) -> None:

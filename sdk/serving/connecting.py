@@ -102,6 +102,7 @@ class Connector:
         self._endpoint = endpoint
         self._program = program
         self._project = app.project
+        self._source = app._origin.source
         self._route = ServerRoute(url)
         self._report = report
         self._is_beside = is_beside
@@ -304,6 +305,7 @@ class Connector:
             "replaces": replaces,
             "sdk": SERVER,
             "project": self._project,
+            "source": self._source,
             "is_beside": self._is_beside,
             "manifest": msgspec.Raw(manifest),
         }

@@ -22,6 +22,13 @@ class Origin(NamedTuple):
     environment: Mapping[str, str] | None = None
     program: str = ""  # as given on the command line
 
+    @property
+    def source(self) -> str:
+        """The argument with which a command can load the program, or "" if it is unknown."""
+        if self.program or self.module not in sources:
+            return self.program
+        return sources[self.module].path if self.module == "__main__" else self.module
+
 
 class Source(NamedTuple):
     path: str

@@ -6,7 +6,7 @@ import pytest
 from tests.cli.terminal import Terminal
 from tests.support.polling import wait_for
 
-from perdure import App, Embedded, Service, Workflow, handler, promise, running, signal, sync
+from perdure import App, Embedded, Service, Workflow, handler, promise, running, signal, step, sync
 from perdure.cli.debugging.session import Session
 from perdure.cli.debugging.subject import CannotDebug, Description, Link, Reason, Subject, Why
 from perdure.sdk.serving.replay import Recording
@@ -28,6 +28,15 @@ async def import_all() -> None:
 @stores.handler
 def clear_in_thread(id: str) -> None:
     sync.running(id).signal("other", 1)
+
+
+@step
+async def tally(scan: str, items: list[str]) -> None: ...
+
+
+@stores.handler
+async def count_stock() -> None:
+    await tally("x" * 4_000_000, ["tea"] * 5000)
 
 
 class Clearance(Workflow):
@@ -83,6 +92,19 @@ def test_signal_under_another_name_is_traced_to_its_line(
         in_thread = engine.send(clear_in_thread, waiting.id)
         in_thread.result()
         assert 'sync.running(id).signal("other", 1)' in str(in_thread.inspect())
+
+
+@pytest.mark.slow
+def test_one_step_is_shown_in_full(
+    embedded: Embedded, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with embedded as engine:
+        terminal, started = Terminal(capsys, monkeypatch), engine.send(count_stock)
+        started.result()
+        command = ("invocations", "inspect", started.id, "--admin-url", embedded.admin_url)
+        shown = terminal.type(*command, "--step", "1")
+        assert shown.out.count('  "tea"') == 5000 and "scan may be truncated" in shown.err
+        assert "no step or call #0" in terminal.type(*command, "--step", "0").err
 
 
 def test_deadlock_leads_to_the_next_invocation_that_has_started() -> None:

@@ -118,6 +118,15 @@ async def diverging() -> None:
     await load(int(os.environ.get("ARGUMENT", 5)))
     await awakeable(int)
 
+if "MIDDLEWARE" in os.environ:
+    @handler_middleware
+    @step_middleware
+    def choose_key(attempt):
+        global KEY
+        KEY = "n"
+        yield
+        print("EXITED", attempt.step or attempt.handler, attempt.outcome)
+
 app = App(shop)
 """
 _READY = {
@@ -243,6 +252,23 @@ def test_failing_step_runs_once_and_only_on_request(shop: Shop) -> None:
     assert f"shop.py({_line('in the step')})charge()" in after and "(Pdb) {'n': 2}" in after
 
 
+def test_middleware_runs_on_request(shop: Shop) -> None:
+    output = shop.debug("failing", "--run-step", MIDDLEWARE="1")
+    assert "The step raised KeyError" in output and "EXITED" not in output
+    output = shop.debug("failing", "--middleware", "--run-step", "--save-test", "test_key.py")
+    assert "only checks that step charge" in output
+    output = shop.run("pytest", "-qs", "-p", "no:cacheprovider", "test_key.py", MIDDLEWARE="1")
+    assert "EXITED charge succeeded\nEXITED failing checked" in output and "1 passed" in output
+
+
+def test_parent_of_a_failing_child_is_marked_in_the_list(
+    shop: Shop, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    listed = Terminal(capsys, monkeypatch).type("invocations", "list", "--admin-url", shop.url).out
+    (line,) = [line for line in listed.splitlines() if "held up by a failing call" in line]
+    assert "Shop/parent" in line
+
+
 def test_once_step_is_rolled_back(shop: Shop) -> None:
     output = shop.debug("booking", "--run-step", ORDER_KEY="n")
     assert "Recorded traceback" in output and "The step succeeded, and returned 3" in output
@@ -268,6 +294,7 @@ def test_saved_tests_fail_until_the_bugs_are_fixed(shop: Shop) -> None:
     for name in ("buggy", "compensating", "diverging", "booking"):
         output = shop.debug(name, "--save-test", f"saved/test_{name}.py")
         assert "production data" in output and "\x1b" not in output
+        assert ("already passes" if name == "diverging" else "recorded results") in output
     shop.debug("failing", "--run-step", "--save-test", "saved/test_failing.py")
     assert "already exists" in shop.debug("buggy", "--save-test", "saved/test_failing.py")
     pytest_run = ("pytest", "-q", "-p", "no:cacheprovider", "saved")

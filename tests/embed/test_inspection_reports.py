@@ -544,6 +544,17 @@ def test_side_effects_are_blocked_even_in_cleanup(
     assert [*tmp_path.iterdir()] == []
 
 
+def test_reading_files_only_causes_warnings(program: Program, tmp_path: Path) -> None:
+    (tmp_path / "prompt").write_text("Summarize")
+
+    async def body() -> None:
+        await note([file.read_text() for file in tmp_path.iterdir()])  # noqa: ASYNC240
+
+    report = program.start(body).inspect()
+    assert list_calls(report) == ["note(text=['Summarize'])"]
+    assert [f"reads {tmp_path}" in each for each in report.warnings] == [True, True]
+
+
 def test_middleware_is_skipped(program: Program, monkeypatch) -> None:
     async def body() -> None: ...
 

@@ -37,6 +37,8 @@ def test_rows_show_their_children_without_being_expanded(
     page.get_by_label("Failures only").uncheck()
     page.get_by_role("button", name="Rows/index").click()
     page.get_by_role("region", name="Steps of Rows/index").wait_for()
+    row = visitor.open("invocations?view=flight").get_by_role("row", name="held up by a failing")
+    assert "sheet" in row.first.inner_text()
 
 
 def test_fan_out_is_counted_with_failures_first(visitor: Visitor, running: RunningShop) -> None:

@@ -94,10 +94,15 @@ def test_timeline_is_wide_and_tells_steps_apart(visitor: Visitor, running: Runni
     page = _open(visitor, running.shop.send("Trips/book/send", "ada"), "Failed after")
     _step(page, "charge, 1 failed attempt").wait_for()
     names = page.locator(".step-text").all_inner_texts()
-    assert names[2:6] == ["quote #1", "quote #2", "reserve once", "note"]
+    assert names[2:6] == ["#1 quote", "#3 quote", "reserve once", "note"]
     assert not re.search(r"\b0 ms", page.locator("main").inner_text())
     bars, subject = (page.locator(each).bounding_box() for each in ("th.bars", ".subject"))
     assert bars and subject and bars["width"] > subject["width"] / 2
+    gap = page.locator(".timeline td:nth-child(4)").last.evaluate("""(cell) => {
+      cell.innerHTML = "<span>364 days 23 h</span>";
+      return cell.firstChild.getBoundingClientRect().left - cell.getBoundingClientRect().left;
+    }""")
+    assert gap >= 8  # between the start time and a long duration
 
 
 def test_click_shows_the_failed_line_and_arguments(visitor: Visitor, running: RunningShop) -> None:
@@ -105,14 +110,16 @@ def test_click_shows_the_failed_line_and_arguments(visitor: Visitor, running: Ru
     page = _open(visitor, id, "Failed after")
     _step(page, "charge, 1 failed attempt").click()
     page.get_by_role("button", name="Show arguments and source").wait_for()
+    page.get_by_text(f"perdure debug {id} bookings.py").wait_for()
     assert _inspections(page) == []
     page.get_by_role("button", name=INSPECT).click()
     page.locator(".stack.failed [aria-current]", has_text="await charge(prices[0])").wait_for()
     page.locator(".call-row", has_text="(city='Rome', nights=3)").wait_for()
     page.locator(".call-row", has_text="bookings.py:").first.wait_for()
     page.locator(".arguments dd", has_text="{'cents': 18000}").wait_for()
-    page.get_by_text(re.compile(rf"perdure debug {id} \S*bookings\.py")).wait_for()
     assert len(_inspections(page)) == 1
+    page.get_by_role("button", name="Show in full").click()
+    page.locator(".detail .json-number", has_text="18000").wait_for()
 
 
 def test_values_are_text_and_fit_a_phone(visitor: Visitor, running: RunningShop) -> None:
@@ -153,8 +160,8 @@ def test_only_shown_entries_are_requested(visitor: Visitor, running: RunningShop
     page.get_by_label("Find a step").fill("row 129")
     page.locator(".call-row", has_text="'row 129'").wait_for()
     page.get_by_role("button", name="Show older").click()
-    page.get_by_label("Find a step").fill("note #2")
-    _step(page, "note #2").click()
+    page.get_by_label("Find a step").fill("#3 note")
+    _step(page, "#3 note").click()
     page.get_by_role("button", name="Show arguments and source").click()
     page.locator(".arguments dd", has_text="'row 1'").wait_for()
     assert _inspections(page) == ["from=62&limit=200", "from=3&limit=200"]

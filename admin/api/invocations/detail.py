@@ -32,6 +32,7 @@ from perdure.engine.tables.invocations import Inboxed, Invocation, Scheduled, St
 from perdure.engine.tables.keys import index_suffix
 from perdure.node.access.authenticator import check_permission
 from perdure.node.access.permissions import Permission
+from perdure.node.registry.versions import SOURCE
 
 _JOURNAL_PAGE_COUNT = 100
 _EVENTS_COUNT = 100
@@ -97,6 +98,10 @@ async def get_invocation(context: Context, request: Request) -> InvocationDetail
     length, last = _journal_length(row), request.get(LAST)
     if definition := find_definition(store, target, length):
         invocation.previous_definition = definition
+    registry = context.registry.catalogue.registry
+    deployment_id = invocation.deployment or registry.latest.get(row.spec.target.service, "")
+    if (deployment := registry.deployments.get(deployment_id)) and SOURCE in deployment.metadata:
+        invocation.program_source = deployment.metadata[SOURCE]
     journal = EncodedRows(request.get(LIMIT) if last is None else last)
     index = request.get(FROM) if last is None else max(length - last, 0)
     read_bytes = 0

@@ -60,6 +60,9 @@ LIMIT = parameters.number(
     limits.INSPECTION_PAGE_MAX,
     _PAGE_COUNT,
 )
+WHOLE = parameters.flag(
+    "whole", "Return only the first step or call, and add its untruncated arguments as JSON."
+)
 _NOT_STARTED = NoReport(
     "not-started",
     "This invocation hasn't started, so there is nothing to replay.",
@@ -88,7 +91,7 @@ ROUTES = Routes("reading")
     "/perdure/invocations/{id}/inspect",
     permission=Permission.INSPECT,
     routing=msgspec.structs.replace(by_invocation, extra_wait_ms=limits.INSPECTION_WAIT_MS),
-    query=(FROM, LIMIT),
+    query=(FROM, LIMIT, WHOLE),
     errors=(400, 404, 503),
 )
 async def inspect_invocation(context: Context, request: Request) -> Inspection:
@@ -208,6 +211,7 @@ async def _make_body(
             failure=failure,
             first=request.get(FROM),
             limit=request.get(LIMIT),
+            is_whole=request.get(WHOLE),
             is_authenticated=request.caller.authenticated().may(
                 Permission.INSPECT, target.service, target.handler, target.key
             ),

@@ -208,6 +208,7 @@ class InvocationDetail(Invocation, kw_only=True):
       then belongs to the latest run.
     - `previous_definition` is set if one of a Python handler's previous definitions issued the
       last command.
+    - `program_source` is the file or module to pass to `perdure debug`, if it is known.
     """
 
     completion_retention_ms: Count
@@ -226,6 +227,7 @@ class InvocationDetail(Invocation, kw_only=True):
     step_attempts: Given[list[StepAttempts]] = UNSET
     run_number: Given[Count] = UNSET
     previous_definition: Given[str] = UNSET
+    program_source: Given[str] = UNSET
 
 
 def summary(

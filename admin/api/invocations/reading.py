@@ -25,7 +25,13 @@ from perdure.admin.api.invocations.pool_wait import PoolWait, pool_wait_of
 from perdure.admin.api.invocations.queue_position import find_pool_wait
 from perdure.admin.api.invocations.redaction import visible_reason
 from perdure.admin.api.invocations.status_reason import Queue, ReasonInputs, reason_of
-from perdure.admin.api.invocations.wait_graph import Link, objects_of, search_locally
+from perdure.admin.api.invocations.wait_graph import (
+    Chain,
+    Link,
+    blocker_of,
+    objects_of,
+    search_locally,
+)
 from perdure.core.ids import (
     InvocationId,
     format_invocation_id,
@@ -127,19 +133,17 @@ class InvocationReader:
     def summary(self, id: InvocationId, row: Invocation) -> invocation_json.Invocation:
         """Returns an invocation's summary, including the reason for its status.
 
-        A deadlock is reported only if all invocations involved are in local partitions.
+        A deadlock or blocker is reported only if all invocations involved are in local partitions.
         """
         invocation = self._read(id, row)
-        circle = (
-            self.circle_of(link_of(invocation))
-            if invocation.reason and invocation.reason.waits_for
-            else []
-        )
-        if circle and invocation.reason:
-            invocation.reason.deadlock = objects_of(circle)
-            invocation.reason.name_deadlock()
-            if isinstance(row, Inboxed | Scheduled):
-                invocation.deadlocked_with = circle[1 % len(circle)].id
+        if invocation.reason and invocation.reason.waits_for:
+            chain = search_locally(link_of(invocation), self.link)
+            invocation.reason.blocker = blocker_of(chain)
+            if circle := _own_circle(chain):
+                invocation.reason.deadlock = objects_of(circle)
+                invocation.reason.name_deadlock()
+                if isinstance(row, Inboxed | Scheduled):
+                    invocation.deadlocked_with = circle[1 % len(circle)].id
         if invocation.reason and self._viewer is not None:
             invocation.reason = visible_reason(invocation.reason, self._viewer)
         return invocation
@@ -153,12 +157,7 @@ class InvocationReader:
 
         Returns an empty list if there is no cycle, or if the cycle involves a remote partition.
         """
-        chain = search_locally(start, self.link)
-        if start.id not in chain.circle:
-            return []
-        links = {link.id: link for link in chain.links}
-        index = chain.circle.index(start.id)
-        return [links[id] for id in (*chain.circle[index:], *chain.circle[:index])]
+        return _own_circle(search_locally(start, self.link))
 
     def link(self, text: str) -> Link | None:
         """Looks up an invocation's target, status and status reason, given its ID as a string.
@@ -265,6 +264,11 @@ def link_of(invocation: invocation_json.Invocation) -> Link:
         status=invocation.status,
         reason=invocation.reason,
     )
+
+
+def _own_circle(chain: Chain) -> list[Link]:
+    """Returns the deadlock cycle that begins at the start of a chain, or an empty list."""
+    return chain.links if chain.links[0].id in chain.circle else []
 
 
 def _queue_of(store: PartitionStore, row: Inboxed) -> Queue | None:

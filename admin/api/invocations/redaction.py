@@ -50,6 +50,7 @@ def visible_reason(reason: Reason, viewer: Caller) -> Reason:
         waiting = msgspec.structs.replace(reason.to_waiting(), awaited=tuple(awaited))
         shown = waits(waiting, reason.since)
         shown.error, shown.waits_to_rerun = reason.error, reason.waits_to_rerun
+        shown.blocker = reason.blocker
         if reason.waits_to_compensate:
             shown.name_saga()
         if reason.cancel_reason is not UNSET:

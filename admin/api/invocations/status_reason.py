@@ -131,6 +131,8 @@ class Reason(msgspec.Struct, kw_only=True):
     - `waits_to_rerun` is true if a rerun is waiting for the calls of its previous run.
     - `error` is the start of the error message, if the invocation is failing, has failed, or was
       paused by an error.
+    - `blocker` is set if the invocation is waiting, directly or not, for one that is failing or
+      paused. Only partitions with the same leader are searched. The `why` route searches them all.
     """
 
     code: ReasonCode
@@ -150,6 +152,7 @@ class Reason(msgspec.Struct, kw_only=True):
     error: Given[str] = UNSET
     waits_to_compensate: Given[bool] = UNSET
     waits_to_rerun: Given[bool] = UNSET
+    blocker: Given[Literal["failing", "paused"]] = UNSET
 
     def name_saga(self) -> None:
         """Records that a saga is waiting for its cancelled calls, and updates the wording."""

@@ -8,6 +8,7 @@ that ends at the invocation most in need of attention.
 
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from itertools import pairwise
+from typing import Literal
 
 import msgspec
 from msgspec import UNSET
@@ -80,6 +81,14 @@ def urgency_of(reason: Given[Reason]) -> int:
         return 0
     # A step that keeps failing is "working" during each of its attempts.
     return max(_URGENCY.get(reason.code, 0), _FAILING if reason.error else 0)
+
+
+def blocker_of(chain: Chain) -> Given[Literal["failing", "paused"]]:
+    """Returns the condition of the invocation that a chain leads to, if it needs attention."""
+    first, last = chain.links[0], chain.links[-1]
+    if last is first or urgency_of(last.reason) < _FAILING:
+        return UNSET
+    return "paused" if last.status == "paused" else "failing"
 
 
 def awaited_by(link: Link) -> list[str]:

@@ -57,7 +57,9 @@ def _check_failure(halted: Halted, recording: Recording) -> str:
     recorded = decode_text(recorded, halted.invocation.payloads.codec)
     replayed = _describe_failure(halted)
     has_ended = halted.invocation.has_ended
-    advice = " Middleware doesn't run in this replay." if around_handlers else ""
+    advice = ""
+    if around_handlers and not halted.invocation.runs_middleware:
+        advice = " Middleware doesn't run in this replay: try `perdure debug --middleware`."
     if replayed is None:
         # Steps don't run, so their failures can't recur.
         is_about_step = not has_ended and any(

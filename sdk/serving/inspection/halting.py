@@ -67,13 +67,14 @@ async def replay_and_halt(
 ) -> T:
     """Replays a journal as far as possible, then calls ``on_halt`` and returns its result.
 
-    Steps and middleware don't run, and there is no time limit. ``on_halt`` can examine the
+    Steps don't run, and there is no time limit. ``on_halt`` can examine the
     handler's frames, because cleanup blocks haven't run yet. A synchronous handler runs in a pooled
     thread, so a debugger must call ``threading.settrace`` before any replay.
 
     Args:
         on_halt: A function or coroutine function, which runs in the caller's task.
-        on_start: Called before the handler starts, for example to block side effects.
+        on_start: Called before the handler starts, for example to block side effects, or to
+            enable middleware, which is skipped by default.
         on_command: Called within the handler for each command, such as a step or call. Return
             True to record the command's stack. Otherwise, successful commands have no stack.
 
@@ -103,10 +104,20 @@ async def replay_and_halt(
         result = on_halt(halted)
         return await result if inspect.isawaitable(result) else result
     finally:
-        has_ended = asyncio.Event()
-        invocation.on_end = lambda _: has_ended.set()
-        loop.call_soon(invocation.end_observation)
-        await has_ended.wait()
+        await _unwind(invocation)
+
+
+async def _unwind(invocation: HandlerAttempt) -> None:
+    has_ended, exit_middleware = asyncio.Event(), invocation.on_end
+
+    def on_end(task: object) -> None:
+        has_ended.set()
+        if exit_middleware is not None:
+            exit_middleware(task)
+
+    invocation.on_end = on_end
+    asyncio.get_running_loop().call_soon(invocation.end_observation)
+    await has_ended.wait()
 
 
 class _Output(ClosedOutput):

@@ -62,7 +62,9 @@ def _replay(app: "App", request: InspectionRequest, warnings: Iterable[str]) -> 
     )
     try:
         with closing(asyncio.SelectorEventLoop()) as loop:
-            replaying = inspect_recording(app, recording, request.first, request.limit)
+            replaying = inspect_recording(
+                app, recording, request.first, request.limit, is_whole=request.is_whole
+            )
             report = loop.run_until_complete(replaying)
         edits = _describe_edits(report, app.loaded_at_ms, request.started_at_ms)
         report = msgspec.structs.replace(report, warnings=(*report.warnings, *edits, *warnings))

@@ -7,6 +7,7 @@ import sys
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+from perdure.core import limits
 from perdure.proto.inspection import (
     InspectedArgument,
     InspectedCommand,
@@ -23,6 +24,7 @@ from perdure.sdk.serving.inspection.recorder import ReplayedCommand
 from perdure.sdk.serving.inspection.sources import Sources
 from perdure.sdk.serving.inspection.stacks import HaltedStack
 from perdure.sdk.serving.inspection.values import format_value, shorten
+from perdure.sdk.serving.inspection.whole_values import to_json
 from perdure.sdk.serving.replay import Recording
 
 if TYPE_CHECKING:  # avoids an import cycle
@@ -41,16 +43,17 @@ WATCHED_COMMANDS_MAX = 2_000
 
 
 async def inspect_recording(
-    app: "App", recording: Recording, first: int = 0, limit: int = 100
+    app: "App", recording: Recording, first: int = 0, limit: int = 100, *, is_whole: bool = False
 ) -> InspectionReport:
     """Replays a journal, and returns a report with one page of steps and calls.
 
     The page starts at the journal index ``first``, and has at most ``limit`` items. If the journal
-    can't be replayed at all, the report contains only a warning.
+    can't be replayed at all, the report contains only a warning. With ``is_whole``, the page has a
+    single item, whose arguments are also included as untruncated JSON.
 
     The program's code runs without a time limit.
     """
-    reporter = _Reporter(recording, first, limit)
+    reporter = _Reporter(recording, first, 1 if is_whole else limit, is_whole)
     try:
         return await replay_and_halt(
             app,
@@ -72,10 +75,12 @@ class _Reporter:
 
     _invocation: HandlerAttempt
 
-    def __init__(self, recording: Recording, first: int, limit: int) -> None:
+    def __init__(self, recording: Recording, first: int, limit: int, is_whole: bool) -> None:
         self._recording = recording
         self._first = first
         self._limit = limit
+        self._is_whole = is_whole
+        self._json_bytes_left = limits.INSPECTED_ARGUMENTS_BYTES_MAX
         self._page: list[tuple[ReplayedCommand, tuple[InspectedArgument, ...]]] = []
         self._characters = 0
         self._next_from: int | None = None
@@ -146,14 +151,15 @@ class _Reporter:
         refusal = loop.refusal
         journal.is_ended = True  # so that a `__repr__` can't add commands to the replay
         try:
-            return tuple(
-                InspectedArgument(
-                    name=shorten(name, _TEXT_CHARACTERS_MAX), value=format_value(value)
-                )
-                for name, value in name_arguments(command).items()
-            )
+            return tuple(self._format_argument(*each) for each in name_arguments(command).items())
         finally:
             journal.is_ended, loop.refusal = False, refusal
+
+    def _format_argument(self, name: str, value: object) -> InspectedArgument:
+        whole = to_json(value, self._json_bytes_left) if self._is_whole else ""
+        self._json_bytes_left -= len(whole.encode())
+        name = shorten(name, _TEXT_CHARACTERS_MAX)
+        return InspectedArgument(name=name, value=format_value(value), json=whole)
 
     def _convert_stack(self, stack: HaltedStack) -> InspectedStack:
         frames, command = stack.frames[-STACK_FRAMES_MAX:], stack.command or stack.first_awaited

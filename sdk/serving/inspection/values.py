@@ -3,20 +3,23 @@
 This module formats containers and dataclass-like objects item by item, so that it can stop at the
 length limit. Fields declared with ``repr=False`` appear as ``<hidden>``. A handwritten ``__repr__``
 is never bypassed, because it may have been written to hide a secret.
+
+A long value loses its middle, because a conversation or a log is newest at the end.
 """
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterator
 from dataclasses import fields, is_dataclass
+from itertools import chain, islice
 from types import SimpleNamespace
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from perdure.sdk.serialization.copies import Items
 
-# Enough for an order with a few dozen line items.
-VALUE_CHARACTERS_MAX = 4_000
-# Strings inside a container have a lower limit, so that they don't crowd out the other items.
-_NESTED_TEXT_CHARACTERS_MAX = 300
+# Enough for a typical prompt. It applies at any depth, and also to a handwritten repr.
+TEXT_CHARACTERS_MAX = 4_000
+# Leaves room for a string of that length alongside other items.
+VALUE_CHARACTERS_MAX = 10_000
 # The space reserved for each remaining item, up to half of the remaining budget.
 _RESERVED_CHARACTERS = 60
 _DEPTH_MAX = 12
@@ -35,14 +38,14 @@ HIDDEN = _Hidden()
 """Stands in for a secret."""
 
 
-class _Container(NamedTuple):
+class Container(NamedTuple):
     """A collection or dataclass-like object, split into brackets and items for formatting."""
 
     opening: str
     closing: str
-    size: int
-    # Pairs of a label and a value. The label is a field name, a key in a 1-tuple, or None.
-    items: Iterable[tuple[str | tuple[Any] | None, Any]]
+    # A reversible collection of the items or, if they have labels, of (label, item) pairs.
+    entries: Any
+    labels: Literal["keys", "fields"] | None = None
 
 
 def format_value(value: object) -> str:
@@ -57,77 +60,90 @@ def shorten(text: str, characters_max: int) -> str:
     return text if len(text) <= characters_max else f"{text[: characters_max - 1]}…"
 
 
-def _format(value: Any, budget: int, parents: tuple[int, ...]) -> str:
-    kind: Any = type(value)
-    try:
-        if (container := _open(value)) is not None:
-            if id(value) in parents or len(parents) >= _DEPTH_MAX:
-                return f"{container.opening}…{container.closing}"
-            return _format_items(container, budget, (*parents, id(value)))
-        if parents:
-            budget = min(max(budget, _RESERVED_CHARACTERS), _NESTED_TEXT_CHARACTERS_MAX)
-        if kind.__repr__ in (str.__repr__, bytes.__repr__, bytearray.__repr__):
-            return _format_text(value, budget)
-        if kind.__repr__ is object.__repr__:
-            return f"<{kind.__name__} object>"
-        return shorten(repr(value), budget)
-    except BaseException as error:  # bulkhead: `__repr__` is the program's code
-        return f"<{kind.__name__} object, whose repr raised {type(error).__name__}>"
+def describe_broken(value: object, error: BaseException) -> str:
+    """Returns the placeholder for a value that raised an exception while it was being formatted."""
+    return f"<{type(value).__name__} object, whose repr raised {type(error).__name__}>"
 
 
-def _format_text(text: str | bytes, budget: int) -> str:
-    formatted = repr(text[:budget])
-    if len(text) <= budget and len(formatted) <= budget + len("b''"):
-        return formatted
-    unit = "characters" if isinstance(text, str) else "bytes"
-    return f"{formatted[:budget]}… ({len(text):,} {unit})"
-
-
-def _format_items(container: _Container, budget: int, parents: tuple[int, ...]) -> str:
-    parts: list[str] = []
-    budget -= len(container.opening) + len(container.closing)
-    for label, item in container.items:
-        remaining = container.size - len(parts)
-        if budget <= 0:
-            parts.append(f"… {remaining:,} more")
-            break
-        share = budget - min((remaining - 1) * _RESERVED_CHARACTERS, budget // 2)
-        if isinstance(label, tuple):
-            prefix = f"{_format(label[0], share, parents)}: "
-        else:
-            prefix = "" if label is None else f"{label}="
-        parts.append(prefix + _format(item, share - len(prefix), parents))
-        budget -= len(parts[-1]) + len(", ")
-    return f"{container.opening}{', '.join(parts)}{container.closing}"
-
-
-def _open(value: Any) -> _Container | None:
+def open_container(value: Any) -> Container | None:
     """Splits a collection, dataclass or similar object into items that can be formatted separately.
 
     Returns None for any other value, and for objects with a handwritten ``__repr__``.
     """
     kind = type(value)
     if kind is Items:
-        return _Container("iter([", "])", len(value.values), ((None, v) for v in value.values))
+        return Container("iter([", "])", value.values)
     owner = next(base for base in kind.__mro__ if "__repr__" in vars(base))
     if not _has_plain_repr(owner):
         return None
     if (named := _read_fields(value, owner)) is not None:
-        return _Container(f"{kind.__name__}(", ")", len(named), named)
-    items: Iterable[tuple[tuple[Any] | None, Any]]
+        return Container(f"{kind.__name__}(", ")", named, "fields")
     if isinstance(value, dict):
-        brackets, items = "{}", (((key,), item) for key, item in value.items())
+        plain = Container("{", "}", value.items() if kind is dict else [*value.items()], "keys")
     elif base := next((each for each in _BRACKETS if isinstance(value, each)), None):
-        brackets, items = _BRACKETS[base], ((None, item) for item in value)
+        entries = [*value] if base in (set, frozenset) else value
+        plain = Container(_BRACKETS[base][0], _BRACKETS[base][1], entries)
     else:
         return None
     if kind is tuple and len(value) == 1:
-        return _Container("(", ",)", 1, items)
+        return plain._replace(closing=",)")
     if kind in (dict, list, tuple) or (kind is set and value):
-        return _Container(brackets[0], brackets[1], len(value), items)
-    if not value:
-        return _Container(f"{kind.__name__}(", ")", 0, ())
-    return _Container(f"{kind.__name__}({brackets[0]}", f"{brackets[1]})", len(value), items)
+        return plain
+    opening, closing = (plain.opening, plain.closing) if value else ("", "")
+    return plain._replace(opening=f"{kind.__name__}({opening}", closing=f"{closing})")
+
+
+def _format(value: Any, budget: int, parents: tuple[int, ...]) -> str:
+    kind: Any = type(value)
+    try:
+        if (container := open_container(value)) is not None:
+            if id(value) in parents or len(parents) >= _DEPTH_MAX:
+                return f"{container.opening}…{container.closing}"
+            return _format_items(container, budget, (*parents, id(value)))
+        budget = min(max(budget, _RESERVED_CHARACTERS), TEXT_CHARACTERS_MAX)
+        if kind.__repr__ in (str.__repr__, bytes.__repr__, bytearray.__repr__):
+            return _format_text(value, budget)
+        if kind.__repr__ is object.__repr__:
+            return f"<{kind.__name__} object>"
+        return shorten(repr(value), budget)
+    except BaseException as error:  # bulkhead: `__repr__` is the program's code
+        return describe_broken(value, error)
+
+
+def _format_text(text: str | bytes, budget: int) -> str:
+    # Line breaks and quotes take two characters, but other escapes can take up to ten.
+    if len(text) <= budget and len(formatted := repr(text)) <= budget * 5 // 4:
+        return formatted
+    half = budget // 2
+    start, end = repr(text[:half])[:half], repr(text[-half:])[-half:]
+    unit = "characters" if isinstance(text, str) else "bytes"
+    return f"{start} … {end} ({len(text):,} {unit})"
+
+
+def _format_items(container: Container, budget: int, parents: tuple[int, ...]) -> str:
+    parts: list[str] = []
+    budget -= len(container.opening) + len(container.closing)
+    remaining = len(container.entries)
+    for entry in _from_both_ends(container.entries):
+        if budget <= 0:
+            break
+        remaining -= 1
+        share = budget - min(remaining * _RESERVED_CHARACTERS, budget // 2)
+        label, item = entry if container.labels else (None, entry)
+        if container.labels == "keys":
+            prefix = f"{_format(label, share, parents)}: "
+        else:
+            prefix = "" if label is None else f"{label}="
+        parts.append(prefix + _format(item, share - len(prefix), parents))
+        budget -= len(parts[-1]) + len(", ")
+    gap = [f"… {remaining:,} more"] if remaining else []
+    text = ", ".join([*parts[1::2], *gap, *reversed(parts[::2])])
+    return f"{container.opening}{text}{container.closing}"
+
+
+def _from_both_ends(entries: Any) -> Iterator[Any]:
+    """Yields the last entry, the first, the second to last, the second, and so on."""
+    return islice(chain.from_iterable(zip(reversed(entries), entries, strict=True)), len(entries))
 
 
 def _has_plain_repr(owner: type) -> bool:

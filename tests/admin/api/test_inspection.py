@@ -41,6 +41,8 @@ def test_permission_versions_and_command(tmp_path: Path, capsys, monkeypatch) ->
         program = write_program(tmp_path)
         with connected(program, node.ingress_url) as old:
             id = start_waiting(node, tmp_path)
+            detail = request(node.admin_url, "GET", f"/perdure/invocations/{id}", b"", {}).json()
+            assert detail["program_source"].endswith(program.name)
             assert inspect(node, id, make_key(tmp_path, "ops", role="operator")).status == 403
             other = make_key(tmp_path, "other", rights=["inspect"], services=["Other"])
             assert inspect(node, id, other).status == 404

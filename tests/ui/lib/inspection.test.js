@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { combine, handlerFile, parseReport, progressOf } from "../../../admin/ui/static/lib/inspection.js";
+import { combine, debugCommand, parseReport, progressOf } from "../../../admin/ui/static/lib/inspection.js";
 
 const command = (index) => ({ index, kind: "step", name: "charge", arguments: [] });
 const page = (from, report, progress = "a") => ({ from, to: 100, progress, report: { commands: [], stacks: [], ...report } });
@@ -28,9 +28,10 @@ test("a decoder's response must be a report", () => {
   for (const text of [undefined, "garbage", "null", "{}"]) assert.throws(() => parseReport(text), /isn't a report/);
 });
 
-test("the debug command gets only a file name that is safe in a shell", () => {
-  const fileFor = (file) => handlerFile(combine([page(0, { stacks: [{ frames: [{ file }] }] })]));
-  assert.deepEqual(["shop/app.py", "/srv/shop.py", "C:\\srv\\shop.py"].map(fileFor), ["shop/app.py", "shop.py", "shop.py"]);
-  assert.deepEqual(["a; b.py", "$(x).py", "-x.py", "<string>"].map(fileFor), Array(4).fill(undefined));
-  assert.equal(handlerFile(null), undefined);
+test("the debug command names the program, if that is safe in a shell", () => {
+  const commandFor = (source) => debugCommand({ id: "inv_1", program_source: source });
+  for (const source of ["shop/app.py", "./shop.py", "shop.main:app"]) assert.equal(commandFor(source), `perdure debug inv_1 ${source}`);
+  for (const source of ["/srv/shop.py", "C:\\srv\\shop.py"]) assert.equal(commandFor(source), "perdure debug inv_1 shop.py");
+  for (const source of ["a; b.py", "$(x).py", "-x.py", undefined]) assert.equal(commandFor(source), null);
+  assert.equal(commandFor("perdure.django.handlers"), "python manage.py perdure debug inv_1");
 });

@@ -98,10 +98,10 @@ test("a long run of equal steps folds into one", () => {
   assert.deepEqual(shown(2).length, 13);
 });
 
-test("steps with the same name are numbered", () => {
+test("steps with the same name are numbered by their journal index", () => {
   const journal = finished(["charge", "ship", "charge", "charge"]);
-  assert.deepEqual(stepsOf(journal).map(({ ordinal }) => ordinal), ["#1", undefined, "#2", "#3"]);
-  assert.deepEqual(stepsOf(journal.slice(2)).map(({ ordinal }) => ordinal), [undefined, "entry 4", "entry 6"]);
+  assert.deepEqual(stepsOf(journal).map(({ number }) => number), ["#0", undefined, "#4", "#6"]);
+  assert.deepEqual(stepsOf(journal.slice(2)).map(({ number }) => number), [undefined, "#4", "#6"]);
 });
 
 test("a step's duration includes the time for which the node held its entry back", () => {

@@ -1,7 +1,7 @@
 // Merges the paginated reports of an inspection by replay into one view of the journal.
 
 /** @typedef {{ file: string, line: number, function: string, source?: { number: number, text: string }[] }} CodeLocation
- * @typedef {{ index: number | null, kind: string, name: string, arguments: { name: string, value: string }[],
+ * @typedef {{ index: number | null, kind: string, name: string, arguments: { name: string, value: string, json?: string }[],
  *   location?: CodeLocation | null, has_changed?: boolean }} Command  `index` is null if the call isn't in the journal.
  * @typedef {{ kind: string, title: string, frames: CodeLocation[], task_count?: number }} Stack
  * @typedef {{ commands: Command[], stacks: Stack[], warnings?: string[], next_from?: number | null, definition?: string }} Report
@@ -67,12 +67,11 @@ export const argumentText = (command) => (command?.arguments ?? []).map(({ name,
  */
 export const shortLocation = ({ file, line }) => `${file.split(/[/\\]/).pop()}:${line}`;
 
-/** The handler's file, if the report has one that can safely be pasted into a shell.
- * @param {Findings | null} findings @returns {string | undefined} */
-export function handlerFile(findings) {
-  const commands = [...(findings?.commands.values() ?? [])];
-  const file = (findings?.stacks[0]?.frames[0] ?? commands.find(({ location }) => location)?.location)?.file;
+/** Returns the command that debugs an invocation, or null unless its program is known and can safely be pasted into a shell.
+ * @param {{ id: string, program_source?: string }} invocation */
+export function debugCommand({ id, program_source: source = "" }) {
+  if (source.startsWith("perdure.django.")) return `python manage.py perdure debug ${id}`;
   // An absolute path is the worker's, and means nothing on the developer's machine.
-  const local = file && /^([/\\]|\w:)/.test(file) ? file.split(/[/\\]/).pop() : file;
-  return local && /^\w[\w./-]*$/.test(local) ? local : undefined;
+  const local = source.replace(/^(\w:)?[/\\](.*[/\\])?/, "");
+  return /^[\w.][\w./:-]*$/.test(local) ? `perdure debug ${id} ${local}` : null;
 }

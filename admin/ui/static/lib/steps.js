@@ -5,8 +5,8 @@ import { duration } from "./times.js";
 /** @typedef {{
  *   index: number, kind: string, icon: string, name: string, note: string, began: number, ended: number | null,
  *   completion: number | null, child: string | null, failure: { code: number, message: string } | null, isWait: boolean,
- *   count?: number, ordinal?: string, isOnce?: boolean }} Step  `index` and `completion` are the journal indexes of the command and its result.
- *   `isWait` is true if the step only waits. `ordinal` distinguishes steps with the same name. */
+ *   count?: number, number?: string, isOnce?: boolean }} Step  `index` and `completion` are the journal indexes of the command and its result.
+ *   `isWait` is true if the step only waits. `number` distinguishes steps with the same name. */
 
 const KINDS = {
   Input: { kind: "input", icon: "input", note: "input" },
@@ -81,7 +81,7 @@ export function stepsOf(journal) {
     if (kind === "step") absorbAnnouncement(step, steps);
     steps.push(step);
   }
-  addOrdinals(steps, journal[0]?.index === 0);
+  addNumbers(steps);
   return steps;
 }
 
@@ -103,13 +103,12 @@ function absorbAnnouncement(step, steps) {
   step.isOnce = true;
 }
 
-/** Numbers the steps that share a name, as in "charge #2".
- * @param {Step[]} steps @param {boolean} isFromStart  If not, the count is unknown, so the journal index is used. */
-function addOrdinals(steps, isFromStart) {
+/** Labels the steps that share a name with their journal index, as the command line does. @param {Step[]} steps */
+function addNumbers(steps) {
   const namesakes = Map.groupBy(steps.filter(({ kind }) => kind !== "state"), ({ note, name }) => `${note} ${name}`);
   for (const group of namesakes.values()) {
     if (group.length === 1) continue;
-    group.forEach((step, position) => (step.ordinal = isFromStart ? `#${position + 1}` : `entry ${step.index}`));
+    for (const step of group) step.number = `#${step.index}`;
   }
 }
 

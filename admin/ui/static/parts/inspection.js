@@ -8,6 +8,7 @@ import { isDecoding } from "./decoder.js";
 import { html } from "./html.js";
 import { Icon } from "./icons.js";
 import { Advice } from "./inspector.js";
+import { Payload } from "./payload.js";
 import { address } from "./place.js";
 import { session } from "./session.js";
 
@@ -121,7 +122,7 @@ export function UnrecordedRows({ commands, open, onToggle }) {
 export function StepCode({ index, inspector }) {
   const { findings, obstacle, isBusy } = inspector;
   const command = findings?.commands.get(index);
-  if (command) return html`<${Arguments} of=${command} />`;
+  if (command) return html`<${Arguments} of=${command}><${WholeOffer} of=${command} index=${index} inspector=${inspector} /><//>`;
   if (findings?.covers(index)) return html`<p class="muted">The replay reported no arguments for this step.</p>`;
   if (obstacle) return html`<p class="muted">Arguments are recomputed by a replay. <${Advice} text=${obstacle} /></p>`;
   if (inspector.isEncrypted) return html`<${Problem} inspector=${inspector} />`;
@@ -132,14 +133,30 @@ export function StepCode({ index, inspector }) {
     ${inspector.index === index && html`<${Problem} inspector=${inspector} />`}`;
 }
 
-/** @param {{ of: Command }} props */
-function Arguments({ of }) {
+/** The button that loads a step's untruncated arguments. @param {{ of: Command, index: number, inspector: Inspector }} props */
+function WholeOffer({ of, index, inspector }) {
+  const { results, isBusy, isEncrypted } = inspector;
+  if (of.arguments.every(({ json }) => json)) return null;
+  const { from, isWhole } = results[results.length - 1];
+  if (isWhole && from === index && !isEncrypted) {
+    return html`<${Note}>These arguments are too large to show in full, or the worker is older than 0.8. Use <code>perdure debug</code> instead.<//>`;
+  }
+  return html`<p class="offer"><button type="button" class="in-row" disabled=${isBusy} onClick=${() => inspector.inspect(index, true)}>${isBusy ? "Replaying …" : "Show in full"}</button></p>
+    ${inspector.index === index && html`<${Problem} inspector=${inspector} />`}`;
+}
+
+/** @param {{ of: Command, children?: import("./basics.js").Children }} props */
+function Arguments({ of, children }) {
+  const brief = of.arguments.filter(({ json }) => !json);
   return html`<section class="payload">
       <header><h3>Arguments</h3><span class="muted">recomputed by a replay</span></header>
-      ${of.arguments.length === 0 ? html`<p class="muted">none</p>` : html`<dl class="tree arguments">${of.arguments.map(({ name, value }) => html`<div>
+      ${of.arguments.length === 0 && html`<p class="muted">none</p>`}
+      ${brief.length > 0 && html`<dl class="tree arguments">${brief.map(({ name, value }) => html`<div>
         <dt>${visible(name)}</dt><dd>${visible(value)}<${Copy} text=${value} what=${name} /></dd>
       </div>`)}</dl>`}
     </section>
+    ${of.arguments.map(({ name, json }) => json && html`<${Payload} title=${visible(name)} payload=${{ value: json, size: new Blob([json]).size }} isPlain=${true} />`)}
+    ${children}
     ${of.index === null && html`<${Note}>The replay made this call, but the journal doesn't contain it. If the journal has another step in its place, the code has changed or isn't deterministic.<//>`}
     ${of.has_changed && html`<${Note}>These arguments differ from those of the original call: the code has changed or isn't deterministic.<//>`}
     ${of.location && html`<${Frame} of=${of.location} isOpen=${true} />`}`;

@@ -1,7 +1,7 @@
 // Requests inspections by replay. They run handler code and are audited, so only a click starts one.
 
 import { useEffect, useMemo, useState } from "../vendor/libraries.js";
-import { combine, handlerFile, journalLength, parseReport, progressOf } from "../lib/inspection.js";
+import { combine, debugCommand, journalLength, parseReport, progressOf } from "../lib/inspection.js";
 import { path, send } from "./api.js";
 import { Copy } from "./basics.js";
 import { decode, isDecoding } from "./decoder.js";
@@ -17,7 +17,7 @@ export const UnrecordedRows = lazy(load, "UnrecordedRows");
 const NO_PERMISSION = "Inspecting requires the `inspect` permission, which you don't have. Ask an administrator for it.";
 const PAGE = 200; // as many journal entries as the page shows at first
 
-/** @typedef {{ from: number, to: number, progress: string, response: any, decoded?: import("../lib/inspection.js").Report }} Result
+/** @typedef {{ from: number, to: number, progress: string, isWhole: boolean, response: any, decoded?: import("../lib/inspection.js").Report }} Result
  *   A response with a report, which may be encrypted. `progress` is the invocation's progress at the time of the request.
  * @typedef {{ results: Result[], isBusy: boolean, error: Error | null, unavailable: any, index?: number }} State
  *   `index` is the step for which the latest request was made, if any.
@@ -32,18 +32,18 @@ export function useInspector(invocation) {
 
   /**
    * Loads the report page that contains step `index`. Without an index, starts over with the newest
-   * page.
+   * page. `isWhole` loads only that step, with its untruncated arguments.
    * @param {number} [index]
    */
-  async function inspect(index) {
+  async function inspect(index, isWhole = false) {
     const length = journalLength(invocation);
     const newest = Math.max(length - PAGE, 0);
     const kept = index === undefined ? [] : results;
     const from = kept.length > 0 ? index ?? newest : Math.min(index ?? newest, newest);
     update({ isBusy: true, error: null, unavailable: null, index });
     try {
-      const response = await send("POST", path`perdure/invocations/${invocation.id}/inspect?from=${from}&limit=${PAGE}`);
-      const result = { from, to: length, progress: progressOf(invocation), response };
+      const response = await send("POST", path`perdure/invocations/${invocation.id}/inspect?from=${from}&limit=${PAGE}` + (isWhole ? "&whole=true" : ""));
+      const result = { from, to: length, progress: progressOf(invocation), isWhole, response };
       update(response.unavailable ? { isBusy: false, unavailable: response.unavailable } : { isBusy: false, results: [...kept, result] });
     } catch (error) {
       update({ isBusy: false, error: /** @type {Error} */ (error) });
@@ -75,12 +75,12 @@ export function useInspector(invocation) {
 /** Renders a message, formatting text in backticks as code. @param {{ text: string }} props */
 export const Advice = ({ text }) => text.split("`").map((part, position) => (position % 2 ? html`<code>${part}</code>` : part));
 
-/** The button that inspects an invocation, and the report. @param {{ id: string, inspector: Inspector }} props */
-export function Inspection({ id, inspector }) {
-  const { results, findings, isBusy, obstacle, error, unavailable } = inspector;
+/** The button that inspects an invocation, and the report. @param {{ invocation: any, inspector: Inspector }} props */
+export function Inspection({ invocation, inspector }) {
+  const { results, isBusy, obstacle, error, unavailable } = inspector;
   const hasReport = results.length > 0;
-  const file = handlerFile(findings);
-  const command = `perdure debug ${id} ${file ?? "YOUR_PROGRAM.py"}`;
+  const known = debugCommand(invocation);
+  const command = known ?? `perdure debug ${invocation.id} YOUR_PROGRAM.py`;
   return html`<section class="inspection" aria-label="Inspection">
     <header>
       <button type="button" class=${hasReport || obstacle ? "" : "main"} disabled=${isBusy || Boolean(obstacle)} onClick=${() => inspector.inspect()}>
@@ -89,6 +89,6 @@ export function Inspection({ id, inspector }) {
       <p class="muted">${obstacle ? html`<${Advice} text=${obstacle} />` : "Replays the handler on a worker, without running any steps. The request is audited."}</p>
     </header>
     ${(hasReport || error || unavailable) && html`<${Report} inspector=${inspector} />`}
-    <p><span class="muted">Or debug it locally${file ? "" : ", with your program's file"}:</span> <span><code>${command}</code><${Copy} text=${command} what="the debug command" /></span></p>
+    <p><span class="muted">Or debug it locally${known ? "" : ", with your program's file"}:</span> <span><code>${command}</code><${Copy} text=${command} what="the debug command" /></span></p>
   </section>`;
 }

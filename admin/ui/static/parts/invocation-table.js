@@ -47,7 +47,8 @@ export const COLUMNS = [
 /** A short explanation of an invocation's status. @param {{ of: any }} props */
 function Why({ of }) {
   if (of.reason.code === "succeeded") return html`in <${Took} from=${of.created_at} to=${of.completed_at} />`;
-  return html`<${Sentence} text=${of.reason.short} isShort=${true} />`;
+  const { blocker, short } = of.reason;
+  return html`${blocker && html`<strong class="bad">held up by a ${blocker} call: </strong>`}<${Sentence} text=${short} isShort=${true} />`;
 }
 
 /**

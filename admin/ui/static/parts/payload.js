@@ -76,14 +76,14 @@ function Bytes({ base64 }) {
 }
 
 /**
- * Displays a payload from the admin API. `href` is the URL of its raw bytes.
- * @param {{ payload: import("./decoder.js").Payload, title: string, href?: string }} props
+ * Displays a payload from the admin API. `href` is the URL of its raw bytes. `isPlain` means that it needs no decoder.
+ * @param {{ payload: import("./decoder.js").Payload, title: string, href?: string, isPlain?: boolean }} props
  */
-export function Payload({ payload: stored, title, href }) {
+export function Payload({ payload: stored, title, href, isPlain }) {
   const [decoded, setDecoded] = useState(/** @type {import("./decoder.js").Payload | null} */ (null));
   const [error, setError] = useState("");
   const [wanted, want] = useState("");
-  const canDecode = session.value?.decoder_url && !stored.is_hidden && stored.size > 0;
+  const canDecode = session.value?.decoder_url && !isPlain && !stored.is_hidden && stored.size > 0;
   const isWanted = canDecode && isDecoding.value;
   useEffect(() => {
     let isCurrent = true;

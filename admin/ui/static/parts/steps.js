@@ -100,8 +100,8 @@ export function Steps({ invocation, times, within = "", canRestart = false }) {
   const [count, chunks] = useMemo(() => {
     const argumentsOf = (/** @type {number} */ index) => argumentText(findings?.commands.get(index));
     const matching = all.filter(
-      ({ kind, index, note, name, ordinal }) => (showsState || kind !== "state" || index === chosen) &&
-        (!isOnlyFailed || failedSteps.has(index) || index === chosen) && (!wanted || `${note} ${name} ${ordinal ?? ""} ${argumentsOf(index)}`.toLowerCase().includes(wanted)),
+      ({ kind, index, note, name, number }) => (showsState || kind !== "state" || index === chosen) &&
+        (!isOnlyFailed || failedSteps.has(index) || index === chosen) && (!wanted || `${number ?? ""} ${note ? `${note} ` : ""}${name} ${argumentsOf(index)}`.toLowerCase().includes(wanted)),
     );
     const steps = wanted || isOnlyFailed ? matching : folded(matching, chosen, (index) => failedSteps.has(index) || Boolean(findings?.commands.get(index)?.has_changed));
     return [steps.length, Object.entries(Object.groupBy(steps, ({ index }) => Math.floor(index / CHUNK)))];
@@ -119,7 +119,7 @@ export function Steps({ invocation, times, within = "", canRestart = false }) {
     if (chosen >= 0 && chosen < first && !invocation.saved_at) loadFrom(chosen);
   }, [chosen]);
   useEffect(() => void (chosen >= first && area.current?.querySelector(".open")?.scrollIntoView({ block: "nearest" })), [chosen, chosen >= first]);
-  const inspection = !invocation.saved_at && html`<${Inspection} id=${invocation.id} inspector=${inspector} />`;
+  const inspection = !invocation.saved_at && html`<${Inspection} invocation=${invocation} inspector=${inspector} />`;
   // After a fan-out, the latest entries can all be results, which have no rows.
   const lacksSteps = all.length === 0 && first > 0 && !awaited.isPending && !invocation.saved_at;
   useEffect(() => {
@@ -178,7 +178,7 @@ function Row({ step, timeline }) {
       <td class="step-name">
         <button type="button" class="row-button" aria-expanded=${isOpen} onClick=${() => toggle(timeline, String(step.index))}>
           <${Icon} name=${step.failure || failing ? "failing" : step.icon} class=${step.failure || failing ? "bad" : ""} />
-          <span class="step-text">${step.note && html`<span class="muted">${step.note} </span>`}${step.name}<${Qualifiers} step=${step} /><${StepCounts} step=${step} timeline=${timeline} /></span>
+          <span class="step-text">${step.number && html`<span class="muted ordinal">${step.number} </span>`}${step.note && html`<span class="muted">${step.note} </span>`}${step.name}<${Qualifiers} step=${step} /><${StepCounts} step=${step} timeline=${timeline} /></span>
         </button>
       </td>
       <td class="bars" aria-hidden="true">
@@ -194,12 +194,11 @@ function Row({ step, timeline }) {
 }
 
 /**
- * The repeat count, ordinal and `once` tag that follow a step's name.
+ * The repeat count and `once` tag that follow a step's name.
  * @param {{ step: Step }} props
  */
-function Qualifiers({ step: { count, ordinal, isOnce } }) {
-  const text = count ? `× ${grouped(count)}${ordinal && ordinal !== "#1" ? ` from ${ordinal}` : ""}` : ordinal;
-  return html`${text && html` <span class="muted ordinal">${text}</span>`}${isOnce && html` <span class="tag" title="Commits exactly once">once</span>`}`;
+function Qualifiers({ step: { count, isOnce } }) {
+  return html`${count && html` <span class="muted ordinal">× ${grouped(count)}</span>`}${isOnce && html` <span class="tag" title="Commits exactly once">once</span>`}`;
 }
 
 /** @param {{ step: Step, timeline: Timeline }} props */
