@@ -24,8 +24,8 @@ _EXPORT = re.compile(
 )
 _LIBRARY_EXPORT = re.compile(r"^export (const\{([^}]*)\})", re.MULTILINE)
 _LATER = re.compile(r'import\("(\.[^"]+)"\)')
-# Full-line comments are stripped, since they would make up a seventh of the download.
-_COMMENT = re.compile(r"^ *(?://.*|/\*\*(?:.|\n)*?\*/)\n", re.MULTILINE)
+# Full-line comments and inline types are stripped, since they would be a seventh of the download.
+_COMMENT = re.compile(r"^ *(?://.*|/\*\*(?:.|\n)*?\*/)\n|/\*\* @type [^*\n]*\*/ ", re.MULTILINE)
 
 
 def join_modules(sources: dict[str, str]) -> dict[str, str]:
