@@ -99,7 +99,8 @@ def test_timeline_is_wide_and_tells_steps_apart(visitor: Visitor, running: Runni
     bars, subject = (page.locator(each).bounding_box() for each in ("th.bars", ".subject"))
     assert bars and subject and bars["width"] > subject["width"] / 2
     gap = page.locator(".timeline td:nth-child(4)").last.evaluate("""(cell) => {
-      cell.innerHTML = "<span>364 days 23 h</span>";
+      cell.replaceChildren(document.createElement("span"));
+      cell.firstChild.textContent = "364 days 23 h";
       return cell.firstChild.getBoundingClientRect().left - cell.getBoundingClientRect().left;
     }""")
     assert gap >= 8  # between the start time and a long duration
