@@ -37,7 +37,7 @@ def copies(
     numbers = {name: str(count) for name, count in (("log", log), ("tables", tables)) if count}
     change = _CopiesChange(context, "/perdure/cluster/copies", numbers)
     if dry_run:
-        change.show_plan("The cluster already has these numbers of copies.")
+        change.show_plan("The cluster already stores the requested number of copies.")
         return
     if numbers and not change.document.get("is_done"):
         change.run("Change the number of copies?", accept_data_loss=False, yes=yes)

@@ -15,7 +15,9 @@ _POLLS_MAX = 300
 
 
 @click.command()
-@click.option("--dry-run", is_flag=True, help="Check the nodes and list the features, but stop.")
+@click.option(
+    "--dry-run", is_flag=True, help="Check the nodes and list the new features without finalizing."
+)
 @confirm_option
 @admin_options
 def finalize(context: CliContext, *, dry_run: bool, yes: bool) -> None:

@@ -70,8 +70,8 @@ class _Consent:
             return
         if at_risk and not self.accepts_loss:
             raise MembershipRefused(
-                "the recovery may lose acknowledged records, so nothing was changed: get one of "
-                "the disks back, or add --accept-data-loss"
+                "the recovery may lose acknowledged records, so nothing was changed: recover one "
+                "of the lost disks, or add --accept-data-loss"
             )
         if lost:
             confirm(f"Permanently remove {', '.join(lost)}?", self._yes)
@@ -91,7 +91,9 @@ class _Consent:
     "--accept-data-loss", is_flag=True, help="Continue even if acknowledged records may be lost."
 )
 @click.option(
-    "--ignore-snapshots", is_flag=True, help="Continue even if a restore would lose less."
+    "--ignore-snapshots",
+    is_flag=True,
+    help="Continue even if restoring a snapshot would lose less data.",
 )
 @client_options
 @settings_options
@@ -207,8 +209,8 @@ async def _describe_newest_set(config: Config) -> str:
         return ""
     return (
         f"the newest snapshot set was taken at {format_time(newest.created_ms)}. If the survivors "
-        "were already down or cut off then, a restore loses less. The recovery checks this once "
-        "they have restarted"
+        "were already down or cut off by then, restoring it would lose less data. The recovery "
+        "checks this once they have restarted"
     )
 
 

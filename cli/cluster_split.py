@@ -24,14 +24,18 @@ _EFFECT = (
 
 
 @click.command()
-@click.option("--partitions", type=int, help="The new number, a multiple of the current one.")
+@click.option(
+    "--partitions",
+    type=int,
+    help="New number of partitions. Must be a multiple of the current number.",
+)
 @click.option(
     "--timeout",
     default="2m",
     show_default=True,
     metavar="DURATION",
     callback=duration,
-    help="Cancel the split and resume calls if a node is absent for this long. Allow for the "
+    help="Cancel the split and resume calls if a node is unavailable for this long. Allow for the "
     "workers' grace period.",
 )
 @click.option("--cancel", is_flag=True, help="Cancel the split that is in progress.")

@@ -148,7 +148,7 @@ def describe(context: CliContext, deployment_id: str) -> None:
                 ("headers", ", ".join(cast(Document, document.get("additional_headers") or {}))),
                 ("metadata", document.get("metadata")),
                 ("services", _services(document)),
-                ("serves new calls of", ", ".join(latest_of)),
+                ("serves new calls to", ", ".join(latest_of)),
                 ("pinned invocations", uses.get("pinned_invocations")),
             ]
         )

@@ -46,9 +46,9 @@ _SHOWN_MAX = 20
     "--include",
     type=click.Choice(("handled", "superseded", "cancelled", "unverified")),
     multiple=True,
-    help="Also retry calls whose callers carried on, calls that newer ones have replaced, "
-    "invocations that failed after a cancellation, or invocations that can't be checked for "
-    "at-most-once steps. May be repeated.",
+    help="Also retry invocations that are skipped by default: the caller handled the failure "
+    "(handled), a newer call replaced it (superseded), it failed after a cancellation (cancelled), "
+    "or it can't be checked for at-most-once steps (unverified). May be repeated.",
 )
 @dry_run_option
 @confirm_option

@@ -125,7 +125,7 @@ label_option = click.option(
     help="Select invocations with this label. If repeated, all labels must match.",
 )
 dry_run_option = click.option(
-    "--dry-run", is_flag=True, help="List the invocations that would be affected, and change none."
+    "--dry-run", is_flag=True, help="Only list the invocations that would be affected."
 )
 
 

@@ -492,8 +492,8 @@ def pause(
 @click.option(
     "--accept-arguments",
     is_flag=True,
-    help="Keep the results recorded so far, even if a replay finds that their arguments have "
-    "moved to other steps or calls.",
+    help="Reuse the recorded results, even if the code now passes their arguments to different "
+    "steps or calls.",
 )
 @dry_run_option
 @confirm_option
@@ -516,7 +516,7 @@ def resume(
         if not ids:
             print_message("No matching invocations.")
         elif selection.is_filter:
-            confirm(f"Resume {_count(ids)}, even if results would be mixed up?", yes)
+            confirm(f"Resume {_count(ids)}, even if steps would get the wrong results?", yes)
         _each(context, "resume", ids, {**query, "accept_arguments": "true"})
     elif selection.is_filter:
         act_on_matching(context, "resume", selection, "Resume {}?".format, yes, {**query})
@@ -601,7 +601,8 @@ def _on_host(context: CliContext, host: str) -> Iterator[str]:
 @click.option(
     "--force",
     is_flag=True,
-    help="Rerun even if a compensation has failed, or work that it reuses may be undone or killed.",
+    help="Rerun even if a compensation has failed, or if the rerun would rely on work that may "
+    "have been undone or killed.",
 )
 @click.option(
     "--from",

@@ -339,7 +339,7 @@ def _describe_gathering(row: Document) -> str:
     if row.get("off"):
         return "each call"
     if row.get("quiet"):
-        return f"the last call, {row['quiet']} later, at most {row.get('at_most')}"
+        return f"the last call, after {row['quiet']} of quiet or at most {row.get('at_most')}"
     lists = " of lists" if row.get("lists") else ""
     return f"up to {row.get('count')} calls{lists} within {row.get('within')}"
 

@@ -180,7 +180,7 @@ def _show_remains(document: Document) -> None:
             ("lost disks", _names(document.get("given_up")) or "-"),
             ("not responding", _names(document.get("silent")) or "-"),
             ("known committed", document.get("committed_lsn")),
-            ("kept up to", _last_lsn(done.get("tail_lsn")) or document.get("last_lsn")),
+            ("last record kept", _last_lsn(done.get("tail_lsn")) or document.get("last_lsn")),
             ("log would begin at", document.get("begins_lsn")),
         ]
     )

@@ -19,7 +19,7 @@ _TIMEOUT_S = 600.0
 
 @click.command()
 @click.argument("set_name", metavar="[SET]", required=False)
-@click.option("--dry-run", is_flag=True, help="Check that the set can be pinned, and stop there.")
+@click.option("--dry-run", is_flag=True, help="Only check that the set can be pinned.")
 @admin_options
 def pin(context: CliContext, set_name: str | None, dry_run: bool) -> None:
     """Keep a snapshot set until you unpin it.

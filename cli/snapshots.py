@@ -394,7 +394,7 @@ def _plan_takeover(
         replaced.append(found)
         loss = own_loss or loss
     if loss:
-        consequence = "Without --accept-data-loss, the node will need another snapshots.destination"
+        consequence = "Without --accept-data-loss, the node will need a new snapshots.destination"
         print_warning(loss if accepts_loss else f"{loss}. {consequence}")
     return plan_takeover(backup.document, replaced)
 

@@ -105,8 +105,8 @@ def _check_overlap(configs: list[Config]) -> None:
                 if address.port and address.port == other.port and address.overlaps(other):
                     raise InvalidConfiguration(
                         f"engine process {config.node_name} needs {address}, which is used by "
-                        f"{user}: each process uses the ports {PORTS_PER_ENGINE_PROCESS} above the "
-                        "bind-address and cluster.bind-address of the previous one"
+                        f"{user}: each additional process adds {PORTS_PER_ENGINE_PROCESS} to the "
+                        "ports in bind-address and cluster.bind-address"
                     )
             used.append((config.node_name, address))
 

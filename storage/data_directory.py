@@ -121,8 +121,8 @@ def _is_run_elsewhere(root: Path) -> bool:
 def no_access(root: Path, error: OSError) -> DataDirectoryUnwritable:
     """Converts an ``OSError`` from opening a data directory into an actionable error."""
     return DataDirectoryUnwritable(
-        f"can't write to {error.filename or root} ({error.strerror}): make the user that runs "
-        f"perdure its owner (id {os.geteuid()}), or choose another --base-dir"
+        f"can't write to {error.filename or root} ({error.strerror}): change its owner to the user "
+        f"that runs perdure (uid {os.geteuid()}), or choose another --base-dir"
     )
 
 
@@ -141,7 +141,8 @@ def read_marker(disk: Disk) -> Marker | None:
     if not disk.exists(MARKER):
         if any(disk.exists(folder) for folder in ("wal", PARTITIONS_FOLDER)):
             raise DataDirectoryDamaged(
-                f"there is data but no {MARKER}: restore that file, or delete the data directory"
+                f"the data directory contains data but no {MARKER}: restore that file, or delete "
+                "the data directory"
             )
         return None
     try:

@@ -219,8 +219,9 @@ class S3Store:
             raise Contended(str(error)) from error
         if status == 501:
             raise ObjectStoreRefused(
-                f"the store of bucket {self._options.bucket} doesn't support a request: {error}. "
-                "Use one that supports conditional writes (If-None-Match, If-Match)"
+                f"the object store for bucket {self._options.bucket} rejected a request as "
+                f"unsupported: {error}. Use a store that supports conditional writes "
+                "(If-None-Match, If-Match)"
             ) from error
         if status >= 500 or status == 429 or code in _BUSY:
             raise self._unavailable(error) from error

@@ -287,7 +287,7 @@ PARTS = {
     ),
     "webhook keys": Component(
         _webhook_keys,
-        "the webhook {} received events without a key, which share one object",
+        "the webhook {} received events without a key, so they all went to the same object",
         "compare its key (`perdure webhooks describe NAME`) with the sender's events. This clears "
         "when you change the webhook, or a day after the last such event",
     ),

@@ -32,7 +32,7 @@ def connection_problems(status: ClusterStatus) -> Iterator[Problem]:
             )
             yield Problem(
                 Severity.WARNING,
-                f"the connections of {name} with {peer} are rejected: {rejection.reason}",
+                f"connections between {name} and {peer} are rejected: {rejection.reason}",
                 certificate_advice(rejection.reason, peer) or _REJECTED_ADVICE[rejection.code],
                 nodes=(peer,) if rejection.node is not None else (),
             )

@@ -143,7 +143,7 @@ def _of_running(status: ClusterStatus, node: NodeStatus) -> Iterator[Problem]:
         yield Problem(
             Severity.WARNING,
             f"the clock of {name} is {format_seconds(abs(node.clock_error_ms))} {side} the other "
-            "nodes: it leads only partitions that no other node can lead",
+            "nodes: it will lead a partition only if no other node can",
             CLOCK_ADVICE,
         )
     if node.loop_lag_ms > _SLOW_LOOP_MS:
@@ -174,6 +174,7 @@ def _of_states(status: ClusterStatus, node: NodeStatus) -> Iterator[Problem]:
         yield Problem(
             Severity.NOTE,
             f"{name} is {'being ' * bool(removal_blockers(status, node))}drained",
-            f"undrain it to keep it, or finish the removal: perdure nodes remove {name} --drain",
+            f"undrain the node to keep it, or finish the removal: perdure nodes remove {name} "
+            "--drain",
             nodes=(name,),
         )

@@ -243,8 +243,8 @@ def _of_segments(status: ClusterStatus) -> Iterator[Problem]:
     for copies, partitions in narrow.items():
         yield Problem(
             Severity.WARNING,
-            f"{list_partitions(partitions)}: new records are stored on only {copies} nodes: if "
-            "one of them fails, writes will stop",
+            f"{list_partitions(partitions)}: new records are stored on only {copies} nodes. If one "
+            "of them fails, writes will stop",
             "before you stop another node, wait until the log uses more nodes: perdure cluster "
             "wait",
             caused_by=unavailable_nodes(status) + _starting_nodes(status),

@@ -92,8 +92,8 @@ def _of_view(status: ClusterStatus) -> Iterator[Problem]:
     if status.is_isolated:
         yield Problem(
             Severity.CRITICAL,
-            f"{status.name_of(status.seen_by)}, which reports this, is isolated: it can't reach "
-            "the other nodes, or they can't reach it",
+            f"this node ({status.name_of(status.seen_by)}) is isolated: it can't reach the other "
+            "nodes, or they can't reach it",
             "start the nodes that are down; if they are running, check the network between them",
             caused_by=status.names_of(n.node for n in status.nodes if not status.is_up(n)),
         )

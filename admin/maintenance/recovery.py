@@ -47,7 +47,7 @@ class RecoveryPlan(msgspec.Struct, frozen=True):
         """Raises MembershipRefused if data may be lost, and the operator hasn't accepted that."""
         if self.at_risk and not is_accepted:
             raise MembershipRefused(
-                f"{describe_loss(self.at_risk)}. If you can't get one of the disks back, add "
+                f"{describe_loss(self.at_risk)}. If you can't recover one of the lost disks, add "
                 "--accept-data-loss"
             )
 

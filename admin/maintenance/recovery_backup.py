@@ -85,10 +85,12 @@ def compare_lsns(document: SnapshotSet, surviving: Mapping[int, int]) -> BackupC
         f"{only_saved} of the records that the survivors lack"
     )
     if only_saved <= only_surviving:
-        return BackupComparison(f"{facts}, but a restore would lose {only_surviving} others")
+        return BackupComparison(
+            f"{facts}, but a restore would lose {only_surviving} that only the survivors have"
+        )
     return BackupComparison(
-        f"{facts}, and they have {only_surviving or 'none'} that it lacks. A restore loses less: "
-        "stop the survivors, and start a new cluster with cluster.restore-from. To recover "
-        "anyway, add --ignore-snapshots",
+        f"{facts}, while the survivors have {only_surviving or 'none'} that the set lacks. A "
+        "restore loses less data: stop the survivors, and start a new cluster with "
+        "cluster.restore-from. To recover anyway, add --ignore-snapshots",
         is_restore_better=True,
     )

@@ -34,7 +34,7 @@ from perdure.cluster.protocol.zone_quorum import ZoneQuorumState
 _ENABLE = "perdure cluster zone-quorum enable"
 _IMPACTS = {
     Impact.RECORDS_LOST: "could lose acknowledged records of {}",
-    Impact.TABLES_LOST: "would lose the only tables of {}",
+    Impact.TABLES_LOST: "would lose the only copy of the tables of {}",
     Impact.PARTITIONS_STOP: "would stop {}",
     Impact.METADATA_STOPS: "would lose the metadata quorum, which prevents failover",
 }
@@ -47,13 +47,13 @@ _WITHOUT_ZONE_QUORUM = {
     ),
     ZoneQuorumState.AWAITS_NODES: (
         "too few nodes are up",
-        "start the nodes that are down, and it turns on automatically. To turn it on now: "
-        f"{_ENABLE}",
+        "start the nodes that are down, and the zone quorum will turn on automatically. To turn it "
+        f"on now: {_ENABLE}",
     ),
     ZoneQuorumState.AWAITS_OPT_IN: (
         "the loss of a single node or host would then stop writes",
-        "add a third zone, or a second machine to each zone, and it turns on automatically. To "
-        f"accept the risk and turn it on now: {_ENABLE}",
+        "add a third zone, or a second machine to each zone, and the zone quorum will turn on "
+        f"automatically. To accept the risk and turn it on now: {_ENABLE}",
     ),
 }
 
@@ -131,8 +131,8 @@ def _of_cut_off(status: ClusterStatus, own: Domain) -> Problem:
     left = last_zone(status)
     return Problem(
         Severity.CRITICAL,
-        f"{status.name_of(status.seen_by)}, which reports this, can't reach any node outside "
-        f"{own}: either {own} is cut off, or {others} down",
+        f"this node ({status.name_of(status.seen_by)}) can't reach any node outside {own}: either "
+        f"{own} is cut off, or {others} down",
         f"run `perdure cluster status` on a node outside {own}. If that works, repair the network "
         "and change nothing here. Otherwise start the nodes that are down"
         + (f". {_continue_in(status, left)}" if left is not None else ""),
@@ -147,8 +147,8 @@ def _continue_in(status: ClusterStatus, zone: Domain) -> str:
             "may have continued without this one: run `perdure cluster status` there"
         )
     return (
-        "If the other zone is permanently lost, or you can't wait for it, give up its nodes: "
-        f"{recover_command(status)}"
+        "If the other zone is permanently lost, or you can't wait for it, continue without its "
+        f"nodes: {recover_command(status)}"
     )
 
 
@@ -224,7 +224,7 @@ def _of_leader_zones(status: ClusterStatus) -> Iterator[Problem]:
             Severity.WARNING,
             f"the nodes disagree on cluster.leader-zones: '{', '.join(zones)}' is in effect, but "
             f"a different value is set on {list_names(differing)}",
-            "set the same list on all nodes, and restart the ones that change one at a time",
+            "set the same list on all nodes, then restart the changed nodes one at a time",
         )
     known = sorted({value.zone for value in nodes if value.zone})
     if unknown := [zone for zone in zones if zone not in known]:

@@ -49,8 +49,8 @@ def limited_columns(table: str) -> frozenset[str]:
     """
     if table not in _TARGETS:
         raise RightMissing(
-            f"a caller that is restricted to certain services can't read {table}: it can read "
-            f"{', '.join(sorted(_TARGETS))}"
+            f"a caller that is restricted to certain services can't read {table}. The available "
+            f"tables are {', '.join(sorted(_TARGETS))}"
         )
     return frozenset(name for name in _TARGETS[table] if name is not None)
 

@@ -216,8 +216,8 @@ def check_folder(config: Config, *, has_users: bool = True) -> tuple[bool, list[
         return is_running, [_empty(folder)]
     runs = "which is running" if is_running else "which is not running"
     what = (
-        f"the directory belongs to node {marker.node} of cluster {marker.cluster}, {runs} and "
-        f"has been started {marker.generation} times"
+        f"the directory belongs to node {marker.node} of cluster {marker.cluster}, {runs}. The "
+        f"node has been started {marker.generation} times"
     )
     found = [ok("data directory", what, where)]
     if has_users and folder.stat().st_mode & 0o077:

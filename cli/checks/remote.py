@@ -127,7 +127,8 @@ async def check_store(config: Config, entropy: Entropy) -> list[Finding]:
         return [Finding(Level.CRITICAL, "snapshots", what, where, advice)]
     if fault is not None:
         advice = (
-            "use a different object store: with this one, the log is not trimmed after snapshots"
+            "use a different object store: this one isn't reliable enough to trim the log after "
+            "snapshots"
         )
         return [Finding(Level.CRITICAL, "snapshots", fault, where, advice)]
     return [ok("snapshots", "the object store passed its self-test", where)]

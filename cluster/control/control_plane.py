@@ -150,9 +150,11 @@ class ControlPlane:
             if len(usable) < cluster.replication:
                 lack = f"{cluster.replication} log servers, but only {len(usable)} can be used"
             elif request.spans_zones and len({each.zone for each in usable} - {""}) < 2:
-                lack = "log servers in two zones, but fewer zones can be used"
+                lack = "log servers in two zones, but too few zones are available"
             else:
-                lack = f"log servers on {cluster.replication} hosts, but fewer hosts can be used"
+                lack = (
+                    f"log servers on {cluster.replication} hosts, but too few hosts are available"
+                )
             raise PartitionUnavailable(
                 f"partition {partition} needs {lack}: start the missing nodes"
             )
@@ -203,7 +205,7 @@ class ControlPlane:
             or acting_leader(cluster_view, partition) is None
         ):
             raise MembershipRefused(
-                f"partition {partition} has no known leader now: wait until one is elected"
+                f"partition {partition} currently has no known leader: wait until one is elected"
             )
         nodes = self.membership.nodes
         name = nodes[to].name

@@ -152,7 +152,7 @@ async def join(
         # The unpublished generation in the marker is harmless, because no process has used it.
         await asyncio.sleep(entropy.jitter(JOIN_PAUSE_MS << min(lost, 5)) / 1000)
     raise MetadataConflict(
-        f"the registers of nodes kept changing while {profile.name!r} joined: start it again"
+        f"the cluster's membership kept changing while {profile.name!r} was joining: start it again"
     )
 
 

@@ -265,7 +265,7 @@ class PartitionLeaderships:
             slot = self._slots[partition]
             to = successor(partition)
             if to is None or not self._can_offer_to(to):
-                self._perform(slot, slot.core.on_log_stopped("this node stops"))
+                self._perform(slot, slot.core.on_log_stopped("this node is stopping"))
             else:
                 self._perform(slot, slot.core.on_hand_over(self._now(), to, epoch))
         while any(slot.core.state is ReplicaState.DRAINING for slot in self._slots.values()):

@@ -219,7 +219,9 @@ class Follower:
 
     def _raise_lost(self, lsn: int) -> NoReturn:
         text = f"all disks with record {lsn} of partition {self._partition} are lost"
-        raise LogTrimmed(f"{text}: the tables of another replica must cover it", lsn + 1)
+        raise LogTrimmed(
+            f"{text}: the tables must be copied from a replica that has applied it", lsn + 1
+        )
 
     # --- The chain ------------------------------------------------------------------------------
 

@@ -197,7 +197,7 @@ class SegmentLog(Generic[C]):
             raise DiskFull("the disk is full: free some space and try again; nothing is lost")
         if len(proposal.payload) > RECORD_BYTES_MAX:
             raise RecordTooLarge(
-                f"the record has {len(proposal.payload)} bytes, but the limit is {RECORD_BYTES_MAX}"
+                f"the record is {len(proposal.payload)} bytes, but the limit is {RECORD_BYTES_MAX}"
             )
         # ``on_committed`` may append before the queue has moved into the freed window. Such a
         # proposal must not overtake the queued ones.

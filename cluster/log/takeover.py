@@ -102,8 +102,8 @@ async def take_over(
     claimed = attempt.meta
     if own_claim.epoch <= epoch_seen:
         raise MetadataRegressed(
-            f"metadata hands out epoch {own_claim.epoch} of partition {partition}, but the log has "
-            f"seen epoch {epoch_seen}: restore the folder metadata/ from its newest copy"
+            f"the metadata assigned epoch {own_claim.epoch} to partition {partition}, but the log "
+            f"has already seen epoch {epoch_seen}: restore the newest copy of the metadata/ folder"
         )
     plan.on_claimed(own_claim.epoch)
     if claimed.witnesses:
@@ -144,9 +144,9 @@ def check_history(partition: int, meta: PartitionMeta, applied_lsn: int, epoch: 
     """
     if (close := segment_chain.close_that_cut_off(meta, applied_lsn, epoch)) is not None:
         raise HistoryForsaken(
-            f"partition {partition} has applied record {applied_lsn} here; {close.by} closed its "
-            f"log unsafely before record {close.tail_lsn}. These tables therefore contain records "
-            "that no longer exist, and are replaced by those of another node"
+            f"this node has applied record {applied_lsn} of partition {partition}, but {close.by} "
+            f"closed its log unsafely before record {close.tail_lsn}. The tables contain records "
+            "that no longer exist, so they will be replaced with a copy from another node"
         )
 
 

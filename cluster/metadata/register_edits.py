@@ -64,5 +64,5 @@ async def edit_register(
         if register is not None and register == Versioned((version or 0) + 1, value):
             return Edited(register, edited, True)
     if is_uncertain:
-        raise MetadataUnavailable(f"no write of metadata key {key} was confirmed: try again")
+        raise MetadataUnavailable(f"the write to metadata key {key} was not confirmed: try again")
     raise MetadataConflict(f"metadata key {key} kept changing while this node wrote it: try again")

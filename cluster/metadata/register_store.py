@@ -114,6 +114,6 @@ def check_size(key: str, value: bytes) -> None:
     """Raises MetadataTooLarge if the key or the value exceeds its size limit."""
     if len(key.encode()) > METADATA_KEY_BYTES_MAX or len(value) > METADATA_VALUE_BYTES_MAX:
         raise MetadataTooLarge(
-            f"metadata key {key[:100]} has {len(value)} bytes: the limit is "
-            f"{METADATA_VALUE_BYTES_MAX}, and {METADATA_KEY_BYTES_MAX} for the key"
+            f"metadata key {key[:100]} has a value of {len(value)} bytes: values are limited to "
+            f"{METADATA_VALUE_BYTES_MAX} bytes, and keys to {METADATA_KEY_BYTES_MAX}"
         )

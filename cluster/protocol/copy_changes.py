@@ -121,7 +121,7 @@ def _check(seen: Situation, staying: Nodes, target: ClusterMeta) -> None:
         )
     if target.partition_replicas > max(cluster.partition_replicas, hosts):
         raise MembershipRefused(
-            f"{target.partition_replicas} copies of the tables need as many machines, but the "
+            f"{target.partition_replicas} copies of the tables need one machine each, but the "
             f"cluster has {hosts}: add machines first"
         )
     if target.replication == 1 and cluster.zone_quorum is ZoneQuorum.ON:

@@ -135,7 +135,9 @@ class ClusterIdentity(msgspec.Struct, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         shortest, longest = limits.FABRIC_SECRET_BYTES_MIN, limits.FABRIC_SECRET_BYTES_MAX
         if self.secret is not None and not shortest <= len(self.secret.reveal()) <= longest:
-            raise InvalidConfiguration(f"a cluster secret must have {shortest} to {longest} bytes")
+            raise InvalidConfiguration(
+                f"a cluster secret must be {shortest} to {longest} bytes long"
+            )
 
 
 class RejectedByPeer(Exception):
@@ -198,13 +200,14 @@ class Handshake:
             raise IncompatibleNode(f"received a {type(message).__name__} instead of a Welcome")
         if not VERSION_MIN <= message.version <= VERSION:
             raise IncompatibleNode(
-                f"the other node uses protocol version {message.version}, this one {VERSION}"
+                f"the other node uses protocol version {message.version}, but this node uses "
+                f"{VERSION}"
             )
         self._accept_nonce(message.nonce)
         if not self._is_proven(b"listener", message.proof):
             self._use_verbatim_secret()  # the listener may run an older release
         if not self._is_proven(b"listener", message.proof):
-            raise NotAuthenticated("the node that responds doesn't know this node's cluster secret")
+            raise NotAuthenticated("the responding node doesn't know this node's cluster secret")
         self._check_cluster(message.cluster, message.fingerprint, message.peer)
         if self._expected is not None:
             self._admission.check(message.peer, self._expected)
@@ -225,11 +228,11 @@ class Handshake:
         self._accept_nonce(hello.nonce)
         if hello.version < VERSION_MIN or hello.version_min > VERSION:
             raise IncompatibleNode(
-                f"the dialling node uses protocol versions {hello.version_min} to "
-                f"{hello.version}, this one {VERSION_MIN} to {VERSION}"
+                f"the connecting node uses protocol versions {hello.version_min} to "
+                f"{hello.version}, but this node uses {VERSION_MIN} to {VERSION}"
             )
         if hello.has_secret != (self._cluster.secret is not None):
-            side = "only the dialling node has" if hello.has_secret else "only this node has"
+            side = "only the connecting node has" if hello.has_secret else "only this node has"
             raise NotAuthenticated(f"{side} a cluster secret")
         if not hello.normalizes_secret:
             self._use_verbatim_secret()
@@ -268,7 +271,7 @@ class Handshake:
         assert hello is not None, "a Hello comes first"
         message = self._unpack(frame)
         if not isinstance(message, Confirm) or not self._is_proven(b"dialler", message.proof):
-            raise NotAuthenticated("the dialling node doesn't know this node's cluster secret")
+            raise NotAuthenticated("the connecting node doesn't know this node's cluster secret")
         # Recheck, since a newer process may have connected by now.
         self._admission.check(hello.peer)
         return hello.peer, hello.purpose
@@ -319,7 +322,7 @@ class Handshake:
         own = self._cluster
         if name != own.name:
             raise WrongCluster(
-                f"this node belongs to cluster {own.name!r}, the other one to {name!r}"
+                f"this node belongs to cluster {own.name!r}, but the other node belongs to {name!r}"
             )
         is_guest = GUEST in (peer.node, self._admission.me.node)
         if fingerprint != own.fingerprint and not (

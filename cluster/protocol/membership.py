@@ -359,13 +359,13 @@ def check_remaining(
     ]
     if len(hosts) < replication:
         raise MembershipRefused(
-            f"without {name}, {len(hosts)} nodes have writable storage, and each "
-            f"record is stored {replication} times: add a node first"
+            f"without {name}, {len(hosts)} nodes have writable storage, but each record needs "
+            f"{replication} copies: add a node first"
         )
     if len(set(hosts)) < replication and value.host_name not in hosts:
         raise MembershipRefused(
             f"without {name}, only {', '.join(sorted(set(hosts)))} would have writable storage, "
-            f"and each record is stored on {replication} hosts: add a machine first"
+            f"but each record must be stored on {replication} hosts: add a machine first"
         )
 
 
@@ -469,8 +469,8 @@ def _check_step(
     if target not in allowed:
         ways = " or ".join(state.value for state in allowed)
         raise MembershipRefused(
-            f"the {what} state of node {node.name!r} is {present.value}: it can become {ways}, "
-            f"not {target.value}"
+            f"the {what} state of node {node.name!r} can't change from {present.value} to "
+            f"{target.value}, only to {ways}"
         )
 
 

@@ -325,7 +325,7 @@ def _wait_for_drain(seen: Situation, targets: Sequence[NodeId]) -> list[str]:
         logs += any(node in targets for segment in meta.chain for node in segment.rule.nodes)
     if copies := list(describe_copies(seen, tables, logs)):
         if dead := names_of(view.nodes, receivers & seen.dead):
-            copies.append(f"{dead} to return, or else a few minutes until other nodes take over")
+            copies.append(f"{dead} to return, or for other nodes to take over in a few minutes")
         return copies
     is_blocked = any(removal_blockers(view.nodes, node, view.partitions) for node in targets)
     return ["the drain to finish"] if is_blocked else []

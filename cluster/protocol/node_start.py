@@ -91,12 +91,12 @@ def plan_start(nodes: Nodes, marker: DiskMarker | None, profile: NodeProfile) ->
     if known is None:
         raise MetadataRegressed(
             f"the data directory was used by node {marker.node}, generation {marker.generation}, "
-            "and metadata has no such node: restore metadata from its newest copy"
+            "but the metadata has no such node: restore metadata from its newest copy"
         )
     if known.is_removed or known.name != profile.name:
         was = "was removed from the cluster" if known.is_removed else f"is named {known.name!r}"
         raise DataDirectoryForeign(
-            f"the data directory belongs to node {marker.node}, which {was}, and this process is "
+            f"the data directory belongs to node {marker.node}, which {was}, but this process is "
             f"{profile.name!r}: choose another --base-dir, or wipe it to join as a new node"
         )
     if _is_unpublished_replacement(known, marker):
@@ -108,8 +108,9 @@ def plan_start(nodes: Nodes, marker: DiskMarker | None, profile: NodeProfile) ->
     decision = check_generation(marker.generation, known.generation)
     if decision is StartDecision.METADATA_REGRESSED:
         raise MetadataRegressed(
-            f"the data directory was used by generation {marker.generation} of this node, and "
-            f"metadata knows only {known.generation}: restore metadata from its newest copy"
+            f"the data directory was used by generation {marker.generation} of this node, but the "
+            f"metadata only records generation {known.generation}: restore metadata from its "
+            "newest copy"
         )
     is_other_disk = (
         marker.storage_uuid != known.storage_uuid or marker.storage_uuid in known.lost_uuids

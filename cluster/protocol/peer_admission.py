@@ -12,6 +12,7 @@ from perdure.cluster.protocol.message_codec import GUEST, Peer
 from perdure.cluster.protocol.node_names import name_of
 from perdure.core.errors import IdentityConflict, StaleGeneration, UnknownMember
 
+# Nodes of other releases match on this text, so it must not change.
 STILL_STARTING = "the dialled node is still starting, and waits for the metadata"
 
 
@@ -98,8 +99,8 @@ class Admission:
                 f"this is generation {peer.generation}"
             )
         raise IdentityConflict(
-            f"another process also runs as node {name_of(peer.node)}; "
-            f"this one has generation {self.me.generation}"
+            f"another process is also running as node {name_of(peer.node)}; this one has "
+            f"generation {self.me.generation}"
         )
 
 

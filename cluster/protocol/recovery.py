@@ -77,8 +77,8 @@ def partitions_at_risk(nodes: Nodes, partitions: Partitions) -> list[int]:
     ]
     if without_tables:
         raise MembershipRefused(
-            f"no survivor has the tables of these partitions: {', '.join(without_tables)}. Get "
-            "one of the lost disks back, or restore the cluster from its snapshots"
+            f"no survivor has the tables of these partitions: {', '.join(without_tables)}. Recover "
+            "one of the lost disks, or restore the cluster from its snapshots"
         )
     return [number for number, meta in sorted(partitions.items()) if may_lose_records(nodes, meta)]
 
@@ -87,8 +87,8 @@ def describe_loss(partitions: Collection[int]) -> str:
     """Returns an operator-facing warning about the data that these partitions may lose."""
     numbers = f"partition{'s' * (len(partitions) > 1)} {', '.join(map(str, partitions))}"
     return (
-        f"the lost nodes may have had the only copies of the latest acknowledged records of "
+        "the lost nodes may have had the only copies of the latest acknowledged records of "
         f"{numbers}. These usually cover the last few milliseconds, or the whole time for which "
-        "the survivors were down or cut off. Calls from that time may be forgotten, and their "
-        "steps may run again"
+        "the survivors were down or cut off. Calls from that time may be lost, and their steps may "
+        "run again"
     )

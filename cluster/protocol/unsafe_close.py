@@ -139,19 +139,20 @@ def _with_rejection(report: UnsafeCloseAssessment, applied_lsn: int) -> UnsafeCl
     count = len(report.counted)
     if report.segment.rule.is_seal_quorum([replica.member.node for replica in report.counted]):
         rejection = (
-            f"{count} of its replicas respond, which is enough for a regular "
-            "takeover, which loses nothing: `perdure cluster status` shows what it waits for"
+            f"{count} of its replicas are responding, which is enough for a regular takeover "
+            "without data loss. Run `perdure cluster status` to see what the takeover is waiting "
+            "for"
         )
     elif report.unreachable:
         nodes = names_of(member.node for member in report.unreachable)
         rejection = (
-            f"replicas on nodes {nodes} don't respond and may return: start these nodes, or mark "
-            "a disk that is permanently lost with `perdure nodes mark-lost`"
+            f"replicas on nodes {nodes} aren't responding, but may return: start these nodes, or "
+            "mark a disk that is permanently lost with `perdure nodes mark-lost`"
         )
     elif applied_lsn + 1 < report.begins_lsn:
         rejection = (
-            f"records below {report.begins_lsn} may be on no surviving replica, and no node has "
-            f"applied more than record {applied_lsn}: start a node that has applied more, or "
-            "restore the cluster from its snapshots"
+            f"records before {report.begins_lsn} may be missing from all surviving replicas, and "
+            f"no node has applied records after {applied_lsn}: start a node that is further ahead, "
+            "or restore the cluster from its snapshots"
         )
     return replace(report, refusal=rejection)

@@ -150,8 +150,8 @@ def check_drain(cluster: ClusterMeta, nodes: Nodes, node: NodeId) -> None:
     is_needed = len(storing_zones(others)) < min(2, len(storing_zones(nodes)))
     if cluster.zone_quorum is ZoneQuorum.ON and is_needed:
         raise MembershipRefused(
-            f"without node {nodes[node].name!r}, only one zone has writable storage, and each "
-            "record is stored in two zones: add a node in another zone first, or run `perdure "
+            f"without node {nodes[node].name!r}, only one zone has writable storage, but each "
+            "record must be stored in two zones: add a node in another zone first, or run `perdure "
             "cluster zone-quorum disable`"
         )
 

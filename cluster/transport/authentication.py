@@ -153,9 +153,9 @@ def check_exposure(bind: str, *, tls: TlsFiles | None, is_trusted: bool) -> None
     if tls is not None or is_trusted or is_loopback(bind):
         return
     raise InvalidConfiguration(
-        f"the cluster port at {bind} would be open without authentication: set TLS files or a "
-        "cluster secret or, if only the cluster's nodes can reach the port, cluster.insecure = "
-        "true"
+        f"the cluster port at {bind} would be open without authentication: configure TLS "
+        "certificates or a cluster secret. If only the cluster's nodes can reach the port, you can "
+        "set cluster.insecure = true instead"
     )
 
 

@@ -34,10 +34,6 @@ async def respond_with(work: Awaitable[Message], respond: Respond) -> None:
         respond(error)
     except Exception as failure:  # bulkhead: a bug fails only its own request
         log.error("fabric.answer.failed", cause=failure)
-        respond(
-            ResponseLost(
-                "an internal error prevented the response: see the log of the requested node"
-            )
-        )
+        respond(ResponseLost("the other node had an internal error: see its log"))
     else:
         respond(result)

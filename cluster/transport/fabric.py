@@ -339,7 +339,7 @@ class Fabric:
         self._is_closed = True
         self._ticker.cancel()
         for session in self._sessions():
-            session.close("this node stops")
+            session.close("this node is stopping")
         tasks = list(self._tasks)
         self._tasks.cancel()
         await self._network.aclose()  # Stop listening before peers can redial.

@@ -211,7 +211,7 @@ class GrpcNetwork:
         context.get()  # Fail at startup if the files are unusable.
 
         def reject_plain(transport: asyncio.Transport, data: bytes) -> None:
-            error: PerdureError = NotAuthenticated("the dialling process doesn't use TLS")
+            error: PerdureError = NotAuthenticated("the connecting process doesn't use TLS")
             if legacy_protocol.is_hello(data):
                 error = legacy_protocol.upgrade_error()
                 transport.write(legacy_protocol.rejection())
@@ -219,7 +219,7 @@ class GrpcNetwork:
 
         def on_failed(peer: Any, reason: str) -> None:
             error = NotAuthenticated(
-                f"TLS with the dialling process failed ({reason}): if this repeats, check that "
+                f"TLS with the connecting process failed ({reason}): if this repeats, check that "
                 "both nodes have the same cluster secret, or certificates from the same authority"
             )
             listener.reject(address_of(peer), error)

@@ -169,7 +169,7 @@ class Handshaker:
         """
         if self._cluster.secret is not None:
             raise NotAuthenticated(
-                "a single call can't prove the cluster secret here: open a session with "
+                "unary calls can't be authenticated with the cluster secret: open a session with "
                 "perdure.cluster.Node/Connect"
             )
         self._check_names(certificate_names)

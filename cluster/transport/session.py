@@ -225,8 +225,7 @@ class Handlers:
                 node_name=name_of(peer.node),
             )
             return ResponseLost(
-                f"an internal error prevented the response to {kind.__name__}: see the log of the "
-                "requested node"
+                f"the other node had an internal error while handling {kind.__name__}: see its log"
             )
         return None
 
@@ -325,8 +324,8 @@ class Session:
                     await self.outbox.wait_drained()
             except TimeoutError as failure:
                 raise Unreachable(
-                    f"node {name_of(self.peer.node)} reads too slowly, and accepted no request "
-                    f"within {timeout_s:g} s: check its load"
+                    f"node {name_of(self.peer.node)} is reading too slowly, and didn't accept the "
+                    f"request within {timeout_s:g} s: check its load"
                 ) from failure
         if not self.is_open or self._is_draining:
             raise Unreachable(
@@ -455,7 +454,7 @@ class Session:
             # The size may depend on user data, so it must not end the session.
             kind = type(message).__name__
             lost = ResponseLost(
-                f"the response {kind} has {size} bytes and is too long for a message"
+                f"the response {kind} is {size} bytes, which is too long for a message"
             )
             log.error(
                 "fabric.handler.failed",
@@ -497,9 +496,7 @@ class Session:
             reason=str(failure),
         )
         if received.request:
-            reason = (
-                f"the requested node can't read the request ({failure}): upgrade the older node"
-            )
+            reason = f"the other node can't read the request ({failure}): upgrade the older node"
             self._respond(received.request, Unreachable(reason))
         elif received.response_to:
             reason = f"the response can't be decoded: {failure}"

@@ -147,8 +147,8 @@ class StreamServer:
             )
             self._fail(
                 Unreachable(
-                    f"an internal error ended the stream of {type(request).__name__}: "
-                    "see the log of the requested node"
+                    f"an internal error ended the stream of {type(request).__name__}: see the "
+                    "other node's log"
                 )
             )
 

@@ -219,7 +219,9 @@ class Verifier:
         self.head = Head(seq=line.seq, digest=line.was or digest_of(data))
         if self._published is not None and line.seq == self._published.seq:
             if self.head != self._published:
-                self._faults.append(f"line {line.seq} isn't the one that the node published")
+                self._faults.append(
+                    f"line {line.seq} doesn't match the digest that the node published"
+                )
             self._published = None
 
     def finish(self) -> list[str]:

@@ -427,7 +427,7 @@ def _read_authorization(value: str) -> tuple[str | None, str | None, str]:
     if scheme.lower() != _BEARER:
         return None, None, f"credentials with the scheme {scheme!r}" if scheme else ""
     token = token.strip()
-    return (token, None, "") if token.startswith(PREFIX) else (None, token, "another bearer token")
+    return (token, None, "") if token.startswith(PREFIX) else (None, token, "another kind of token")
 
 
 def rejection_headers(error: PerdureError) -> Headers:

@@ -214,8 +214,8 @@ class AccessStore(WatchedRegister[Access]):
             return problem
         ports = " and ".join(port.value for port in self._closed_by_file)
         return (
-            f"{problem}, and callers need credentials for: {ports}. Restore the file, or write "
-            '`doors.ingress = "auto"` in it if it is meant to be empty'
+            f"{problem}, and callers need credentials for: {ports}. Restore the file. If you "
+            'emptied it on purpose, add the line `doors.ingress = "auto"`'
         )
 
     async def _reload(self) -> None:

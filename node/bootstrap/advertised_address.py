@@ -44,7 +44,7 @@ def advertised_cluster_address(config: Config) -> str:
         return members[name]
     bind = cluster.bind_address
     if bind.reachable_host != bind.host:
-        hint = f"; or is {name!r} misspelt? cluster.members has {', '.join(members)}"
+        hint = f", or check the spelling of {name!r}: cluster.members lists {', '.join(members)}"
         raise InvalidConfiguration(
             f"other nodes can't connect to cluster.bind-address {bind}: set "
             f"cluster.advertised-address{hint if members else ''}"
@@ -76,7 +76,7 @@ def check_ports(config: Config) -> None:
     if bind.port == PORT_MAX:
         raise InvalidConfiguration(
             f"cluster.bind-address {bind} leaves no port for the metadata, which uses the next "
-            "one: choose a lower port"
+            "higher port: choose a lower port"
         )
     listeners = {
         "bind-address": config.bind_address,

@@ -305,7 +305,7 @@ class ClusterBootstrap:
         known = read_identity(disk)
         has_storage = known is not None
         if known is not None and len(self._members) < len(known.storages):
-            raise self._wrong_member_count(known.storages, "list all of them again")
+            raise self._wrong_member_count(known.storages, "list all of the original members")
         plan = read_plan(self._disk)
         has_run = read_marker(self._disk) is not None
         is_new = not has_run or (plan is not None and plan.promoted is not None)
@@ -340,7 +340,10 @@ class ClusterBootstrap:
             plan = PromotionPlan(fingerprint, storages)
             write_plan(self._disk, plan)
         elif len(plan.storages) != len(self._members):
-            advice = "wipe the data directories of all its nodes: none of them has served yet"
+            advice = (
+                "wipe the data directories of all its nodes: none of them has served any requests "
+                "yet"
+            )
             if plan.promoted is not None:
                 advice = "undo the promotion with `perdure cluster promote --undo`"
             raise self._wrong_member_count(

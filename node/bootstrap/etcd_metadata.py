@@ -33,8 +33,8 @@ def read_settings(config: Config) -> EtcdSettings:
     etcd = config.etcd
     if config.cluster.members:
         raise InvalidConfiguration(
-            "etcd.endpoints and cluster.members are mutually exclusive: remove one of them, the "
-            "same one on every node"
+            "etcd.endpoints and cluster.members are mutually exclusive: choose one, and use it on "
+            "every node"
         )
     if (etcd.user is None) != (etcd.password_file is None):
         raise InvalidConfiguration(

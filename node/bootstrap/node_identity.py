@@ -78,8 +78,8 @@ async def establish_identity(
         await _put(metadata, CLUSTER_KEY, None, cluster)
     elif cluster.fingerprint != marker.fingerprint:
         raise DataDirectoryDamaged(
-            f"the marker belongs to cluster {marker.fingerprint}, but the folder metadata/ "
-            f"belongs to {cluster.fingerprint}: restore the one that is wrong from a backup"
+            f"the marker file belongs to cluster {marker.fingerprint}, but the metadata/ folder "
+            f"belongs to {cluster.fingerprint}: restore whichever is wrong from a backup"
         )
     incarnation = entropy.bits(64)
     node = NodeMeta(node_name, generation, incarnation, marker.storage_uuid)
@@ -128,9 +128,9 @@ def _check(marker: Marker | None, known: NodeMeta | None) -> None:
         case StartDecision.METADATA_REGRESSED:
             assert marker is not None
             raise MetadataRegressed(
-                f"the node has run with generation {marker.generation}, but the metadata only has "
-                f"{published}: it was rolled back. Restore the "
-                "newest folder metadata/"
+                f"the metadata was rolled back: it records generation {published}, but the node "
+                f"has already run with generation {marker.generation}. Restore the newest copy of "
+                "the metadata/ folder"
             )
 
 

@@ -89,8 +89,9 @@ def newest_copy(surveys: Collection[Survey]) -> Backup:
     copy = Backup(*decode_backup(newest.registers)) if newest.storage else None
     if copy is None or CLUSTER_KEY not in copy.registers:
         raise MembershipRefused(
-            "no running survivor was a metadata voter: start one that was. If all voters are lost, "
-            "use `perdure metadata restore`, or restore the cluster from its snapshots"
+            "none of the running nodes was a metadata voter: start a surviving voter. If all "
+            "voters are lost, use `perdure metadata restore`, or restore the cluster from its "
+            "snapshots"
         )
     return copy
 
@@ -230,7 +231,8 @@ class QuorumRecovery:
             except PerdureError as failure:
                 if self._clock.monotonic() >= deadline:
                     raise MembershipRefused(
-                        f"{name} must take part in the recovery, but doesn't ({failure.message}). "
-                        "Start it with release 0.7.0 or later, or add it to --lost"
+                        f"{name} must take part in the recovery, but is unavailable "
+                        f"({failure.message}). Start it with release 0.7.0 or later, or add it to "
+                        "--lost"
                     ) from failure
             await asyncio.sleep(_RETRY_S)

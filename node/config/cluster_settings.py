@@ -177,7 +177,8 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
         "Restore a new node or cluster from the snapshots at `s3://bucket/prefix` or "
         "`file:///directory`. Use the same value on every node, and configure access to the store "
         "under `snapshots`. This setting is read only if there is no data yet. It is usually the "
-        "same as `snapshots.destination`. If that holds a newer set, the node refuses to start.",
+        "same as `snapshots.destination`. If that destination contains a newer set, the node "
+        "refuses to start.",
     )
     restore_set: str | None = setting(
         None,
@@ -190,9 +191,9 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
         None,
         optional(NAME, "none"),
         SERVERS.given("cluster.restore-from"),
-        "Accept the data loss of restoring an older set or leaving out increments, by naming the "
-        "newest set in `snapshots.destination`. The setting has no effect once there is a newer "
-        "one.",
+        "Set this to the name of the newest set in `snapshots.destination` to confirm that you "
+        "accept losing data by restoring an older set or omitting increments. It has no effect "
+        "once a newer set exists.",
     )
 
 

@@ -65,8 +65,8 @@ class InvokerConfig(msgspec.Struct, frozen=True, kw_only=True):
         count(1, _COUNT_MAX),
         ALL_NODES,
         "Maximum number of concurrent invocations per partition. Additional invocations are "
-        "queued. So that a slow handler can't block the others, every handler can always use a "
-        "tenth of this number, even if the total then exceeds the limit.",
+        "queued. To prevent a slow handler from blocking the others, every handler can always use "
+        "a tenth of this number, even if the total then exceeds the limit.",
     )
     journal_entries_max: int | None = setting(
         None,
@@ -79,8 +79,8 @@ class InvokerConfig(msgspec.Struct, frozen=True, kw_only=True):
         True,
         BOOLEAN,
         SERVERS,
-        "When a version of a program takes over, have one of its workers check in the background "
-        "that unfinished invocations can continue on it.",
+        "When a new version of a program is deployed, check in the background that it is "
+        "compatible with in-flight invocations. The check runs on one of the new workers.",
     )
     message_bytes_max: int = setting(
         MESSAGE_BYTES_MAX,

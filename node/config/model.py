@@ -275,10 +275,10 @@ class SnapshotsConfig(msgspec.Struct, frozen=True, kw_only=True):
         _SECOND_MS,
         optional(duration(100), "never"),
         _WRITING,
-        "Continuous backup: how often a single node uploads its latest changes, and so about how "
-        "much work is lost with its disk. The node also takes a snapshot whenever it starts. "
-        "`never` turns both off. Clusters and nodes with several engine processes only take "
-        "snapshots.",
+        "How often a single node uploads its latest changes for continuous backup. This is roughly "
+        "how much work you would lose if its disk failed. The node also takes a snapshot whenever "
+        "it starts. `never` turns both off. Clusters and nodes with several engine processes only "
+        "take snapshots.",
     )
     records: int | None = setting(
         100_000,
@@ -575,7 +575,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         "How long to wait for in-flight requests during shutdown. The node needs another 30 "
         "seconds to hand over its partitions and flush its tables, so allow for both in your "
         "service manager's stop timeout. A standalone node with `snapshots.destination` may wait "
-        "as long again to complete its backup.",
+        "for this long a second time to complete its backup.",
     )
     read_only: bool = setting(
         False,

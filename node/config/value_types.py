@@ -211,8 +211,8 @@ def _members(raw: object) -> tuple[tuple[str, str], ...]:
         members[_name(name)] = _reachable_address(value, _MEMBERS_SYNTAX)
     if len(members) % 2 == 0 and members:
         raise ValueError(
-            f"expected an odd number of members: {len(members)} tolerate no more failures than "
-            f"{len(members) - 1}"
+            f"expected an odd number of members: a cluster of {len(members)} tolerates no more "
+            f"failures than a cluster of {len(members) - 1}"
         )
     return tuple(members.items())
 

@@ -21,7 +21,7 @@ ORIGINS_LOGGED_MAX = 16
 _ORIGIN_CHARACTERS_MAX = 200
 _PROXY_PREFIXES = (b"forwarded", b"via", b"x-forwarded-", b"x-real-ip")
 _ALLOW = "to allow all websites, set `ingress.cors = true`"
-_PROTECT = f"require API keys with `perdure auth close ingress` or, {_ALLOW}"
+_PROTECT = f"require API keys with `perdure auth close ingress`. Alternatively, {_ALLOW}"
 
 
 class CrossSiteGuard:
@@ -47,7 +47,7 @@ class CrossSiteGuard:
             log.warning("ingress.cross_site.refused", origin=origin, advice=_ALLOW)
         return CrossSiteRequest(
             "this ingress is local and requires no API key, so it rejects requests from other "
-            f"websites: serve the page from localhost or, {_ALLOW}"
+            f"websites: serve the page from localhost. Alternatively, {_ALLOW}"
         )
 
     def _is_first(self, origin: str) -> bool:

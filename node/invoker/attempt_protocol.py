@@ -572,7 +572,7 @@ class Attempt:
             tuple(message.waiting_named_signals),
         )
         if is_empty(future):
-            raise AttemptError("the Suspension names nothing to wait for")
+            raise AttemptError("the Suspension lists nothing to wait for")
         return Suspended(future, delivered)
 
     def _parse_error(self, payload: bytes) -> Failed:
@@ -706,7 +706,7 @@ _parse_short_awaiting_on = lru_cache(maxsize=1024)(_parse_awaiting_on)
 def _parse_future(message: pb.Future, what: str) -> Future:
     future = _decode_future(message)
     if is_empty(future):
-        raise AttemptError(f"the {what} names nothing to wait for")
+        raise AttemptError(f"the {what} lists nothing to wait for")
     if depth(future) > FUTURE_DEPTH_MAX:
         raise FutureTooDeep(f"the awaited future is nested deeper than {FUTURE_DEPTH_MAX} levels")
     return future

@@ -90,17 +90,17 @@ def find_self_call(id: InvocationId, target: Target, effects: list[Effect]) -> S
         call = effect.call
         if call.child == id and call.kind != HandlerKind.WORKFLOW_RUN:  # a second run is refused
             return SelfCall(
-                "the invocation calls itself, with its own idempotency key: awaiting the result "
-                "would take forever"
+                "the invocation calls itself with its own idempotency key, so awaiting the result "
+                "would deadlock"
             )
         is_exclusive = call.kind == target.kind == HandlerKind.EXCLUSIVE
         if is_exclusive and call.key == target.key:
             message = pb.CallCommandMessage.FromString(effect.payload)
             if message.service_name == target.service:
                 return SelfCall(
-                    f"the object calls its own handler {message.handler_name}, which starts when "
-                    "this invocation ends: awaiting the result would take forever. Use a shared "
-                    "handler or a function, or send the request without awaiting it"
+                    f"the object calls its own handler {message.handler_name}, which can't start "
+                    "until this invocation ends, so awaiting the result would deadlock. Use a "
+                    "shared handler or a function, or send the request without awaiting it"
                 )
     return None
 

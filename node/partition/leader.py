@@ -264,7 +264,7 @@ class Leader:
             if self._is_leading and self.is_read_only:
                 raise ReadOnly("the server is in read-only mode for maintenance: retry later")
             raise PartitionUnavailable(
-                f"partition {processor.partition} has no leader here yet: retry shortly"
+                f"this node isn't leading partition {processor.partition} yet: retry shortly"
             )
         if self.check_space is not None:
             self.check_space(command)
@@ -355,7 +355,7 @@ class Leader:
         if not self._is_leading:
             self._processor.check_available()
             raise PartitionUnavailable(
-                f"partition {self._processor.partition} has no leader here: retry shortly"
+                f"this node isn't leading partition {self._processor.partition}: retry shortly"
             )
         check_waiting(self._processor.store, invocation)
         waiters = self.waiters.setdefault(invocation, {})
@@ -640,8 +640,8 @@ class _VersionGate:
         """
         if self._version < APPLY_VERSION and self._version < (needed := needed_version(command)):
             raise PartitionUnavailable(
-                f"partition {self._partition} can't use release {VERSIONS[needed]} yet: retry "
-                "when all nodes are upgraded"
+                f"partition {self._partition} can't use the features of release {VERSIONS[needed]} "
+                "yet: retry when all nodes are upgraded"
             )
 
     def raise_to(self, version: int, propose: Callable[[Command], None]) -> None:

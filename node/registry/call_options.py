@@ -177,7 +177,9 @@ def _duration_ms(text: str) -> int:
     except ValueError as error:
         raise ValueError(f"{text[:40]!r} is not a valid deadline: {error}") from error
     if duration_ms > DELAY_MS_MAX:
-        raise ValueError(f"a deadline is limited to {DELAY_MS_MAX} ms, and {text[:40]!r} is later")
+        raise ValueError(
+            f"the deadline {text[:40]!r} is too far in the future: the limit is {DELAY_MS_MAX} ms"
+        )
     return duration_ms
 
 

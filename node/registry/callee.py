@@ -155,7 +155,7 @@ class CatalogueResolver:
         if (problem := find_long_key(key, callee.idempotency_key)) is not None:
             raise CommandPrecondition(problem)
         if callee.flow is not None and self._version() < FLOW_CONTROL:
-            raise ScopeUnsupported("scopes need all nodes to have the same release: upgrade them")
+            raise ScopeUnsupported("scopes require all nodes to run the same release: upgrade them")
         has_idempotency_key = (
             callee.idempotency_key is not None and kind != HandlerKind.WORKFLOW_RUN
         )
@@ -285,8 +285,8 @@ class CatalogueResolver:
             raise CommandPrecondition(f"{name}: {problem}")
         if self._version() < COALESCING:
             raise CommandPrecondition(
-                f"{name} gathers calls, which needs all nodes to have the same release: upgrade "
-                "them"
+                f"{name} uses debouncing or batching, which requires all nodes to run the same "
+                "release: upgrade them"
             )
         try:
             partition_key, coalescing = rule.assign_group(
@@ -311,7 +311,7 @@ def find_long_key(key: str | None, idempotency_key: str | None) -> str | None:
         if text is not None and 4 * len(text) > KEY_BYTES_MAX:
             size = len(text.encode())
             if size > KEY_BYTES_MAX:
-                return f"the {name} has {size} bytes, and the limit is {KEY_BYTES_MAX}"
+                return f"the {name} is {size} bytes, but the limit is {KEY_BYTES_MAX}"
     return None
 
 

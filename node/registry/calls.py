@@ -96,7 +96,7 @@ def resolve(
         )
     is_plain = route.handler.kind == HandlerKind.SERVICE
     if is_plain != (call.key is None):
-        need = "has no keys" if is_plain else "needs a key"
+        need = "doesn't accept a key" if is_plain else "needs a key"
         raise BadRequest(f"{call.service!r} {need}")
     runs_once = route.handler.kind == HandlerKind.WORKFLOW_RUN and not route.reusable_kind
     if call.idempotency_key is not None and runs_once:

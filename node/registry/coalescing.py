@@ -50,11 +50,14 @@ class CoalescingRule:
         """Returns why a call can't be debounced or batched, or None if it can."""
         if has_idempotency_key:
             return (
-                "its calls are gathered, so one run has the inputs of several: call it without an "
-                "idempotency key"
+                "this handler debounces or batches its calls, so they can't be deduplicated "
+                "individually: call it without an idempotency key"
             )
         if is_delayed:
-            return "its calls are gathered, which decides when they run: call it without a delay"
+            return (
+                "this handler debounces or batches its calls, so they can't be scheduled "
+                "individually: call it without a delay"
+            )
         return None
 
     def assign_group(self, call: CoalescedCall) -> tuple[int, CoalescingOptions]:
@@ -109,14 +112,16 @@ class CoalescingRule:
 def _check_input(body: bytes, takes_lists: bool) -> None:
     if len(body) > COALESCED_BYTES_MAX:
         raise BadRequest(
-            f"the input has {len(body)} bytes, and a batch has at most {COALESCED_BYTES_MAX}: send "
-            "a reference to the content instead"
+            f"the input is {len(body)} bytes, but a batch is limited to {COALESCED_BYTES_MAX}: "
+            "send a reference to the content instead"
         )
     try:
         value = msgspec.json.decode(body) if body else None
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise BadRequest(
-            f"the handler takes batches, which are JSON arrays, and the input isn't JSON: {error}"
+            f"the input isn't JSON, so it can't be added to the handler's batch: {error}"
         ) from error
     if takes_lists and not isinstance(value, list):
-        raise BadRequest("the handler takes batches of lists, and the input is not a JSON array")
+        raise BadRequest(
+            "the input is not a JSON array, but this handler expects each call to send a list"
+        )

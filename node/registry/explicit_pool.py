@@ -49,7 +49,7 @@ def name_of(content: bytes) -> str:
         parts = []
     if not parts or not is_shared_name(parts[0]) or len(parts) > PARTS_MAX or "" in parts:
         raise BadRequest(
-            'the input names no shared pool: send a JSON string such as "@openai" or '
+            'the input is not the name of a shared pool: send a JSON string such as "@openai" or '
             '"@openai/acme", with one to three parts'
         )
     return "/".join((parts[0], *map(as_name, parts[1:])))

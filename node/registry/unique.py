@@ -91,12 +91,12 @@ def identify_call(
         key = _template(text, read_defaults(handler.metadata)).identify(values)
     if key is None:  # with a fallback key, unrelated calls would join or replace each other
         raise BadRequest(
-            f"{target.handler_name()} has the unique key {text!r}, and the call has no string, "
-            "number or boolean for it"
+            f"{target.handler_name()} has the unique key {text!r}, but the call doesn't provide a "
+            "string, number or boolean to build it from"
         )
     if (size := len(key[0].encode())) > UNIQUE_KEY_BYTES_MAX:
         raise BadRequest(
-            f"the unique key of {target.handler_name()} has {size} bytes, and the limit is "
+            f"the unique key of {target.handler_name()} is {size} bytes, but the limit is "
             f"{UNIQUE_KEY_BYTES_MAX}: use an ID or a hash instead"
         )
     partition_key, group = locate_key(

@@ -127,7 +127,7 @@ def _check_values(pattern: str, rule: Rule) -> None:
     if rule.burst < 1 or (rule.burst > 1 and rule.rate is None):
         raise Unprocessable(f"{pattern!r}: burst must be at least 1, and requires a rate")
     if rule.queue is not None and rule.queue < 0:
-        raise Unprocessable(f"{pattern!r}: queue must be a number of invocations, or 0")
+        raise Unprocessable(f"{pattern!r}: queue must be 0 or greater")
     if not 1 <= rule.weight <= POOL_WEIGHT_MAX:
         raise Unprocessable(f"{pattern!r}: weight must be from 1 to {POOL_WEIGHT_MAX}")
     if rule.idle_ms is not None and rule.idle_ms < 1:

@@ -55,7 +55,7 @@ def _check_compatible(meta: Meta, partition: PartitionId, fingerprint: bytes) ->
         )
     if (meta.fingerprint, meta.partition) != (fingerprint, partition):
         raise DataDirectoryForeign(
-            f"the folder of partition {partition} has the tables of partition {meta.partition} "
-            f"of cluster {meta.fingerprint.hex()}, but this is cluster {fingerprint.hex()}: "
-            "restore the correct folder"
+            f"the folder of partition {partition} contains the tables of partition "
+            f"{meta.partition} of cluster {meta.fingerprint.hex()}, but this is cluster "
+            f"{fingerprint.hex()}: restore the correct folder"
         )

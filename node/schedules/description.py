@@ -56,7 +56,7 @@ def failure_of(row: Schedule) -> str:
         return "" if is_wanted else f"it is paused: {row.pause_reason}"
     if not row.failures or not row.look_at_ms:
         return ""
-    return "the last run has failed" if row.failures == 1 else f"{row.failures} runs have failed"
+    return "the last run failed" if row.failures == 1 else f"{row.failures} runs have failed"
 
 
 def plan_text(row: Schedule) -> str:

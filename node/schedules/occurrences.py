@@ -237,7 +237,10 @@ def _read_omission(text: str, zone: tzinfo) -> Omission:
         try:
             return _cron_omission(text, zone)
         except ValueError as error:
-            reason = f"except: use dates such as 2026-12-24 or 2026-12-24/2027-01-01, or {error}"
+            reason = (
+                "except: expected a date such as 2026-12-24, a range such as "
+                f"2026-12-24/2027-01-01, or a cron expression ({error})"
+            )
             raise ValueError(reason) from error
     if dates[1] < dates[0]:
         raise ValueError(f"except {text!r}: the first day comes after the last one")

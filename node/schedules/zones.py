@@ -50,7 +50,7 @@ def _advise(name: str) -> str:
     if offset := _OFFSET.fullmatch(name.strip()):
         fixed = f"Etc/GMT{'-' if offset[1] == '+' else '+'}{int(offset[2])}"
         if fixed.casefold() in known:
-            return f"{fixed}, whose sign is reversed"
+            return f"{fixed} (the sign is reversed in these names)"
     if len(name.strip()) < _NAME_MIN:  # too short for a meaningful match
         return "UTC"
     from difflib import get_close_matches

@@ -117,7 +117,7 @@ class SnapshotBarrier:
         """
         cut = self._current(token)
         if len(cut.held) != len(cut.partitions):
-            raise SnapshotsUnavailable("snapshot aborted: this node has frozen no tables for it")
+            raise SnapshotsUnavailable("snapshot aborted: this node hasn't frozen its tables")
         held, cut.held = cut.held, []
         self._end(cut)
         self._writer.is_busy = True

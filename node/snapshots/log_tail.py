@@ -100,7 +100,7 @@ class Tail:
             if not accepts_loss:
                 raise SnapshotDamaged(
                     f"{error.message}. Only the first {done:,} of {total:,} increments can be "
-                    "restored. To give up the rest, restore with --accept-data-loss, or with "
+                    "restored. To discard the rest, restore with --accept-data-loss, or with "
                     f"cluster.restore-discard={self._document.name}"
                 ) from error
             self.damage = error

@@ -33,8 +33,8 @@ def survey_loss(
     if not is_lost:
         return found, None
     return found, (
-        f"continuous backup saved further changes after the set {newest.name}. Leaving them out "
-        "loses the calls accepted since, and runs their finished steps again"
+        f"continuous backup saved further changes after the set {newest.name}. Without them, calls "
+        "accepted since then are lost, and steps completed since then run again"
     )
 
 
@@ -72,7 +72,7 @@ def describe_gaps(backup: Backup, tail: Tail) -> list[str]:
         gaps.append(f"{tail.damage.message}. That increment and all later ones are left out")
     if tail.has_later_chain or backup.has_successor:
         gaps.append(
-            "a node kept working after the recovery point, but hasn't saved the snapshot set that "
-            "its changes build on, so they can't be restored"
+            "changes made after the recovery point can't be restored, because the node hasn't "
+            "saved the snapshot set that they depend on"
         )
     return gaps

@@ -245,7 +245,8 @@ class SnapshotScheduler:
         if pinned:
             self._blocked = dict(lsns), pinned
             raise ErasedDataPinned(
-                f"pinned sets still hold it: run `perdure snapshots unpin` for {', '.join(pinned)}"
+                "pinned sets still contain the erased data: run `perdure snapshots unpin` for "
+                f"{', '.join(pinned)}"
             )
         return True
 

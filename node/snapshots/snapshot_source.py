@@ -148,7 +148,7 @@ class SnapshotSource:
                         failure = error
                         _log_damaged(partition, item, error)
         raise failure or SnapshotNotFound(
-            f"partition {partition} needs a snapshot at {lsn_min} or later, the newest is "
+            f"partition {partition} needs a snapshot at {lsn_min} or later, but the newest is "
             f"{newest or 'none'}"
         )
 

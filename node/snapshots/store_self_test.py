@@ -99,7 +99,7 @@ class StoreSelfTest:
             has_rejected_all = all(isinstance(outcome, ConditionFailed) for outcome in outcomes)
             await asyncio.sleep(OBJECT_REWRITE_MS / 1000)
         if has_rejected_all:
-            return "it refuses to write although the condition is met"
+            return "it rejects conditional writes even when the condition is met"
         raise ObjectStoreUnavailable(
             "the object store is temporarily rejecting writes: check its rate limits"
         )

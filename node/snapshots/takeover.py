@@ -170,7 +170,8 @@ def _explain_refusal(head: Head, takeover: Takeover) -> str:
         cause = "the old cluster is still running, or has backed up more work since the restore"
     elif head.fingerprint == takeover.source.fingerprint:
         cause = (
-            f"it holds newer work, in or after the set {head.set_name}, whose loss wasn't accepted"
+            f"the destination holds newer work (in or after the set {head.set_name}), and you "
+            "haven't accepted its loss"
         )
     else:
         cause = f"it belongs to another cluster, with fingerprint {head.fingerprint}"

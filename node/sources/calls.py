@@ -108,7 +108,7 @@ class RecordCalls:
         input = input_entry(headers, record.value or b"")
         if len(input) > MESSAGE_BYTES_MAX:
             raise ValueError(
-                f"it has {len(input)} bytes, and handlers take up to {MESSAGE_BYTES_MAX}"
+                f"it is {len(input)} bytes, but a handler's input is limited to {MESSAGE_BYTES_MAX}"
             )
         sink = None
         if era is not None:
@@ -177,11 +177,11 @@ def read_key(key: bytes | None) -> str:
         ValueError: The key is missing, is not valid UTF-8, or is too long.
     """
     if not key:
-        raise ValueError("it has no key, and the handler needs one")
+        raise ValueError("it has no key, but the handler needs one")
     try:
         text = key.decode()
     except UnicodeDecodeError as error:
-        raise ValueError("its key isn't text in UTF-8") from error
+        raise ValueError("its key isn't valid UTF-8") from error
     if (problem := find_long_key(text, None)) is not None:
         raise ValueError(problem)
     return text

@@ -255,9 +255,9 @@ class KafkaClient:
             offset = first
         elif offset > last:
             raise PositionLost(
-                f"record {offset} is next, but partition {source_partition} of {self._topic} ends "
-                f"at {last}: records were lost there, or it is another topic of the same name. "
-                "Seek to the offset at which reading should resume"
+                f"the next offset to read is {offset}, but partition {source_partition} of "
+                f"{self._topic} ends at {last}: either Kafka lost records, or the topic was "
+                "recreated. Seek to the offset at which reading should resume"
             )
         reader = KafkaPartition(self, int(source_partition), offset)
         self._source_partitions[int(source_partition)] = reader

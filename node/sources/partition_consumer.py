@@ -213,7 +213,7 @@ class PartitionConsumer:
             if callee is None or not callee.route.is_supported:
                 self._fail(f"the handler {service}/{handler} isn't registered")
             elif capacity <= 0:
-                self._waits_for = f"{open_count} invocations have not ended"
+                self._waits_for = f"{open_count} invocations are still in flight"
                 self._is_failing = False
             else:
                 return callee, capacity
@@ -260,7 +260,9 @@ class PartitionConsumer:
 
     def _reason_to_stop(self, parked: list[ParkedRecord]) -> str:
         if parked and self._row().parked_count + len(parked) >= SOURCE_PARKED_MAX:
-            return f"{SOURCE_PARKED_MAX} records are parked: the latest because {parked[-1].reason}"
+            return (
+                f"{SOURCE_PARKED_MAX} records are parked, most recently because {parked[-1].reason}"
+            )
         return ""
 
     async def _stop_at(self, index: int, record: SourceRecord, reason: str) -> None:
@@ -273,7 +275,7 @@ class PartitionConsumer:
         if index:
             self._count_max = index
         else:
-            await self._stop(f"record {record.id} can't be a call: {reason}")
+            await self._stop(f"record {record.id} can't be turned into an invocation: {reason}")
         raise _Moved
 
     async def _stop(self, reason: str) -> None:

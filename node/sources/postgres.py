@@ -294,7 +294,7 @@ class Outbox:
         except _Unreadable as error:
             if len(ids) > 1:
                 return [row for id in ids for row in await self._read_rows([id])]
-            problem = f"it has a text that isn't UTF-8 ({error})"
+            problem = f"it contains text that isn't UTF-8 ({error})"
             return [
                 Row(*columns)._replace(problem=problem)
                 for columns in await self._query(self._read_raw, (ids,))

@@ -106,7 +106,10 @@ def check_options(options: Mapping[str, str]) -> None:
         raise BadRequest(f"there are {len(options)} options, but the limit is {SOURCE_OPTIONS_MAX}")
     for name, value in options.items():
         if len(name) + len(value) > SOURCE_OPTION_CHARACTERS_MAX:
-            raise BadRequest(f"{name}: more than {SOURCE_OPTION_CHARACTERS_MAX} characters")
+            raise BadRequest(
+                f"{name}: the name and value are limited to {SOURCE_OPTION_CHARACTERS_MAX} "
+                "characters in total"
+            )
         if value == REDACTED:
             raise BadRequest(f"{name}: {REDACTED} is a placeholder: provide the actual secret")
         if value.startswith(_SECRET_PREFIXES) and is_secret(name):

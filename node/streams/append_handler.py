@@ -57,7 +57,7 @@ class AppendHandler:
         result = StreamResult(response.result)
         if result not in (StreamResult.DONE, StreamResult.DUPLICATE):
             reason = result.name.lower().replace("_", " ")
-            raise TerminalError(409, f"the stream {name} takes no messages: {reason}")
+            raise TerminalError(409, f"can't append to the stream {name}: {reason}")
         return b"null"
 
     def _name(self, call: Call, stream: str | None) -> str:
@@ -68,10 +68,10 @@ class AppendHandler:
         """
         if stream is not None and not stream.startswith("/"):
             if split_stream_name(stream) is not None:
-                raise TerminalError(403, "an invocation writes only its own streams")
+                raise TerminalError(403, "an invocation can write only to its own streams")
             return stream
         caller = self.find_caller(parse_invocation_id(call.id))
         if caller is None:
-            message = "name a stream: no handler has made this call"
+            message = "specify a stream name, because this call didn't come from a handler"
             raise TerminalError(NotFound.http_status, message)
         return f"{format_invocation_id(caller)}{stream or ''}"

@@ -47,7 +47,7 @@ def find_handler_problem(url: str, catalogue: Catalogue) -> str | None:
     if route is None or route.is_engine_only:
         return f"there is no handler {service}/{handler}"
     if route.handler.kind == HandlerKind.WORKFLOW_RUN:
-        return f"{url} runs only once: name another handler"
+        return f"{url} runs only once per workflow: choose another handler"
     return None
 
 

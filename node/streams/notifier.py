@@ -44,7 +44,10 @@ class WebhookGuard(msgspec.Struct, frozen=True):
         except ValueError as error:
             return str(error)
         if "@" in parts.netloc:
-            return "a URL can't have a user or password here: verify the signature instead"
+            return (
+                "the URL must not contain a user or password: have the consumer verify the "
+                "request's signature instead"
+            )
         if f"{parts.scheme}://{parts.netloc}".lower() in self.origins:
             return None
         if self.allows_loopback and _is_loopback(parts.hostname or ""):
@@ -155,7 +158,7 @@ class WakeDelivery:
         if isinstance(response, StreamFailure):
             return ConsumerResponse(problem=response.message)
         if not 200 <= response.status < 300:
-            return ConsumerResponse(problem=f"{url} answered with status {response.status}")
+            return ConsumerResponse(problem=f"{url} responded with status {response.status}")
         return ConsumerResponse(done=_is_done(response.body))
 
     async def _append(
@@ -184,7 +187,7 @@ class WakeDelivery:
             return ConsumerResponse()
         reason = result.name.lower().replace("_", " ")
         return ConsumerResponse(
-            problem=f"the wake stream {spec.wake_stream} takes no messages: {reason}"
+            problem=f"can't append to the wake stream {spec.wake_stream}: {reason}"
         )
 
 

@@ -31,5 +31,7 @@ def parse_offset(text: str) -> StreamRewrite | None:
         return None
     match = _OFFSET.fullmatch(text)
     if match is None:
-        raise BadRequest("offset: send one from an earlier response, -1 for the beginning, or now")
+        raise BadRequest(
+            "offset: expected an offset from an earlier response, `-1` for the beginning, or `now`"
+        )
     return StreamRewrite(int(match[1]), int(match[2]))

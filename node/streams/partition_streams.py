@@ -255,7 +255,7 @@ class PartitionStreams:
             count = self._store.sequences.get(FREE_STREAM_COUNT) or 0
             if count >= STREAMS_FREE_MAX and split_stream_name(request.name) is None:
                 raise TooManyRequests(
-                    f"this partition has {count} streams, which is the limit: delete some, or let "
+                    f"this partition has reached its limit of {count} streams: delete some, or let "
                     "them expire (Stream-TTL)"
                 )
         self.check_size(0, request.payload)

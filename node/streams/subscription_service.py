@@ -53,7 +53,7 @@ from perdure.node.streams.subscription_state import (
 from perdure.node.webhooks.signatures import SigningKey
 
 _RETRY_S = 0.5
-_FULL = "it follows as many streams as it can, and leaves new ones out: use narrower patterns"
+_FULL = "it has reached its stream limit, so new streams are ignored: use narrower patterns"
 
 T = TypeVar("T")
 Change = Callable[[str, SubscriptionState, T], Awaitable[HttpResponse]]
@@ -293,7 +293,7 @@ class SubscriptionService:
         await self._query_changes(key, state)
         if not state.has_pending:
             state.end()
-            return reject(409, "NO_PENDING_WORK", "no stream has anything new")
+            return reject(409, "NO_PENDING_WORK", "none of the streams has unread data")
         links = state.begin(self._new_id(), now_ms, given.worker)
         subscription = state.subscription
         assert subscription.wake is not None
@@ -349,12 +349,15 @@ class SubscriptionService:
         wake = state.subscription.wake
         if wake is not None and wake.ends_at_ms > self._opened().clock.now_ms():
             until = format_time(wake.ends_at_ms)
-            problem = f"{wake.worker or 'the worker'} was called, and has until {until}"
+            problem = (
+                f"{wake.worker or 'the consumer'} has already been called, and holds the lease "
+                f"until {until}"
+            )
             return reject(409, "ALREADY_CLAIMED", problem)
         state.end()
         if await self._wake(key, state):
             return HttpResponse(204)
-        return reject(409, "NO_PENDING_WORK", "no stream has anything new")
+        return reject(409, "NO_PENDING_WORK", "none of the streams has unread data")
 
     # --- Called by the node -----------------------------------------------------------------------
 

@@ -348,8 +348,8 @@ class SubscriptionState:
         """Records that the consumer's lease has expired, and makes the subscription idle."""
         wake = self.subscription.wake
         assert wake is not None
-        worker = wake.worker or "the worker"
-        problem = f"{worker} was called, and its lease has ended before it was done"
+        worker = wake.worker or "the consumer"
+        problem = f"{worker} didn't finish before its lease expired"
         self.end()
         self.subscription = replace(self.subscription, problem=problem)
 

@@ -148,7 +148,7 @@ class WebhookDelivery:
         name = dict(call.headers).get(HOOK_HEADER, call.key)
         hook = self._ruleset().hooks.get(name)
         if hook is None or not hook.to.startswith(HANDLER_PREFIX):
-            raise TerminalError(404, f"there is no handler for hook {name} any longer")
+            raise TerminalError(404, f"hook {name} was removed, or no longer calls a handler")
         service, *key, handler = hook.to.removeprefix(HANDLER_PREFIX).strip("/").split("/")
         event = b"[" + call.input + b"]" if self._takes_lists(service, handler) else call.input
         send = Send(
@@ -170,12 +170,12 @@ class WebhookDelivery:
         name = dict(call.headers).get(HOOK_HEADER, call.key)
         hook = self._ruleset().hooks.get(name)
         if hook is None or hook.to.startswith(HANDLER_PREFIX):
-            raise TerminalError(404, f"there is no webhook for hook {name} any longer")
+            raise TerminalError(404, f"hook {name} was removed, or no longer calls a URL")
         response = await self._send(name, hook, call.input)
         if not response.problem:
             return msgspec.json.encode({"status": response.status})
         if response.status == _GONE:
-            raise TerminalError(_GONE, f"{response.problem}: it doesn't want this event")
+            raise TerminalError(_GONE, f"{response.problem}, so the event won't be retried")
         if call.waited_ms > HOOK_RETRIES_MS_MAX:
             raise PauseInvocation(
                 f"{response.problem}. Resume the delivery when the receiver works again"
@@ -212,9 +212,9 @@ class WebhookDelivery:
             self.outcomes[name, "delivered"] += 1
             return _ReceiverResponse(response.status)
         self.outcomes[name, "failed"] += 1
-        problem = f"{hook.to} answered with status {response.status}"
+        problem = f"{hook.to} responded with status {response.status}"
         if 300 <= response.status < 400:
-            problem += ". Redirects aren't followed: set the URL that it names"
+            problem += ". Redirects aren't followed: point the hook at the final URL"
         retry_after = dict(reversed(response.headers)).get(b"retry-after", b"")
         return _ReceiverResponse(
             response.status, problem, retry_after_ms(retry_after, self._clock.now_ms())
@@ -254,4 +254,4 @@ async def post(
         async with asyncio.timeout(HOOK_TIMEOUT_MS / 1000):
             return await fetch(open_stream, body, HOOK_RESPONSE_BYTES_MAX)
     except TimeoutError:
-        return StreamFailure("lost", f"{url} didn't answer within {HOOK_TIMEOUT_MS} ms")
+        return StreamFailure("lost", f"{url} didn't respond within {HOOK_TIMEOUT_MS} ms")

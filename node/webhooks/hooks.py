@@ -109,13 +109,15 @@ def _find_target(name: str, to: str, catalogue: Catalogue) -> tuple[Target, tupl
     else:
         service, key, handler = SERVICE, name, HANDLER
         if "@" in check_http_url(to).partition("://")[2].partition("/")[0]:
-            raise ValueError("to: a URL can't have a user or password here: sign events instead")
+            raise ValueError(
+                "to: the URL must not contain a user or password: sign events with a secret instead"
+            )
     route = catalogue.latest(service, handler)
     if route is None:
         raise NotFound(f"there is no handler {service}/{handler}")
     kind = route.handler.kind
     if kind == HandlerKind.WORKFLOW_RUN:
-        raise ValueError(f"to: {to} runs only once: choose another handler")
+        raise ValueError(f"to: {to} runs only once per workflow: choose another handler")
     if _has_call_options(catalogue, service, route):
         return _forward(name, catalogue)
     return Target(service, handler, key, kind), route.effective.retention(kind, False)

@@ -49,8 +49,10 @@ def make_webhook(
         need = "doesn't use a secret" if scheme is Scheme.NONE else "needs a secret"
         raise Unprocessable(f"secrets: the scheme {scheme.value} {need}")
     if (scheme is Scheme.HMAC) != bool(settings.header):
-        need = "needs" if scheme is Scheme.HMAC else "knows"
-        raise Unprocessable(f"header: the scheme {scheme.value} {need} the header of its signature")
+        need = "needs" if scheme is Scheme.HMAC else "doesn't accept"
+        raise Unprocessable(
+            f"header: the scheme {scheme.value} {need} the name of a signature header"
+        )
     for option, header in (("header", settings.header), ("id_header", settings.id_header)):
         if header and not is_header_name(header):
             raise Unprocessable(f"{option}: {header!r} is not a valid header name")

@@ -59,7 +59,9 @@ class WorkerCredentials:
         """Checks a worker for which a proxy, or a node before release 0.8.0, gave only a name."""
         kind, _, name = self._name.partition("/")
         if kind != "key" or not self._gate.has_key(name):
-            raise CredentialsRefused(f"the worker hasn't shown that {self._name} is still valid")
+            raise CredentialsRefused(
+                f"the worker's credentials ({self._name}) can no longer be verified"
+            )
 
 
 def check_connect(caller: Caller, services: Iterable[str]) -> None:

@@ -73,6 +73,6 @@ class _WatchedConnection:
 
     def abort(self) -> None:
         self._connection.drop(
-            f"the worker has shown no sign of life for {WORKER_SILENCE_MS // 1000} seconds: its "
-            "machine is down or can't be reached"
+            f"the worker hasn't responded for {WORKER_SILENCE_MS // 1000} seconds: its machine is "
+            "down or can't be reached"
         )

@@ -17,7 +17,7 @@ def test_handlers_gather_calls(terminal: Terminal, admin: FakeAdminServer) -> No
     admin.documents["PUT", f"{_PATH}/Search/reindex"] = (200, LAST)
     options = ("--quiet", "5s", "--at-most", "1m", "--by", "{key}")
     done = terminal.type("limits", "gather", "Search/reindex", *options, *address)
-    text = "the last call, 5s later, at most 1m"
+    text = "the last call, after 5s of quiet or at most 1m"
     assert done.table[1] == ["Search/reindex", text, "{key}", "code"]
     admin.documents["GET", _PATH] = (200, {"gatherings": [LAST, BATCH, OFF]})
     done = terminal.type("limits", "gathered", *address)

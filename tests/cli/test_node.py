@@ -96,7 +96,7 @@ def test_register_and_show_deployments(shop: Shop) -> None:
     shown = shop.type("deployments", "describe", deployment)
     assert f"{shop.service}/" in shown.out
     assert "bidirectional" in shown.out
-    assert ["serves new calls of", "Greeter, Till"] in shown.table
+    assert ["serves new calls to", "Greeter, Till"] in shown.table
     assert next(row[1] for row in shown.table if row[0] == "pinned invocations").isdigit()
     document = shop.type("deployments", "describe", deployment, "--json").json
     assert document["id"] == deployment
@@ -247,7 +247,7 @@ def test_resume_can_accept_arguments(shop: Shop) -> None:
     shop.wait_status(id, "paused")
     words = ("invocations", "resume", "--accept-arguments")
     declined = shop.type(*words, "--handler", "stumble", answer="n\n")
-    assert (declined.code, "mixed up?" in declined.err) == (exit_codes.INTERRUPTED, True)
+    assert (declined.code, "wrong results?" in declined.err) == (exit_codes.INTERRUPTED, True)
     accepted = shop.type(*words, id, "--json")
     assert (accepted.json["succeeded"], "ignored" in accepted.err) == ([id], False)
     assert shop.type("invocations", "kill", id, "--yes").code == 0

@@ -144,7 +144,7 @@ def test_older_set_needs_accepted_loss(terminal: Terminal, bucket: str, tmp_path
     assert not (tmp_path / "data").exists()
     assert restore(terminal, bucket, tmp_path / "data", *own, "--accept-data-loss").code == 0
     elsewhere = restore(terminal, bucket, tmp_path / "copy", older.name)
-    assert (elsewhere.code, "another snapshots.destination" in elsewhere.err) == (0, True)
+    assert (elsewhere.code, "a new snapshots.destination" in elsewhere.err) == (0, True)
 
 
 def test_create_does_not_report_a_set_that_was_already_in_progress() -> None:

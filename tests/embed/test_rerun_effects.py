@@ -360,7 +360,7 @@ def test_rerun_needs_force_if_undone_work_was_only_partly_redone(durable):
         run.rerun()
     (callee,) = re.findall(r"`perdure invocations purge (inv_\w+)`", str(refusal.value))
     admin(durable, "PATCH", f"/invocations/{callee}/restart-as-new?from_entry=3")
-    with pytest.raises(TerminalError, match="doesn't repeat its earlier work"):
+    with pytest.raises(TerminalError, match="won't repeat its earlier work"):
         run.rerun()
     assert (run.rerun(force=True).result, effects) == (None, ["pay"])
 
@@ -393,7 +393,7 @@ async def reserve_indirectly() -> None:
 
 def test_interruption_that_may_undo_reused_work_needs_force(durable):
     run = durable.start(reserve_indirectly)
-    with pytest.raises(TerminalError, match="may yet undo"):
+    with pytest.raises(TerminalError, match="may still undo"):
         run.rerun(interrupt=True)
     assert effects == ["book", "pay"]
     assert run.rerun(interrupt=True, force=True).result is None

@@ -82,7 +82,9 @@ async def _lose_two_of_three(folder: Path) -> None:
         plan = await succeed(n3, "cluster recover --lost n1,n2 --dry-run")
         assert plan["partitions_at_risk"] == list(range(cluster.partition_count))
         code, _, messages = await run_on(n3, "cluster recover --lost n1,n2 --yes")
-        assert code == 1 and "may be forgotten" in messages and "--accept-data-loss" in messages
+        assert (
+            code == 1 and "that time may be lost" in messages and "--accept-data-loss" in messages
+        )
         done = await succeed(n3, "cluster recover --lost n1,n2 --yes --accept-data-loss")
         assert (done["removed"], done["replication"]) == (["n1", "n2"], 1)
         await ledger.wait_progress()
@@ -141,7 +143,7 @@ async def _lose_acknowledged_calls(cluster: _FourNodes, ledger: Counters, stored
 
     await until(plan, lambda code: code == 0, details=n4.log_tail, timeout=SECONDS)
     code, _, messages = await run_on(n4, "cluster recover --lost n1,n2 --yes")
-    assert code == 1 and "partitions 0, 1, 2" in messages and "may be forgotten" in messages
+    assert code == 1 and "partitions 0, 1, 2" in messages and "that time may be lost" in messages
     code, _, messages = await run_on(n4, "cluster recover --lost n1,n2 --yes --accept-data-loss")
     assert code == 0, messages
 
@@ -181,7 +183,7 @@ async def _replace_beyond_the_log(via: ClusterNode, lost: list[ClusterNode]) -> 
     replacing = [asyncio.create_task(succeed(via, each)) for each in commands]
     await until(plan, lambda text: "`perdure cluster recover`" in text, timeout=SECONDS)
     code, _, messages = await run_on(via, "cluster recover --yes")
-    assert code == 1 and "may be forgotten" in messages, messages
+    assert code == 1 and "that time may be lost" in messages, messages
     await succeed(via, "cluster recover --yes --accept-data-loss")
     await asyncio.gather(*replacing)
 

@@ -16,7 +16,7 @@ def test_subscription_says_what_its_worker_lacks(visitor: Visitor, running: Runn
     page.get_by_role("button", name="Save").click()
     page.get_by_text("No matching streams yet.").wait_for()
     running.shop.put("perdure/streams/feed/1", ["one", "two"])
-    page.get_by_text("answered with status 404").wait_for()
+    page.get_by_text("responded with status 404").wait_for()
     row = page.get_by_role("table", name="Streams").get_by_role("row").filter(has_text="feed/1")
     assert row.get_by_role("cell").last.text_content() == "2"
     row.get_by_role("link").click()

@@ -144,8 +144,8 @@ def warn_if_anonymous(request: Request, grants: Iterable[Grant]) -> None:
         Permission.INSPECT in each.all_permissions() for each in grants
     ):
         request.warnings.append(
-            "access that is granted anonymously on an open port doesn't allow inspection: if you "
-            "need that, run the command in the server's directory, without an admin URL or API key"
+            "access that is granted anonymously on an open port doesn't allow inspection. To allow "
+            "it, run the command in the server's directory, without an admin URL or API key"
         )
 
 

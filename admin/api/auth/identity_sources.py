@@ -126,8 +126,8 @@ async def put_source(context: Context, request: Request) -> IdentitySource:
     _check_changeable(context, name)
     if name == CERTIFICATES:
         raise Unprocessable(
-            "client certificates have only rules here, not settings. Set their certificate "
-            "authority with tls.client-authority-file"
+            "only rules can be configured here for client certificates. To set their certificate "
+            "authority, use tls.client-authority-file"
         )
     if name == PROXY:
         request.ignore(

@@ -239,5 +239,5 @@ async def _refreshed(context: Context, request: Request) -> tuple[LogMaintenance
 
 def _logs(context: Context) -> LogMaintenance:
     if context.cluster.logs is None:
-        raise PartitionUnavailable("this node has no log open")
+        raise PartitionUnavailable("this node's log isn't open")
     return context.cluster.logs

@@ -59,5 +59,5 @@ async def back_up_metadata(context: Context, request: Request) -> MetadataBackup
 
 def _inspector(context: Context) -> MetadataInspector:
     if context.cluster.metadata is None:
-        raise MetadataUnavailable("this node has no metadata open")
+        raise MetadataUnavailable("this node's metadata store isn't open")
     return context.cluster.metadata

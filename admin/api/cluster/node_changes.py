@@ -18,7 +18,7 @@ from perdure.node.access.permissions import Permission
 if TYPE_CHECKING:  # a single node starts faster without this import
     from perdure.cluster.control.node_changes import Progress
 
-DISKS = parameters.text("disks", "The `disks` of the first response, separated by commas.")
+DISKS = parameters.text("disks", "The `disks` value from the first response, comma-separated.")
 ACCEPT = parameters.flag("accept_data_loss", "Continue despite the `losses` in the plan.")
 ROUTES = Routes("cluster")
 _REPLACEMENT = "/perdure/nodes/{node}/replacement"

@@ -16,7 +16,9 @@ from perdure.node.access.permissions import Permission
 
 LOST = parameters.text("lost", "The lost nodes or hosts, separated by commas.")
 ACCEPT = parameters.flag("accept_data_loss", "Continue even if acknowledged records may be lost.")
-IGNORE = parameters.flag("ignore_snapshots", "Continue even if a restore would lose less.")
+IGNORE = parameters.flag(
+    "ignore_snapshots", "Continue even if restoring a snapshot would lose less data."
+)
 ROUTES = Routes("cluster")
 _AT = "/perdure/cluster/recover"
 _WAIT_S = 10.0

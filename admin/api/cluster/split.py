@@ -17,9 +17,15 @@ from perdure.node.runtime.split_state import Phase, SplitState, stage_of
 from perdure.node.snapshots.saved_registers import SPLIT_KEY
 from perdure.node.snapshots.status import NO_DESTINATION
 
-PARTITIONS = parameters.number("partitions", "The new number.", 1, PARTITIONS_MAX, None)
+PARTITIONS = parameters.number(
+    "partitions", "The new number of partitions.", 1, PARTITIONS_MAX, None
+)
 TIMEOUT = parameters.number(
-    "timeout_ms", "Cancel the split if a node is absent this long.", 3_000, 86_400_000, 120_000
+    "timeout_ms",
+    "Cancel the split if a node is unavailable for this long.",
+    3_000,
+    86_400_000,
+    120_000,
 )
 DRY_RUN = parameters.flag("dry_run", "Only check that the split can start.")
 ROUTES = Routes("cluster")
@@ -59,7 +65,7 @@ async def start_split(context: Context, request: Request) -> Split:
     Every node restarts twice, and calls are rejected while the split is in progress.
     """
     if (target := request.get(PARTITIONS)) is None:
-        raise BadRequest("specify the new number with ?partitions=N")
+        raise BadRequest("specify the new number of partitions with ?partitions=N")
     known = await read_split(context.metadata)
     if stage_of(known) is None:
         if target == context.runtime.identity.partition_count:

@@ -32,8 +32,8 @@ _RETRY_S = 0.1
 WORKER = parameters.text("worker", "Set by other nodes. Defaults to a worker of this node.")
 TRIAL = parameters.text(
     "trial",
-    "Check the code on disk instead of the running code. Choose a unique value, and repeat it "
-    "until the check has ended.",
+    "Check the code on disk instead of the running code. Choose a unique value, and send it with "
+    "each request until the check has finished.",
 )
 ROUTES = Routes("deployments")
 

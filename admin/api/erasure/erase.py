@@ -206,7 +206,10 @@ async def _defer(
             context.metadata, context.entropy, failures, erased, scrub.lsns, scrub.delay_ms
         )
     except PerdureError as error:
-        return sorted(f"{each} (it won't catch up: {error.message})" for each in failures.values())
+        return sorted(
+            f"{each} (this won't be retried automatically: {error.message})"
+            for each in failures.values()
+        )
     return []
 
 

@@ -115,11 +115,14 @@ INTERRUPT = parameters.flag(
     "`from_step` or `from_entry`.",
 )
 FORCE = parameters.flag(
-    "force", "Rerun even if a compensation has failed, or reused work may be undone or killed."
+    "force",
+    "Rerun even if a compensation has failed, or if the rerun would rely on work that may have "
+    "been undone or killed.",
 )
 ACCEPT_ARGUMENTS = parameters.flag(
     "accept_arguments",
-    "Keep the results recorded so far, even if a replay finds that their arguments have moved.",
+    "Reuse the recorded results, even if the code now passes their arguments to different steps or "
+    "calls.",
 )
 MODE = parameters.choice("mode", "The action to perform.", ("cancel", "kill", "purge"), "cancel")
 HOST = parameters.text("host", "The new host. By default, the next attempt chooses one.")
@@ -252,8 +255,8 @@ async def restart(
     outcome = await context.propose(command, partition_key_of(target))
     if outcome is OperatorResult.NOT_RESTARTABLE:
         raise Unprocessable(
-            f"{text} can't be restarted from={from_index}: an earlier step has no result, or was "
-            "recorded with service protocol 5"
+            f"{text} can't be restarted with from={from_index}: an earlier step has no result, or "
+            "was recorded with service protocol 5"
         )
     if isinstance(outcome, OperatorResult):
         raise _rejection(target, "restart-as-new", outcome)

@@ -78,8 +78,8 @@ _JOURNAL_REPLACED = NoReport(
 )
 _ISSUED_ANONYMOUSLY = NoReport(
     "needs-key",
-    "Your access goes back to an anonymous request on an open admin port, so it doesn't allow "
-    "inspection.",
+    "Your credentials were granted through an anonymous request on an open admin port, so they "
+    "don't allow inspection.",
     "In the server's directory, and without an admin URL or API key, run `perdure auth login` or "
     "`perdure auth roll NAME`, or add your access rule again.",
 )
@@ -186,8 +186,8 @@ async def _make_body(
     text, store = format_invocation_id(id), context.gateway.store(partition_key_of(id))
     too_large = NoReport(
         "journal-too-large",
-        f"The journal is larger than {limits.INSPECTED_JOURNAL_BYTES_MAX // limits.MIB} MiB, which "
-        "is the most that a worker replays for inspection.",
+        f"The journal exceeds the {limits.INSPECTED_JOURNAL_BYTES_MAX // limits.MIB} MiB limit for "
+        "inspection.",
         suggest_debugger(text),
     )
     failure = _find_expected_failure(context, id, row)

@@ -35,7 +35,8 @@ async def check_killed_sends(context: Context, target: InvocationId, cut: int) -
         # The kill may still be on its way, and leaves no record of a callee that hadn't started.
         if work.state not in ("succeeded", "failed") and not work.rerun_id:
             raise Unprocessable(
-                f"the kill may also have stopped the send to {call.target} ({callee}), which this "
-                "rerun wouldn't repeat. Rerun from an earlier step, or make sure that the work "
-                "gets done and run `perdure invocations rerun` with --force (force=True in Python)"
+                f"killing this invocation may also have stopped its send to {call.target} "
+                f"({callee}), and this rerun wouldn't send it again. Rerun from an earlier step, "
+                "or make sure that the work gets done and run `perdure invocations rerun` with "
+                "--force (force=True in Python)"
             )

@@ -44,12 +44,12 @@ SKIP_REASONS: dict[SkipCode, str] = {
     "unfinished": "it has not completed",
     "succeeded": "it has succeeded",
     "retried": "it has been retried before",
-    "left_to_caller": "it is left to its caller, whose retry makes the call again",
+    "left_to_caller": "retrying its caller will repeat the call",
     "repeated": "a rerun of its caller repeats the call",
     "key_reused": "its key has been used again",
     "superseded": "a newer call with its unique or debounce key has replaced it",
     "handled": "its caller received the failure and carried on",
-    "cleanup_only": "it only finished the compensations of a call that may no longer be needed",
+    "cleanup_only": "it only ran compensations, and the original call may no longer be needed",
     "cancelled": "it was cancelled before it failed",
     "cleaned_up": "it was cancelled, and has now finished its compensations",
     "at_most_once": "it, or a call that it would repeat, has started an at-most-once step: check "
@@ -59,9 +59,9 @@ SKIP_REASONS: dict[SkipCode, str] = {
     "compensating": "it has to wait for compensations that are still running: retry it later",
     "compensation_failed": "a compensation failed again, or can't be repeated safely: undo the "
     "remaining work, then rerun it with --force",
-    "overtaken": "a compensation failed, but its caller may have started over, so repeating it "
-    "could undo the new work: rerun it only if it is still owed",
-    "caller_skipped": "its caller can't be retried, so nothing would use or undo its work",
+    "overtaken": "a compensation failed, but its caller may have started over since. Repeating the "
+    "compensation could undo the new work, so rerun it only if it is still needed",
+    "caller_skipped": "its caller can't be retried, so its work would never be used or compensated",
 }
 WARNINGS: dict[WarningCode, str] = {
     "handled": "its caller received the failure and carried on, so the work may be done twice",

@@ -511,7 +511,7 @@ def _awaiting_permit(permit: AwaitedPermit, report: StepReport) -> Reason:
     short = f"{'rate limit of' if permit.has_rate_limit else 'hold on'} {permit.pool}"
     text = f"waiting to retry step {_clip(permit.step, _SHORT_CHARACTERS)!r} because of the {short}"
     if permit.has_rate_limit and is_shared(permit.pool.encode()):
-        text += ", or a hold on it"
+        text += ", or a RetryLater hold on that pool"
     return Reason(
         code="limited",
         short=short,
@@ -617,7 +617,10 @@ def _host_missing(row: Invoked, since: str) -> Reason:
     host = row.progress.host
     cause = "because its handler is sticky; if that host will not return, move the invocation"
     if row.spec.host:
-        cause = "as its caller requested; check the name, and that a worker there has the handler"
+        cause = (
+            "as its caller requested; check the host name, and that a worker on that host serves "
+            "the handler"
+        )
     return Reason(
         code="host_missing",
         short=_clip(f"waiting for host {host}", _SHORT_CHARACTERS),

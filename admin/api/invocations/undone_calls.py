@@ -117,16 +117,16 @@ async def check_undone_calls(
         )
     if partly_redone and not force:
         raise Unprocessable(
-            f"a saga has compensated the call {partly_redone[0]}, which has continued as new or "
-            "been rerun from a step, and so doesn't repeat its earlier work. If that work was "
-            f"undone, run `perdure invocations purge {partly_redone[0]}`, and then rerun. "
+            f"a saga has compensated the call {partly_redone[0]}. That call won't repeat its "
+            "earlier work, because it has continued as new or been rerun from a step. If that work "
+            f"was undone, run `perdure invocations purge {partly_redone[0]}`, and then rerun. "
             "Otherwise, rerun the call if it has failed, and then its caller with --force "
             "(force=True in Python)"
         )
     if at_risk and looks_ahead:
         raise Unprocessable(
             f"the rerun would reuse the result of {at_risk[0]}, which runs only once, but a "
-            "cancelled caller may yet undo that work. Cancel the invocation if it is unfinished, "
+            "cancelled caller may still undo that work. Cancel the invocation if it is unfinished, "
             "let its calls clean up, and then rerun it. If they don't undo the work, you can run "
             "`perdure invocations rerun` with --force instead (force=True in Python)"
         )

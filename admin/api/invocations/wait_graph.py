@@ -246,8 +246,8 @@ def _advise_on_cleanup(links: Sequence[Link]) -> str:
             return f"kill the rerun {link.id}, let its earlier calls clean up, and rerun it again"
         if link.reason and link.reason.waits_to_compensate and blocked is not None:
             return (
-                f"cancel {blocked.id} so that the saga can compensate, and then finish the "
-                "cleanup that made that call. Change the code to send it instead of awaiting it"
+                f"cancel {blocked.id} so that the saga can compensate, and then finish the cleanup "
+                "that made that call. Change the code to send the call instead of awaiting it"
             )
     return ""
 

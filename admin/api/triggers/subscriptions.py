@@ -332,7 +332,7 @@ async def seek_subscription(context: Context, request: Request) -> None:
         try:
             to = str(parameters.parse_time(position))
         except ValueError as error:
-            raise BadRequest(f"to: {error}, nor {BEGINNING} or {END}") from error
+            raise BadRequest(f"to: {error}. You can also use {BEGINNING} or {END}") from error
     await context.rule_store.change(lambda ruleset: edits.seek(ruleset, id, to))
     _log_change(id, "moved")
 
@@ -418,7 +418,7 @@ def _find(context: Context, request: Request) -> tuple[str, Subscription, bytes]
     key = source_partition_key(id, source_partition)
     if context.gateway.store(_partition_key(request)).sources.get(key) is None:
         raise NotFound(
-            f"nothing has been read from part {source_partition!r} of {subscription.source}"
+            f"nothing has been read from partition {source_partition!r} of {subscription.source}"
         )
     return id, subscription, key
 

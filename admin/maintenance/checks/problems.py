@@ -10,7 +10,7 @@ from perdure.proto.check_exchange import CheckReport, describe_coverage
 
 _LISTED_MAX = 10
 _DETAILS = "run `perdure check PROGRAM` for details"
-_REMEDY = "run `perdure check PROGRAM` for the remedy, and deploy it, or roll back"
+_REMEDY = "run `perdure check PROGRAM` to see how to fix the code, then deploy the fix or roll back"
 
 
 def check_problems(report: CheckReport, name: str, stuck: Counter[str]) -> Iterator[Problem]:

@@ -96,8 +96,8 @@ def begin_move(known: Quorums | None, target: Quorum) -> Quorums | None:
     count = len(target.members)
     if count % 2 == 0 or count > METADATA_MEMBERS_MAX:
         raise MembershipRefused(
-            f"metadata needs 1, 3 or 5 members, not {count}: an even number tolerates no more "
-            "failures than one less, and more than 5 are slow"
+            f"metadata needs 1, 3 or 5 members, not {count}: an even number adds no fault "
+            "tolerance, and more than 5 would slow down writes"
         )
     if known.following is not None:
         if (known.following.members, known.following.disks) == (target.members, target.disks):
@@ -166,8 +166,9 @@ def find_restored_quorum(mine: Quorums, others: Mapping[str, Quorums]) -> Quorum
     ]
     if outdated:
         raise MetadataForked(
-            f"{', '.join(outdated)} run with metadata from before the last restore: stop all "
-            "nodes, start the one on which `perdure metadata restore` ran, then the others"
+            f"the metadata on {', '.join(outdated)} is from before the last restore: stop all "
+            "nodes, start the node on which you ran `perdure metadata restore`, and then start the "
+            "others"
         )
     if mine.restored_at_ms == latest:
         return None

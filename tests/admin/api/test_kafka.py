@@ -152,7 +152,7 @@ def test_records_call_a_handler(broker: Broker) -> None:
     assert found["rows"] == [{"records": 2, "parked": 1, "position": "1/3"}]
     sql = f"select number, reason from perdure_parked where subscription_id = '{id}'"
     found = server.admin("POST", "/query", {"query": sql}, headers=headers).json()
-    assert found["rows"] == [{"number": 1, "reason": "it has no key, and the handler needs one"}]
+    assert found["rows"] == [{"number": 1, "reason": "it has no key, but the handler needs one"}]
     metrics = request(server.node_url, "GET", "/metrics", b"", {}).body.decode().splitlines()
     for name, value in (("requests_total", 2), ("consumer_lag", 0)):
         (line,) = (row for row in metrics if f"kafka_ingress_{name}{{" in row and id in row)

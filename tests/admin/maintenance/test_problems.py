@@ -141,13 +141,13 @@ def test_healthy_cluster_has_no_problems() -> None:
             "the clock of node-2 is 2d ahead of the other nodes",
         ),
         (cluster(clocks_apart_ms=90_000), 0, "the nodes' clocks differ by 1m 30s"),
-        (cluster(is_isolated=True), 0, "node-1, which reports this, is isolated"),
+        (cluster(is_isolated=True), 0, "(node-1) is isolated"),
         (cluster(pin_conflicts=3), 0, "a second writer of a log segment, 3 times"),
         (cluster(conflicts=2), 0, "second process is running as node-1"),
         (
             cluster(refusals=(Rejection("h9:5122", TWO, "FAB0004", "no such secret", 7),)),
             1,
-            "the connections of node-1 with node-2 are rejected: no such secret",
+            "connections between node-1 and node-2 are rejected: no such secret",
         ),
         (
             cluster(findings=MaintenanceResults(certificate_faults=(UNUSABLE,))),
@@ -167,7 +167,7 @@ def test_healthy_cluster_has_no_problems() -> None:
         (
             cluster(refusals=(Rejection("h9:40000", None, "FAB0003", "another cluster", 1),)),
             1,
-            "of node-1 with h9:40000 are rejected",
+            "between node-1 and h9:40000 are rejected",
         ),
         (cluster(part=partition(None)), 0, "no leader is known for partition 0"),
         (

@@ -106,7 +106,7 @@ def test_plain_or_well_spread_cluster_has_no_problems(places: str) -> None:
         (spread(SIX, log=(1, 4, 2, 5)), "losing zone a would stop partition 0", "moves", False),
         (
             spread(f"{SIX} a3", tables=(1, 4, 7)),
-            "losing zone a would lose the only tables of partition 0",
+            "losing zone a would lose the only copy of the tables of partition 0",
             "moves copies to other zones",
             True,
         ),
@@ -299,14 +299,14 @@ def test_replica_without_tables_is_not_a_copy() -> None:
     (part,) = seen.partitions
     replicas = (part.replicas[0], *(replace(each, role="absent") for each in part.replicas[1:]))
     seen = replace(seen, partitions=(replace(part, replicas=replicas),))
-    assert find(seen, "losing zone a would lose the only tables").severity is Severity.WARNING
+    assert find(seen, "losing zone a would lose the only copy").severity is Severity.WARNING
 
 
 def test_single_copy_of_tables_is_reported_if_the_log_is_replicated() -> None:
     seen = with_cluster(spread(SIX), partition_replicas=1)
     (part,) = seen.partitions
     seen = replace(seen, partitions=(replace(part, replicas=part.replicas[:1]),))
-    assert "cluster copies" in find(seen, "losing zone a would lose the only tables").advice
+    assert "cluster copies" in find(seen, "losing zone a would lose the only copy").advice
 
 
 def test_three_copies_need_three_machines_outside_each_zone() -> None:

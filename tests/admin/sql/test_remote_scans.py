@@ -339,7 +339,7 @@ def test_bug_of_another_node_is_answered_at_once(world: EngineHarness) -> None:
 
         two.led[1].tables.snapshot = fail
         request = OpenReadView(1, (1,), (), 60_000)
-        with pytest.raises(ResponseLost, match="see the log of the requested node"):
+        with pytest.raises(ResponseLost, match="internal error"):
             await one.member.fabric.request(two.member.fabric.me.node, request, 60)
 
     drive(world, check)

@@ -185,7 +185,7 @@ def test_rolled_back_metadata_is_refused() -> None:
 
     async def body(harness: LogServerHarness) -> None:
         with pytest.raises(
-            MetadataRegressed, match="epoch 2 of partition 0, but the log has seen epoch 3"
+            MetadataRegressed, match="epoch 2 to partition 0, but the log has already seen epoch 3"
         ):
             await machine.take_over(harness)
 

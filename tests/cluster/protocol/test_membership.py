@@ -125,7 +125,8 @@ def test_replacement_disk_survives_an_interrupted_first_start() -> None:
 
 def test_start_detects_rolled_back_metadata() -> None:
     with pytest.raises(
-        MetadataRegressed, match="generation 7 of this node, and metadata knows only 5"
+        MetadataRegressed,
+        match="generation 7 of this node, but the metadata only records generation 5",
     ):
         plan_start({ONE: _node()}, DiskMarker(ONE, 7, UUID), _profile())
     with pytest.raises(MetadataRegressed, match="has no such node"):
@@ -259,7 +260,7 @@ def test_allowed_storage_state_changes(before: StorageState) -> None:
             edited = edit(node)
             assert edited != node or edit is membership.resume
         else:
-            with pytest.raises(MembershipRefused, match=r"can become|nodes undrain n1"):
+            with pytest.raises(MembershipRefused, match=r"can't change|nodes undrain n1"):
                 edit(node)
         with pytest.raises(MembershipRefused, match="was removed"):
             edit(_node(storage=before, is_removed=True))

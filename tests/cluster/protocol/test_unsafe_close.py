@@ -88,16 +88,16 @@ def test_unsafe_close_keeps_records_applied_to_tables() -> None:
     [
         ({ONE: _state(1, 1), THREE: None}, {TWO}, {}, (), "regular takeover"),
         ({ONE: _state(1, 1), TWO: None, THREE: None}, set[Member](), {}, (), "regular takeover"),
-        ({THREE: _state(5, 8)}, {ONE}, {NodeId(3): 104}, (), "nodes 2 don't respond"),
-        ({}, {ONE, TWO}, {NodeId(3): 104}, (), "nodes 3 don't respond"),
+        ({THREE: _state(5, 8)}, {ONE}, {NodeId(3): 104}, (), "nodes 2 aren't responding"),
+        ({}, {ONE, TWO}, {NodeId(3): 104}, (), "nodes 3 aren't responding"),
         (
             {THREE: _state(5, 8)},
             {ONE, TWO},
             {NodeId(3): 60},
             ((50, 80),),
-            "applied more than record 60",
+            "applied records after 60",
         ),
-        ({}, {ONE, TWO, THREE}, {}, ((50, 80),), "applied more than record 0"),
+        ({}, {ONE, TWO, THREE}, {}, ((50, 80),), "applied records after 0"),
     ],
 )
 def test_unsafe_close_is_refused(

@@ -78,7 +78,7 @@ def test_changed_missing_and_cut_lines_are_found() -> None:
     changed = [*lines]
     changed[5] = changed[5].replace(b"key/shop", b"key/other")
     assert faults(changed) == []
-    assert faults(changed, end) == ["line 6 isn't the one that the node published"]
+    assert faults(changed, end) == ["line 6 doesn't match the digest that the node published"]
 
 
 def test_deletion_of_old_lines_is_recorded() -> None:

@@ -140,8 +140,8 @@ def test_the_own_header_leaves_authorization_to_the_handler() -> None:
     ("value", "named"),
     [
         (b"Basic YTpi", "the scheme 'Basic'"),
-        (b"Bearer eyJhbGciOi", "another bearer token"),
-        (b"Bearer", "another bearer token"),
+        (b"Bearer eyJhbGciOi", "another kind of token"),
+        (b"Bearer", "another kind of token"),
         (b"", "needs an API key: "),
     ],
 )

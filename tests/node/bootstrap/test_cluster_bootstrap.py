@@ -123,7 +123,7 @@ def test_changed_member_count_ends_start(tmp_path: Path) -> None:
     disk.make_folder(MEMBER_FOLDER)
     identity = MemberIdentity("ab" * 16, 1, storages)
     provision(OsDisk(tmp_path / "n1" / MEMBER_FOLDER), identity, SystemEntropy())
-    with pytest.raises(InvalidConfiguration, match="list all of them again"):
+    with pytest.raises(InvalidConfiguration, match="list all of the original members"):
         asyncio.run(start())
 
 
@@ -184,7 +184,7 @@ def test_misspelt_node_name_is_logged(tmp_path: Path, caplog: pytest.LogCaptureF
             advertised_cluster_address(make_config(tmp_path, "n33", "127.0.0.1:3")) == "127.0.0.1:3"
         )
     assert [record.getMessage() for record in caplog.records] == ["cluster.name.unlisted"]
-    with pytest.raises(InvalidConfiguration, match=r"'n33' misspelt.* has n1, n2, n3"):
+    with pytest.raises(InvalidConfiguration, match=r"spelling of 'n33'.* n1, n2, n3"):
         advertised_cluster_address(make_config(tmp_path, "n33", "0.0.0.0:5123"))
 
 

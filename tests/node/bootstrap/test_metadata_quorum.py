@@ -135,10 +135,10 @@ def test_new_node_keeps_first_quorum(tmp_path: Path) -> None:
 
 def test_nodes_with_different_metadata_histories_end_start(tmp_path: Path) -> None:
     before, restored = (CurrentQuorum(FINGERPRINT, at, True) for at in (Quorums(), RESTORED))
-    with pytest.raises(MetadataForked, match="n2 run with metadata from before"):
+    with pytest.raises(MetadataForked, match="n2 is from before the last restore"):
         start_with(tmp_path, restored, before)
     assert start_with(tmp_path, restored) == RESTORED
-    with pytest.raises(MetadataForked, match="n1 run with metadata from before"):
+    with pytest.raises(MetadataForked, match="n1 is from before the last restore"):
         start_with(tmp_path, before)
 
 

@@ -241,7 +241,7 @@ def hold_metadata(base: Path) -> Backup:
         (
             have_started_since,
             MetadataRegressed,
-            "generation 6 of this node, and metadata knows only 4",
+            "generation 6 of this node, but the metadata only records generation 4",
         ),
         (have_followed_another_leader, MetadataRegressed, "epoch 6 on this node, but 5"),
         (be_unknown, MetadataRegressed, "metadata has no such node"),

@@ -53,7 +53,7 @@ def test_call_fails_without_a_pool() -> None:
     async def scenario() -> None:
         async with Embedded(None, worker) as engine:
             assert await engine.call(work, "@openai/acme") == "taken"
-            with pytest.raises(TerminalError, match="names no shared pool"):
+            with pytest.raises(TerminalError, match="not the name of a shared pool"):
                 await engine.call(work, "openai")
 
     asyncio.run(scenario())

@@ -217,10 +217,10 @@ def test_long_keys_are_refused(unit: str) -> None:
     longest = unit * (KEY_BYTES_MAX // len(unit.encode()))
     sent = FakeRequest().with_headers((b"idempotency-key", b"i" * KEY_BYTES_MAX))
     assert invoke(replace(ADD, key=longest), sent).target.key == longest
-    with pytest.raises(BadRequest, match=f"object key has .* limit is {KEY_BYTES_MAX}"):
+    with pytest.raises(BadRequest, match=f"object key is .* limit is {KEY_BYTES_MAX}"):
         invoke(replace(ADD, key=longest + unit), sent)
     sent = FakeRequest().with_headers((b"idempotency-key", b"i" * KEY_BYTES_MAX + b"i"))
-    with pytest.raises(BadRequest, match="idempotency key has"):
+    with pytest.raises(BadRequest, match="idempotency key is"):
         invoke(ADD, sent)
 
 

@@ -40,7 +40,7 @@ def test_call_becomes_command() -> None:
     [
         (HandlerCall(service="No", handler="run"), NotFound, "No/run"),
         (HandlerCall(service="Plain", handler="no"), NotFound, "Plain/no"),
-        (HandlerCall(service="Plain", handler="run", key="k"), BadRequest, "has no keys"),
+        (HandlerCall(service="Plain", handler="run", key="k"), BadRequest, "doesn't accept a key"),
         (HandlerCall(service="Flow", handler="run"), BadRequest, "needs a key"),
         (
             HandlerCall(service="Flow", handler="run", key="k", idempotency_key="i"),

@@ -75,7 +75,7 @@ def test_calls_in_a_scope_stay_in_its_partition() -> None:
     [
         (False, b"{", "isn't JSON"),
         (False, b"\xff", "isn't JSON"),
-        (False, b'"%s"' % (b"x" * COALESCED_BYTES_MAX), "at most 1048576"),
+        (False, b'"%s"' % (b"x" * COALESCED_BYTES_MAX), "limited to 1048576"),
         (True, b"1", "not a JSON array"),
         (True, b"", "not a JSON array"),
     ],

@@ -86,7 +86,7 @@ def test_accepted_loss_covers_only_the_named_set(store: DirectoryStore, tmp_path
 def test_copy_of_an_older_set_cant_take_over(store: DirectoryStore, tmp_path: Path) -> None:
     old, _ = save_set(store, FIRST, 10), save_set(store, FIRST, 20)
     _, takeover = plan_restore(settings(None, tmp_path, old.name))
-    with pytest.raises(SnapshotForeign, match="loss wasn't accepted"):
+    with pytest.raises(SnapshotForeign, match="haven't accepted its loss"):
         take_over(store, takeover, SECOND, 0)
 
 

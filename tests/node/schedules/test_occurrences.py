@@ -174,8 +174,8 @@ def test_unknown_zone_has_advice() -> None:
     ("name", "advice"),
     [
         ("Berln", "Europe/Berlin"),
-        ("UTC+2", "Etc/GMT-2, whose sign is reversed"),
-        ("-03:00", "Etc/GMT+3, whose sign is reversed"),
+        ("UTC+2", "Etc/GMT-2 (the sign is reversed in these names)"),
+        ("-03:00", "Etc/GMT+3 (the sign is reversed in these names)"),
         ("+05:45", "Europe/Berlin"),
         ("Z", "UTC"),
         ("local", "Europe/Berlin"),

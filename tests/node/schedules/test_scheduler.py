@@ -219,7 +219,7 @@ def test_missing_handler_is_shown_as_failure() -> None:
         ('{"at": "noon"}', "go", "at: 'noon' is not a valid time"),
         ('{"every": "1h", "from": "noon"}', "go", "from: 'noon' is not a valid time"),
         ('{"every": "1h", "until": "noon"}', "go", "until: 'noon' is not a valid time"),
-        ('{"every": "1h", "except": "xmas"}', "go", "except: use dates such as"),
+        ('{"every": "1h", "except": "xmas"}', "go", "except: expected a date"),
         ("@daily", "add", "a schedule for an object needs a `key`"),
         ('{"cron": "@daily", "key": "k"}', "run", "write Flow/{planned-at}/run"),
     ],

@@ -165,7 +165,7 @@ def test_old_or_foreign_snapshots_are_rejected(
     newest = published.newest_lsn
 
     async def body(snapshots: SnapshotSource) -> None:
-        with pytest.raises(SnapshotNotFound, match=f"{newest + 1} or later, the newest is"):
+        with pytest.raises(SnapshotNotFound, match=f"{newest + 1} or later, but the newest is"):
             await read(snapshots, 2, newest + 1)
         with pytest.raises(SnapshotNotFound, match="none"):
             await read(snapshots, 3, 0)

@@ -260,7 +260,7 @@ def test_reading_waits_for_invocations_that_have_not_ended() -> None:
             reading.broker.append("orders", 0, b"%d" % number)
         await asyncio.sleep(10)
         assert len(reading.calls()) == 3
-        assert "3 invocations have not ended" in reading.waits_for()
+        assert "3 invocations are still in flight" in reading.waits_for()
         reading.end_all()
         await asyncio.sleep(1)
         assert len(reading.calls()) == 6
@@ -277,8 +277,8 @@ def test_records_without_a_key_are_parked() -> None:
         assert reading.calls() == ["a", "b"]
         rows = reading.partition.store.parked.scan(source_partition_key(ID, "0"))
         assert [row.reason for _, row in rows] == [
-            "it has no key, and the handler needs one",
-            "its key isn't text in UTF-8",
+            "it has no key, but the handler needs one",
+            "its key isn't valid UTF-8",
         ]
         assert reading.part().parked_count == 2
 
@@ -323,7 +323,7 @@ def test_reading_can_stop_at_the_first_record_that_is_wrong() -> None:
         await asyncio.sleep(10)
         assert reading.calls() == ["a", "b"]
         assert reading.part().position == b"1/2"
-        assert "1/2 can't be a call" in reading.part().stop_reason
+        assert "1/2 can't be turned into an invocation" in reading.part().stop_reason
         reading.change(lambda ruleset: edits.resume_subscription(ruleset, ID))
         await asyncio.sleep(10)
         assert reading.calls() == ["a", "b"]

@@ -153,7 +153,7 @@ def test_worker_that_lets_its_lease_end_is_named() -> None:
     state.begin("w", 0, "ada")
     state.expire()
     assert state.subscription.wake is None
-    assert "ada was called" in state.subscription.problem
+    assert "ada didn't finish" in state.subscription.problem
     state.succeed()
     assert state.subscription.problem == ""
 

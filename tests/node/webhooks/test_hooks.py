@@ -136,7 +136,7 @@ def test_receiver_that_hangs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
             (made,) = await until(lambda: scene.deliveries("pager"))
             await until(
                 lambda: scene.admin("GET", f"/perdure/invocations/{made['id']}"),
-                lambda response: b"didn't answer within 50 ms" in response.body,
+                lambda response: b"didn't respond within 50 ms" in response.body,
             )
             await until(lambda: len(receiver.got) >= 2, what="a retry")
 
@@ -197,7 +197,7 @@ def test_command_line(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Non
             assert (code, "accepted the event" in told) == (0, True)
             assert receiver.events()[0]["type"] == "perdure.invocation.test"
             code, _, told = await perdure("test", "pager")
-            assert (code, "answered with status 503" in told) == (1, True)
+            assert (code, "responded with status 503" in told) == (1, True)
             assert "pager" in (await perdure("list"))[1]
             await scene.send("fail")
             await until(lambda: len(receiver.got) >= 3)
@@ -222,7 +222,7 @@ def test_command_line(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Non
     ("settings", "message"),
     [
         ({"to": "ftp://host/x"}, "expected http"),
-        ({"to": "https://user:word@host/"}, "sign events instead"),
+        ({"to": "https://user:word@host/"}, "sign events"),
         ({"to": "service://Missing/take"}, "there is no service 'Missing'"),
         ({"to": f"service://{SAMPLE}/missing"}, "there is no handler"),
         ({"to": f"service://{SAMPLE}/take", "secrets": ["env:A"]}, "only requests to a URL"),

@@ -173,8 +173,8 @@ def test_command_line_and_plain_hmac(tmp_path: Path, capsys: pytest.CaptureFixtu
 WRONG = [
     ({"secrets": []}, "needs a secret"),
     ({"verify": "none"}, "doesn't use a secret"),
-    ({"verify": "hmac"}, "needs the header"),
-    ({"header": "x"}, "knows the header"),
+    ({"verify": "hmac"}, "needs the name"),
+    ({"header": "x"}, "doesn't accept the name"),
     ({"verify": "hmac", "header": "X-Signature "}, "not a valid header name"),
     ({"verify": "hmac", "header": "x", "id_header": "X-Id:"}, "not a valid header name"),
     ({"secrets": ["env:MISSING_SECRET"]}, "no environment variable MISSING_SECRET"),
