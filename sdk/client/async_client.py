@@ -357,8 +357,7 @@ class Client:
             target |= {"service": service, "handler": declared.name, "key": key}
         else:
             raise TypeError(
-                f"{declared!r} is not a workflow's `run` handler, so pass idempotency_key= or "
-                "unique="
+                f"{declared!r} doesn't start a workflow, so pass idempotency_key= or unique="
             )
         started = self.invocation(handler, await self._lookup_id({**target, "scope": scope}))
         try:
