@@ -119,10 +119,7 @@ def debug(
             )
         except UnusableProgram as error:
             check_sdk(subject)
-            summary, *details = str(error).split("\n")
-            print_error(summary)
-            for line in details:
-                print_message(plain(line))
+            _show_load_error(error)
             raise click.exceptions.Exit(FAILED) from None
         if is_interactive:
             session.debug(breakpoints, run_step)
@@ -135,6 +132,13 @@ def debug(
 def _is_invocation(argument: str) -> bool:
     """Returns whether an argument looks like an invocation's ID or exported file."""
     return argument.endswith(".json") or (argument.startswith("inv_1") and "." not in argument)
+
+
+def _show_load_error(error: Exception) -> None:
+    summary, *details = str(error).split("\n")
+    print_error(summary)
+    for line in details:
+        print_message(plain(line))
 
 
 def _load_subject(source: str, url: str | None, ca_file: Path | None) -> "tuple[Subject, str]":
