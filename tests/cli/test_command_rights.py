@@ -36,7 +36,7 @@ USES = {
     "services config patch": ("A --public",),
     "services config reset": ("A",),
     "invocations watch": (ID,),
-    "invocations signal": (f"{ID} paid 1", f"{ID} paid --reject no"),
+    "invocations signal": (f"{ID} paid 1", f"{ID} paid --reject 402"),
     "invocations stream": (ID,),
     "invocations list": ("",),
     "invocations describe": (ID,),
