@@ -26,7 +26,6 @@ from bench.systems import SYSTEMS
 from bench.workloads import WORKLOADS
 
 RESULTS = ROOT / "bench" / "results"
-PUBLISHED = ROOT / "docs" / "benchmarks"
 _GIVEN = "BENCH_PROVIDED"
 
 
@@ -106,7 +105,7 @@ def _inside(options: argparse.Namespace, work: Path) -> int:
         missing[name] = why
     systems = [name for name in _systems(options) if name not in missing]
     results = Results(_about(), _sizes(options), systems, missing=missing)
-    folder = PUBLISHED if options.publish else RESULTS / time.strftime("%Y-%m-%dT%H-%M-%S")
+    folder = report.PUBLISHED if options.publish else RESULTS / time.strftime("%Y-%m-%dT%H-%M-%S")
     rounds = Rounds(results, options.only, work, lambda: report.write(results, folder))
     started = time.perf_counter()
     try:

@@ -1,4 +1,4 @@
-"""Writes the report of a run: a Markdown page, charts and JSON.
+"""Writes the report of a run: Markdown pages of results and targets, charts and JSON.
 
 ``python -m bench.report FOLDER`` writes a report again from its JSON, for example after you have
 explained a missed target in ``targets.py``.
@@ -12,10 +12,15 @@ from pathlib import Path
 from statistics import median
 
 from bench import svg
+from bench.processes import ROOT
 from bench.results import FLOORS, Results, floor_of
 from bench.sizes import Sizes
 from bench.systems import SYSTEMS
 from bench.targets import added_ms, median_ratio, sync_and_trip_ms, targets
+
+PUBLISHED = ROOT / "docs" / "benchmarks"
+PUBLISHED_TARGETS = ROOT / "bench" / "targets.md"
+"""Targets are for contributors, so they are published outside the manual."""
 
 _PAIRS = (
     ("perdure", "reference", "ratio"),
@@ -51,13 +56,16 @@ _GROUPS = {
 
 
 def write(results: Results, folder: Path) -> str:
-    """Writes the page and its files into ``folder``. Returns the page's text."""
+    """Writes the report into ``folder``. Returns the text of its pages."""
     folder.mkdir(parents=True, exist_ok=True)
     charts = draw_charts(results)
     for name, chart in charts.items():
         (folder / f"{name}.svg").write_text(chart)
     text = page(results, list(charts))
     (folder / "results.md").write_text(text)
+    verdicts = targets_page(results)
+    is_published = folder.resolve() == PUBLISHED.resolve()
+    (PUBLISHED_TARGETS if is_published else folder / "targets.md").write_text(verdicts)
     record = {
         "about": results.about,
         "sizes": asdict(results.sizes),
@@ -68,7 +76,7 @@ def write(results: Results, folder: Path) -> str:
         "latency_quantiles_ms": results.samples,
     }
     (folder / "results.json").write_text(json.dumps(record, indent=1) + "\n")
-    return text
+    return f"{text}\n{verdicts}"
 
 
 def read(folder: Path) -> Results:
@@ -79,9 +87,7 @@ def read(folder: Path) -> Results:
 
 
 def page(results: Results, charts: list[str]) -> str:
-    about = results.about
-    lines = ["# Benchmark results", ""]
-    lines += [f"{name}: {value}  " for name, value in about.items()]
+    lines = _heading("Benchmark results", results)
     lines += [
         "",
         "Each figure is the median of several runs, with the range in brackets. `reference` is "
@@ -95,7 +101,6 @@ def page(results: Results, charts: list[str]) -> str:
     lines += [f"- **failed**: {failure}" for failure in results.failures]
     lines += _generator_warnings(results)
     lines.append("")
-    lines += _target_table(results)
     for chart in charts:
         lines += [f"![{chart}]({chart}.svg)", ""]
     keys = results.keys()
@@ -110,6 +115,24 @@ def page(results: Results, charts: list[str]) -> str:
             *_throughput_shares(results),
         ]
     )
+
+
+def targets_page(results: Results) -> str:
+    """Returns a page with the verdict on each target that the run measured."""
+    lines = [*_heading("Benchmark targets", results), ""]
+    lines.append(format_row(["", "target", "measured", ""]))
+    lines.append(format_row(["---", "---:", "---:", "---"]))
+    for target in targets(results):
+        if math.isnan(target.value):
+            continue
+        sign = "at most" if target.is_upper_bound else "at least"
+        bound = f"{sign} {format_figure(target.bound)} {target.unit}"
+        lines.append(format_row([target.what, bound, format_figure(target.value), target.verdict]))
+    return "\n".join([*lines, ""])
+
+
+def _heading(title: str, results: Results) -> list[str]:
+    return [f"# {title}", "", *(f"{name}: {value}  " for name, value in results.about.items())]
 
 
 def _generator_warnings(results: Results) -> list[str]:
@@ -169,19 +192,6 @@ def _floor_table(results: Results, keys: list[str]) -> list[str]:
                 f"{format_figure(value - floor)} ({value / floor:.1f}x)" if is_known else "-"
             )
         lines.append(format_row([name, *cells]))
-    return [*lines, ""]
-
-
-def _target_table(results: Results) -> list[str]:
-    lines = ["## Targets", "", format_row(["", "target", "measured", ""])]
-    lines.append(format_row(["---", "---:", "---:", "---"]))
-    measured = [target for target in targets(results) if not math.isnan(target.value)]
-    if not measured:
-        return []
-    for target in measured:
-        sign = "at most" if target.is_upper_bound else "at least"
-        bound = f"{sign} {format_figure(target.bound)} {target.unit}"
-        lines.append(format_row([target.what, bound, format_figure(target.value), target.verdict]))
     return [*lines, ""]
 
 

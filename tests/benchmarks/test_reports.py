@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+import pytest
 from bench import report
 from bench.ratios.rows import Row, format_table, median_pair
 from bench.results import Results
@@ -18,7 +19,8 @@ def _results(figures: dict[str, dict[str, float]]) -> Results:
 
 
 def _line(results: Results, start: str) -> str:
-    (line,) = (each for each in report.page(results, []).splitlines() if each.startswith(start))
+    pages = report.page(results, []) + report.targets_page(results)
+    (line,) = (each for each in pages.splitlines() if each.startswith(start))
     return line
 
 
@@ -40,7 +42,7 @@ def test_bulk_enqueue_is_compared_with_each_measured_queue() -> None:
     row = "| tasks enqueued in bulk per second, relative to "
     assert _line(results, row + "celery").endswith("| 2 | met |")
     assert "| 0.5 | not met" in _line(results, row + "procrastinate")
-    assert "dramatiq" not in report.page(results, [])
+    assert "dramatiq" not in report.targets_page(results)
 
 
 def test_report_warns_of_a_busy_load_generator() -> None:
@@ -56,6 +58,17 @@ def test_report_can_be_written_again_from_its_json(tmp_path: Path) -> None:
     results.failures.append("celery, queue: failed")
     page = report.write(results, tmp_path)
     assert report.write(report.read(tmp_path), tmp_path) == page
+
+
+def test_targets_are_published_outside_the_manual(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    manual, targets = tmp_path / "docs", tmp_path / "targets.md"
+    monkeypatch.setattr(report, "PUBLISHED", manual)
+    monkeypatch.setattr(report, "PUBLISHED_TARGETS", targets)
+    report.write(_results({"perdure": {_START: 0.6}}), manual)
+    (page,) = manual.glob("*.md")
+    assert "not met" in targets.read_text() and "not met" not in page.read_text()
 
 
 def test_ratio_table_compares_each_row_with_its_target() -> None:
