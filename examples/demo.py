@@ -1,6 +1,6 @@
 """``make demo``: a purchase resumes after every process is killed halfway through it.
 
-Follows the README's quick start, but with SIGKILL instead of Ctrl-C: it runs
+Tries the README's example as it would be deployed in production: it runs
 ``examples/python/shop.py`` with ``perdure up`` and makes a purchase. Exits with code 1 unless the
 card was charged exactly once.
 """

@@ -41,8 +41,7 @@ class Shop:
             "PERDURE_INGRESS_URL": f"http://{ingress}",
         }
         addresses = ["--ingress-address", ingress, "--admin-address", admin]
-        addresses += ["--bind-address", "127.0.0.1:0"]
-        self.server = self._process(folder, "perdure", "up", "purchases.py", *addresses)
+        self.server = self._process(folder, "perdure", "dev", "purchases.py", *addresses)
         self.site = self._process(folder, "uvicorn", "web:app", "--port", web.partition(":")[2])
 
     def set_up(self) -> None:

@@ -4,13 +4,13 @@ Only the ports are others, and the first purchase sleeps for less time. It has t
 than calls may take while the server stops.
 """
 
+import json
 import os
 import re
 import shlex
 import signal
 import subprocess
 import sys
-import threading
 from pathlib import Path
 
 import pytest
@@ -29,8 +29,10 @@ class Reader:
         self.page = (ROOT / page).read_text()
         self.folder = folder
         self._port = free_port()
-        command = next(block for block in self._blocks("shell") if block.startswith("perdure up"))
-        places = ("ingress-address", self._port), ("admin-address", 0), ("bind-address", 0)
+        admin_port = free_port()
+        self._environment = {"PERDURE_ADMIN_URL": f"http://127.0.0.1:{admin_port}"}
+        command = self._line("perdure dev")
+        places = ("ingress-address", self._port), ("admin-address", admin_port)
         ports = " ".join(f"--{name} 127.0.0.1:{port}" for name, port in places)
         self._server = ChildProcess(
             [sys.executable, "-m", *shlex.split(f"{command} {ports}")],
@@ -58,7 +60,7 @@ class Reader:
 
     def press_ctrl_c(self) -> None:
         os.killpg(self._server.process_id, signal.SIGINT)
-        wait_for(lambda: not self._server.is_running, what="`perdure up` has ended")
+        wait_for(lambda: not self._server.is_running, what="`perdure dev` has ended")
 
     def kill(self) -> None:
         self._server.kill()
@@ -69,30 +71,47 @@ class Reader:
 
     @property
     def _starts(self) -> int:
-        return self.output.count("can be called.")
+        return self.output.count("can be called")
 
-    def call(self, text: str, **instead: str) -> Response:
-        """Sends the request of the ``curl`` command that contains a text."""
-        lines = "\n".join(self._blocks("shell")).splitlines()
-        (line,) = (line for line in lines if line.startswith("curl") and text in line)
-        for placeholder, value in instead.items():
-            line = line.replace(f"{placeholder}_1…", value)
-        url, *options = shlex.split(line)[1:]
-        given = dict(zip(options[::2], options[1::2], strict=True))
-        headers = {"content-type": "application/json"} if "--json" in given else {}
-        if "-H" in given:
-            name, _, value = given["-H"].partition(": ")
-            headers[name] = value
-        body = given["--json"].encode() if "--json" in given else None
+    def run(self, pattern: str, invocation: str = "") -> str:
+        """Runs the ``perdure`` command that matches a pattern, and returns its output."""
+        done = subprocess.run(
+            self._command(pattern, invocation),
+            cwd=self.folder,
+            env=os.environ | self._environment,
+            capture_output=True,
+            text=True,
+            timeout=120,
+            check=False,
+        )
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout.strip()
+
+    def in_background(self, pattern: str) -> ChildProcess:
+        log = self.folder / "background.txt"
+        return ChildProcess(self._command(pattern), self._environment, log, self.folder)
+
+    def curl(self, awakeable: str) -> Response:
+        """Sends the request of the page's ``curl`` command."""
+        _, url, option, body = shlex.split(self._line("^curl").replace("sign_1…", awakeable))
+        assert option == "--json"
         client = HttpClient(f"http://127.0.0.1:{self._port}")
-        path = url.removeprefix("localhost:8080")
-        return client.request("GET" if body is None else "POST", path, body, headers)
+        return client.send_json("POST", url.removeprefix("localhost:8080"), json.loads(body))
 
     def test(self) -> None:
         """Runs the tests that were saved, as ``pytest`` does."""
         command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider"]
         done = subprocess.run(command, cwd=self.folder, capture_output=True, text=True, check=False)
         assert done.returncode == 0, done.stdout + done.stderr
+
+    def _command(self, pattern: str, invocation: str = "") -> list[str]:
+        line = self._line(pattern).replace("inv_1…", invocation)
+        return [sys.executable, "-m", *shlex.split(line, comments=True)]
+
+    def _line(self, pattern: str) -> str:
+        lines = "".join(self._blocks("shell")).splitlines()
+        (line,) = (line for line in lines if re.search(pattern, line))
+        return line
 
     def _blocks(self, language: str) -> list[str]:
         return re.findall(rf"```{language}\n(.*?)```", self.page, re.DOTALL)
@@ -104,17 +123,20 @@ def test_readme(tmp_path: Path) -> None:
     reader = Reader("README.md", tmp_path)
     reader.save('Service("Shop")', instead=("sleep(10)", "sleep(5)"))
     reader.save("def test_purchase")
+    purchase = reader.in_background("perdure call")
     reader.start()
     try:
-        purchase = threading.Thread(target=reader.call, args=["/Shop/buy"])
         purchase.start()
         wait_for(lambda: "charging 990 cents to 4242" in reader.output, what="the card is charged")
+        wait_for(lambda: "Started" in purchase.log.read_text(), what="the call is accepted")
         reader.press_ctrl_c()
-        purchase.join()
         reader.start()
-        assert reader.call("/Shop/buy").json() == "payment 1, 9 left"
+        wait_for(lambda: not purchase.is_running, what="the first call has returned")
+        assert '"payment 1, 9 left"' in purchase.log.read_text()
+        assert json.loads(reader.run("perdure call")) == "payment 1, 9 left"
         assert reader.output.count("charging") == 1
     finally:
+        purchase.kill()
         reader.kill()
     reader.test()
 
@@ -126,15 +148,15 @@ def test_quickstart(tmp_path: Path) -> None:
     reader.save("def test_approved_purchase")
     reader.start()
     try:
-        assert reader.call("/Cart/ada/add").json() == 1
-        invocation = reader.call("/Shop/buy/send").json()["invocationId"]
+        assert reader.run("Cart/ada/add") == "1"
+        invocation = reader.run("--send")
         wait_for(lambda: "Approval: sign_1" in reader.output, what="the manager is asked")
         reader.press_ctrl_c()
         reader.start()
         (approval,) = re.findall(r"sign_1\S+", reader.output)
-        assert reader.call("/resolve", sign=approval).status == 202
-        assert reader.call("/attach", inv=invocation).json() == "2 in the cart of ada"
-        assert reader.call("/Shop/buy --json").json() == "2 in the cart of ada"
+        assert "ask_manager" in reader.run("invocations describe", invocation)
+        assert reader.curl(approval).status == 202
+        assert json.loads(reader.run("order-1$")) == "2 in the cart of ada"
     finally:
         reader.kill()
     reader.test()

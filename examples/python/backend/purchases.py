@@ -1,4 +1,4 @@
-"""Order processing: approval, payment, invoice and report. Run ``perdure up purchases.py``."""
+"""Order processing: approval, payment, invoice and report. Run ``perdure dev purchases.py``."""
 
 import asyncio
 import os
