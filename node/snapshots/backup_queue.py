@@ -94,8 +94,9 @@ class BackupQueue:
             self._records.append(record)
             self._open_bytes += len(record.payload) + _RECORD_OVERHEAD_BYTES
 
-    def change_registers(self, registers: SavedRegisters, now: float) -> None:
-        self._note_change(now)
+    def change_registers(self, registers: SavedRegisters, since: float) -> None:
+        """Notes that the registers have changed, no earlier than the monotonic time ``since``."""
+        self._note_change(since)
         self.registers, self._has_new_registers = registers, True
 
     def close_increment(
@@ -150,7 +151,7 @@ class BackupQueue:
         self._records, self._open_bytes, self._closed_bytes = [], 0, 0
 
     def _note_change(self, now: float) -> None:
-        if self._newest.ended_at is None:
+        if self._newest.ended_at is None or now < self._newest.ended_at:
             self._newest.ended_at = now
 
     def _advance(self, moment: Moment) -> None:

@@ -66,7 +66,8 @@ class ContinuousBackup:
         self._clock = ports.clock
         self._interval_s = interval_ms / 1000
         registers = registers_to_save(ports.current_registers())
-        self._queue = BackupQueue(fingerprint, registers, ports.clock.monotonic())
+        self._registers_checked_at = ports.clock.monotonic()
+        self._queue = BackupQueue(fingerprint, registers, self._registers_checked_at)
         self._cut_numbers = count()
         self._uploading: ChainPosition | None = None
         self._stored_count = 0
@@ -175,7 +176,9 @@ class ContinuousBackup:
     def _check_registers(self) -> None:
         registers = registers_to_save(self._ports.current_registers())
         if is_worth_saving(registers, self._queue.registers):
-            self._queue.change_registers(registers, self._clock.monotonic())
+            # Assume the earliest possible time, so that the lag is never understated.
+            self._queue.change_registers(registers, self._registers_checked_at)
+        self._registers_checked_at = self._clock.monotonic()
 
     def _close_increment(self, *, is_final: bool = False) -> None:
         self._check_registers()

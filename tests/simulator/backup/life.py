@@ -115,8 +115,7 @@ class Life:
             lag_s = backup.statistics().lag_ms / 1000
             if not lag_s:
                 promised["honest-status"] = self._history.present
-            # Registers are compared once per interval, so their changes may seem that much newer.
-            elif (reported := now - lag_s - self._interval_s - 0.01) > self._started_at:
+            elif (reported := now - lag_s - 0.01) > self._started_at:
                 promised["honest-status"] = bisect_left(times, reported) - 1
         self.samples.append(Sample(now, dict(self.process.store.bucket.objects), promised, claimed))
 
