@@ -45,11 +45,19 @@ class RouteStability:
         return {node for node, each in self._routes.items() if each.late_ticks >= ROUTE_LATE_TICKS}
 
     def reports_against(self, node: NodeId) -> Iterator[tuple[NodeId, ...]]:
-        """Yields each peer's recent list of unstable nodes, if it includes ``node``."""
-        for route in self._routes.values():
+        """Yields each peer's recent list of unstable nodes, if it includes ``node``.
+
+        A peer may have been cut off since it sent its list, so the nodes that have reported that
+        peer in the meantime are added to it.
+        """
+        for peer, route in self._routes.items():
             is_recent = self._count - route.heard_at < ROUTE_MEMORY_TICKS
             if is_recent and node in route.reported_unstable:
-                yield route.reported_unstable
+                yield route.reported_unstable + tuple(
+                    other
+                    for other, later in self._routes.items()
+                    if later.heard_at > route.heard_at and peer in later.reported_unstable
+                )
 
     def echo_for(self, node: NodeId) -> int:
         """Returns the heartbeat count to echo to a peer, or 0 if it hasn't sent any."""

@@ -26,6 +26,10 @@ def test_node_whose_routes_all_flap_holds_up_no_calls(seed: int) -> None:
     assert result.happened["probe abandoned"]
 
 
+def test_reconnected_node_stays_ready_when_the_next_one_is_cut_off() -> None:
+    assert run_seed(permanent_setting_of(10377, ["isolated"])).pause_seconds < 10
+
+
 def test_simulation_fails_without_relaying(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fabric, "choose_detour", lambda *_, **__: None)
     with pytest.raises(NoProgress):
