@@ -17,6 +17,8 @@ from perdure.cluster.protocol.log_types import NodeId
 ROUTE_TRANSIT_TICKS = 2
 # A route is unstable once its echo has been late on this many ticks. A brief stall adds fewer.
 ROUTE_LATE_TICKS = 5
+# A single outage must last longer, because finding another route causes one.
+ROUTE_OUTAGE_TICKS = 20
 # After six seconds, a route's late echoes are forgotten, and so is what a silent peer has reported.
 ROUTE_MEMORY_TICKS = 24
 
@@ -30,7 +32,13 @@ class _Route(msgspec.Struct):
     echoed_count: int = 0
     late_ticks: int = 0
     late_at: int = 0
+    # The number of unbroken runs among the late ticks.
+    outages: int = 0
     reported_unstable: tuple[NodeId, ...] = ()
+
+    @property
+    def is_unstable(self) -> bool:
+        return self.late_ticks >= (ROUTE_LATE_TICKS if self.outages > 1 else ROUTE_OUTAGE_TICKS)
 
 
 class RouteStability:
@@ -42,7 +50,7 @@ class RouteStability:
 
     def unstable(self) -> set[NodeId]:
         """Returns the peers whose routes are unstable."""
-        return {node for node, each in self._routes.items() if each.late_ticks >= ROUTE_LATE_TICKS}
+        return {node for node, each in self._routes.items() if each.is_unstable}
 
     def reports_against(self, node: NodeId) -> Iterator[tuple[NodeId, ...]]:
         """Yields each peer's recent list of unstable nodes, if it includes ``node``.
@@ -84,7 +92,9 @@ class RouteStability:
         self._count = count
         for route in self._routes.values():
             if 0 < route.echoed_count <= count - 2 * gossip_ticks - ROUTE_TRANSIT_TICKS:
+                if route.late_at < count - 1:
+                    route.outages += 1
                 route.late_ticks += 1
                 route.late_at = count
             elif count - route.late_at >= ROUTE_MEMORY_TICKS:
-                route.late_ticks = 0
+                route.late_ticks = route.outages = 0
