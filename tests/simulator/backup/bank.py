@@ -13,7 +13,7 @@ _RECEIPTS = "receipts"
 _ENTRIES = ("debit", "credit", "receipt")
 
 
-class Account(Object):
+class Account(Object, elsewhere=True):
     entries = state(factory=list[str])
 
     @handler
@@ -29,7 +29,7 @@ class Bank:
     """Transfers money. ``connect`` returns a client of the node that is currently running."""
 
     def __init__(self, connect: Callable[[], Awaitable[Client]]) -> None:
-        service = Service("Bank")
+        service = Service("Bank", elsewhere=True)
 
         # No message counter reveals that this step's result depends on the call that it made.
         @step(retry=Retry(longest=2))
