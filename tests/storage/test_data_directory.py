@@ -163,5 +163,5 @@ def test_lock_ends_with_process(tmp_path: Path) -> None:
 
 def test_unwritable_data_directory(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
-    with pytest.raises(DataDirectoryUnwritable, match=r"file/n1 \(Not a directory\): make"):
+    with pytest.raises(DataDirectoryUnwritable, match=r"file/n1 \(Not a directory\): change"):
         lock_folder(tmp_path / "file" / "n1")
