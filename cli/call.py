@@ -92,14 +92,18 @@ def _find_handler(client: AdminClient, target: str) -> tuple[Document, str]:
     if not services:
         raise click.ClickException("no services are registered yet: run `perdure dev FILE`")
     if name not in services:
-        problem = f"there is no service {name!r}" if name else "expected SERVICE/HANDLER"
+        problem = f"there is no service {name!r}" if rest else "expected SERVICE/HANDLER"
         raise click.UsageError(f"{problem}. The services are: {plain(', '.join(sorted(services)))}")
     handlers = {str(each["name"]): each for each in rows_of(services[name], "handlers")}
     is_keyed = services[name]["ty"] != "Service"
     prefix = f"{name}/KEY" if is_keyed else name
     if handler_name not in handlers:
         choices = plain(", ".join(f"{prefix}/{each}" for each in sorted(handlers)))
-        raise click.UsageError(f"{target!r} is not a handler. Choose from: {choices}")
+        advice = f"Choose from: {choices}" if choices else f"{name} has no handlers"
+        if handler_name:
+            decorator = "@handler" if is_keyed else "@<service>.handler"
+            advice += f". To make a Python function a handler, decorate it with {decorator}"
+        raise click.UsageError(f"{target!r} is not a handler. {advice}")
     if is_keyed != bool(has_key):
         problem = "needs a key" if is_keyed else "doesn't take a key"
         raise click.UsageError(f"{name} {problem}: call {prefix}/{handler_name}")

@@ -34,7 +34,11 @@ def find_socket(*, is_quiet: bool = False) -> Path | None:
         place = config.base_dir, config.node_name
     path = socket_in(*place)
     if path is None and not is_quiet and place[0].joinpath(place[1]).is_dir():
-        click.echo(f"The node in {place[0]} isn't responding. Trying port 9070 instead.", err=True)
+        click.echo(
+            f"Found no running node in {place[0]}, so using localhost:9070. "
+            "Set PERDURE_ADMIN_URL to choose a node.",
+            err=True,
+        )
     return path
 
 

@@ -243,6 +243,7 @@ async def _serve(
         on_report(Failed(f"{error}. With `perdure dev`: {option}" if option else str(error)))
         return
     app._on_serve()
+    _warn_of_empty_services(app)
     example = sample_call(app.services.values(), engine.ingress_url)
     names = tuple(sorted(app.services))
     on_report(Started(names, engine.ingress_url, engine.admin_url, example))
@@ -256,6 +257,15 @@ async def _serve(
             task.cancel()
         await engine.stop()
         await close_resources()
+
+
+def _warn_of_empty_services(app: "App") -> None:
+    for name, service in app.services.items():
+        if not service.handlers:
+            sys.stderr.write(
+                f"Warning: {name} has no handlers. Decorate a function with @<service>.handler, "
+                "as in @shop.handler. A plain @handler is for methods of objects and workflows.\n"
+            )
 
 
 def program_files(failed: Iterable[str] = ()) -> tuple[Path, ...]:

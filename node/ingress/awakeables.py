@@ -17,7 +17,8 @@ _KEY_DIGEST_BYTES = 16
 _REJECTED_CODE = 500
 _NO_JSON = (
     "the body is declared as JSON, but isn't valid JSON: {}. Strings must be enclosed in double "
-    "quotes. If the handler expects another format, send the matching content type"
+    "quotes, and true, false and null must be lowercase. If the handler expects another format, "
+    "send the matching content type"
 )
 
 

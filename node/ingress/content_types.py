@@ -57,13 +57,19 @@ def _rejection(rules: InputRules, content_type: str | None, body: bytes) -> str 
         # Many clients always send a content type, so ignore it if there is no body.
         return "takes no input: send no body" if body else None
     if not content_type:
-        return f"needs a content-type header: it accepts {pattern}"
+        return f"needs a content-type header: it accepts {pattern}{_advice(pattern)}"
     if not matches(content_type, pattern):
         # Ignore it here too: the TypeScript SDK declares "no input" as optional input.
         if not body and not rules.required:
             return None
-        return f"accepts {pattern}, not {content_type!r}"
+        return f"accepts {pattern}, not {content_type!r}{_advice(pattern)}"
     if rules.json_schema is not None and not body:
         advice = "" if rules.required else "; to send no input, omit the content-type header"
         return f"accepts {pattern}: an empty body is not JSON{advice}"
     return None
+
+
+def _advice(pattern: str) -> str:
+    if pattern != "application/json":
+        return ""
+    return ". Send the input as a JSON body (with curl, use --json)"

@@ -364,7 +364,10 @@ def _awakeable(rest: list[str], type_of: TypeOf) -> CompleteAwakeable:
     try:
         target = parse_awakeable_id(rest[0])
     except IdError as error:
-        raise BadRequest(f"{rest[0]!r} is not a valid awakeable id: {error}") from error
+        raise BadRequest(
+            f"{rest[0]!r} is not a valid awakeable id: {error}. Use a complete id starting with "
+            "sign_1, as shown by `perdure invocations describe` for the waiting invocation"
+        ) from error
     if target is not None and target[1] < _SIGNAL_INDEX_MIN:
         raise BadRequest(f"{rest[0]!r} refers to signal {target[1]}, which is not an awakeable")
     return CompleteAwakeable(target, rest[1] == "resolve")

@@ -277,7 +277,8 @@ class CallOptions(Generic[P, R]):
         if not is_in_handler():
             name = f"{handler.service_name}.{handler.name}"
             raise OutsideHandler(
-                f"{name} can only be called directly from another handler. Elsewhere, use a "
+                f"{name} can only be called directly from another handler. If this call is in a "
+                "step, move it to the handler that calls the step. Elsewhere, use a "
                 f"client: `await client.call({handler.name}, ...)`. To run the undecorated "
                 f"function, use `{handler.name}.function`"
             )

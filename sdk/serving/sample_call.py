@@ -24,8 +24,9 @@ def sample_call(services: Iterable[ServiceLike], url: str) -> str:
 
     The command targets the last plain service, or else the last virtual object or workflow.
     Built-in services, such as those for Django tasks, are skipped because users don't call them
-    directly. Returns "" if there are no other services.
+    directly. Returns "" if there are no other handlers.
     """
+    services = [each for each in services if each.handlers]
     users = [each for each in services if not any(map(_is_own, each.handlers.values()))]
     if not users:
         return ""

@@ -78,6 +78,9 @@ def test_arguments_get_the_declared_types(perdure, line, result):
     [
         ("shop/buy", "Counter, Order, Shop"),
         ("Shop buy", "Shop/buy"),
+        ("Shop.buy", "expected SERVICE/HANDLER"),
+        ("Shop/undecorated", "decorate it with @<service>.handler"),
+        ("Counter/a/undecorated", "decorate it with @handler"),
         ("Counter/add", "Counter/KEY/add"),
         ("Shop/a/buy", "doesn't take a key"),
         ("Shop/buy", "item=STRING card=STRING [count=INTEGER]"),
@@ -94,6 +97,10 @@ def test_mistakes_are_usage_errors(perdure, line, advice):
     done = perdure(f"call {line}")
     assert done.code == exit_codes.USAGE
     assert advice in done.err
+
+
+def test_idempotency_key_in_place_of_an_id_gets_advice(perdure):
+    assert "`perdure invocations list`" in perdure("invocations describe order-1").err
 
 
 def test_steps_and_terminal_errors_go_to_stderr(perdure):

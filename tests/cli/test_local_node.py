@@ -93,7 +93,7 @@ def test_commands_say_that_they_ask_another_node(
     folder.joinpath(*DEFAULT_PLACE).mkdir(parents=True)
     shown = terminal.type(*LIST)
     assert shown.code == 0
-    assert shown.err == "The node in perdure-data isn't responding. Trying port 9070 instead.\n"
+    assert shown.err.startswith("Found no running node in perdure-data, so using localhost:9070.")
 
 
 def test_link_to_a_socket_of_another_user_is_not_used(

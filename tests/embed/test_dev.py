@@ -83,7 +83,8 @@ def test_program_is_reloaded_after_a_change(tmp_path: Path) -> None:
         program.write_text(f"{_PROGRAM.format(version=1, seconds=0)}{_NIGHTLY}")
         assert any("there is no time zone 'Europe/Berln'" in line for line in lines)
         assert _call(port, "Dan") == '"hello Dan, version 1"'
-        program.write_text(_PROGRAM.format(version=2, seconds=0.01))
+        program.write_text(_PROGRAM.format(version=2, seconds=0.01) + 'empty = Service("Empty")')
+        assert any("Empty has no handlers" in line for line in lines)
         assert any("Reloaded" in line for line in lines)
         assert _call(port, "Ada") == '"hello Ada, version 1"'  # the recorded result
         assert _call(port, "Cem") == '"hello Cem, version 2"'

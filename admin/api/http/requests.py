@@ -127,7 +127,10 @@ def parse_invocation(text: str) -> InvocationId:
     try:
         return parse_invocation_id(text)
     except IdError as error:
-        raise BadRequest(f"invocation_id {text!r} is not valid: {error}") from error
+        raise BadRequest(
+            f"invocation_id {text!r} is not valid: {error}. Use a complete id starting with inv_1, "
+            "as shown by `perdure invocations list`"
+        ) from error
 
 
 def check_deployment_id(text: str) -> str:

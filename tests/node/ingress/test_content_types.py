@@ -96,6 +96,14 @@ def test_matches(actual: str, pattern: str, expected: bool) -> None:
     assert matches(actual, pattern) is expected
 
 
+@pytest.mark.parametrize(("content_type", "body"), [(None, b""), ("x/y", b"1")])
+def test_only_json_handlers_suggest_json(content_type: str | None, body: bytes) -> None:
+    for rules in (REQUIRED_JSON, REQUIRED_TEXT):
+        with pytest.raises(BadRequest) as caught:
+            check_input(_handler(rules), content_type, body)
+        assert ("--json" in caught.value.message) == (rules is REQUIRED_JSON)
+
+
 def test_output_content_type() -> None:
     assert output_content_type(OutputRules(JSON), b"1") == JSON
     assert output_content_type(OutputRules(JSON), b"") == ""

@@ -226,6 +226,8 @@ def test_resolving_with_broken_json_is_refused(runner: ScenarioRunner, client: C
         path = f"/restate/awakeables/{awakeable_of(sent)}/resolve"
         reply = await client.request("POST", path, b"yes", [("content-type", "application/json")])
         assert "in double quotes" in check_error(reply, 400)["message"]
+        reply = await client.request("POST", path, b"True", [("content-type", "application/json")])
+        assert "must be lowercase" in check_error(reply, 400)["message"]
         reply = await client.request("POST", path, b'"yes"', [("content-type", "application/json")])
         assert reply.status == 202
 
@@ -376,3 +378,8 @@ def test_health(runner: ScenarioRunner, client: Client) -> None:
 
 def _fail(error: Exception) -> None:
     raise error
+
+
+def test_wrong_awakeable_id_gets_advice(runner: ScenarioRunner, client: Client) -> None:
+    reply = runner.run(client.request("POST", "/restate/awakeables/inv_1a/resolve"))
+    assert "starting with sign_1" in check_error(reply, 400)["message"]

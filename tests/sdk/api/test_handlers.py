@@ -136,7 +136,7 @@ def test_calls_outside_of_handlers_name_the_client() -> None:
     @make
     async def buy(item: str) -> None: ...
 
-    with pytest.raises(OutsideHandler, match="client"):
+    with pytest.raises(OutsideHandler, match=r"in a step, move it .* use a client"):
         buy("tea")
     with pytest.raises(OutsideHandler):
         perdure.now()

@@ -75,3 +75,7 @@ def test_services_for_tasks_of_django_have_no_sample() -> None:
     run.__module__ = "perdure.django.execution"
     tasks.handler(run)
     assert sample_call([tasks], "http://localhost:8080") == ""
+
+
+def test_service_without_handlers_has_no_sample() -> None:
+    assert sample_call([Service("Empty", elsewhere=True)], "http://a") == ""
