@@ -18,7 +18,7 @@ ROUTE_TRANSIT_TICKS = 2
 # A route is unstable once its echo has been late on this many ticks. A brief stall adds fewer.
 ROUTE_LATE_TICKS = 5
 # A single outage must last longer, because finding another route causes one.
-ROUTE_OUTAGE_TICKS = 20
+ROUTE_OUTAGE_TICKS = 10
 # After six seconds, a route's late echoes are forgotten, and so is what a silent peer has reported.
 ROUTE_MEMORY_TICKS = 24
 

@@ -31,7 +31,7 @@ def test_reconnected_node_stays_ready_when_the_next_one_is_cut_off() -> None:
 
 
 def test_node_stays_ready_while_it_changes_routes() -> None:
-    assert run_seed(permanent_setting_of(20118, ["zones"])).pause_seconds < 10
+    assert run_seed(permanent_setting_of(20209, ["one-way"])).pause_seconds < 10
 
 
 def test_simulation_fails_without_relaying(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -129,7 +129,12 @@ class DegradedCluster(SimulatedCluster):
         return []
 
     def _can_serve(self, group: list[Machine]) -> bool:
-        nodes = {life.host.identity.node_id for life in self.lives() if life.machine in group}
+        lives = [life for life in self.lives() if life.machine in group]
+        # A link that an earlier fault broke is avoided for a while. Until then, the group depends
+        # on a relay, which the permanent fault may take away.
+        if any(_is_relayed(life, machine) for life in lives for machine in group):
+            return False
+        nodes = {life.host.identity.node_id for life in lives}
         for meta in self._metas():
             rule = meta.chain[-1].rule
             replicas = nodes.intersection(rule.nodes)
