@@ -5,6 +5,7 @@ to complete a call. Gossip therefore *echoes* the last heartbeat that its recipi
 own session, and a route is unstable if its echoes are often late.
 
 Lateness is measured in this node's ticks, so a frozen or overloaded node doesn't blame its routes.
+A frozen peer isn't blamed either, because its own heartbeat count reveals the pause afterwards.
 """
 
 from collections.abc import Iterator
@@ -30,15 +31,33 @@ class _Route(msgspec.Struct):
     heard_at: int = 0
     # 0 until the first echo. Releases before 0.8.0 send none, so their routes are never late.
     echoed_count: int = 0
+    # The late ticks of the current outage, and those of recent earlier ones.
     late_ticks: int = 0
+    earlier_late_ticks: int = 0
     late_at: int = 0
-    # The number of unbroken runs among the late ticks.
+    # How far the peer's heartbeat count was behind this node's before the current outage.
+    offset: int = 0
     outages: int = 0
     reported_unstable: tuple[NodeId, ...] = ()
 
     @property
     def is_unstable(self) -> bool:
-        return self.late_ticks >= (ROUTE_LATE_TICKS if self.outages > 1 else ROUTE_OUTAGE_TICKS)
+        is_repeated = self.outages + bool(self.late_ticks) > 1
+        limit = ROUTE_LATE_TICKS if is_repeated else ROUTE_OUTAGE_TICKS
+        return self.earlier_late_ticks + self.late_ticks >= limit
+
+    def on_timely_echo(self, count: int) -> None:
+        """Ends any current outage, and remembers the part that a pause doesn't explain."""
+        offset = self.heard_at - self.received_count
+        # The counts can drift by one without any pause, because ticks aren't synchronized.
+        paused_ticks = max(offset - self.offset - 1, 0)
+        if self.late_ticks > paused_ticks:
+            self.earlier_late_ticks += self.late_ticks - paused_ticks
+            self.outages += 1
+            self.late_at = count - 1
+        elif count - self.late_at >= ROUTE_MEMORY_TICKS:
+            self.earlier_late_ticks = self.outages = 0
+        self.late_ticks, self.offset = 0, offset
 
 
 class RouteStability:
@@ -92,9 +111,6 @@ class RouteStability:
         self._count = count
         for route in self._routes.values():
             if 0 < route.echoed_count <= count - 2 * gossip_ticks - ROUTE_TRANSIT_TICKS:
-                if route.late_at < count - 1:
-                    route.outages += 1
                 route.late_ticks += 1
-                route.late_at = count
-            elif count - route.late_at >= ROUTE_MEMORY_TICKS:
-                route.late_ticks = route.outages = 0
+            else:
+                route.on_timely_echo(count)
