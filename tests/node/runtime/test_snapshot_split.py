@@ -108,7 +108,9 @@ def test_interrupted_split_can_be_repeated(
         buckets.split(4, interrupt)
     assert not list(buckets.target.list("sets/"))
     document = buckets.split(4)
-    assert (document.registry, document.registers) == (b"services", {"access": b"keys"})
+    installation = msgspec.msgpack.encode(FINGERPRINT.hex())
+    assert document.registry == b"services"
+    assert document.registers == {"access": b"keys", "installation": installation}
     split(harness, 2)
     for rows, partition in zip(buckets.tables(), harness.partitions, strict=True):
         assert rows | {META_KEY: b""} == partition.tables() | {META_KEY: b""}
