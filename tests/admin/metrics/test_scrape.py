@@ -134,7 +134,7 @@ def test_full_disk_is_reported_if_only_tables_are_affected(
 ) -> None:
     """The log has files in reserve, so it may accept records long after the tables can't grow."""
     commit = LmdbStore.commit
-    is_full = True
+    is_full = False
 
     def refuse(store: LmdbStore, *changes: Any) -> None:
         if is_full:
@@ -152,11 +152,19 @@ def test_full_disk_is_reported_if_only_tables_are_affected(
 
     async def scenario() -> None:
         nonlocal is_full
-        # The call is rejected if a flush of earlier changes has already failed.
-        assert (await runner.harness.call("/Probe/hello", "all")).status in (200, 503)
+        # The first snapshot set flushes the tables at an unpredictable moment.
+        await until(
+            runner.harness.scrape,
+            lambda scrape: scrape.total("perdure_snapshots_backup_lag_seconds") == 0,
+        )
+        is_full = True
+        # A flush of earlier changes may fail first, which rejects the call or stops it halfway.
+        key = {"idempotency-key": "full disk"}
+        assert (await runner.harness.call("/Probe/hello/send", "all", **key)).status in (202, 503)
         await wait_for(1)
         is_full = False
         await wait_for(0)
+        assert (await runner.harness.call("/Probe/hello", "all", **key)).status == 200
 
     monkeypatch.setattr(LmdbStore, "commit", refuse)
     runner.run(scenario())
