@@ -2,6 +2,7 @@
 
 import argparse
 import gc
+import multiprocessing
 import sys
 import time
 from collections import Counter, defaultdict
@@ -99,7 +100,8 @@ def _survey(
     seeds: list[int], family: str | None, jobs: int, backend: BackendFactory, fail_fast: bool
 ) -> int:
     failing, cases, cpu_s = defaultdict[str, list[int]](list), Counter[str](), 0.0
-    with ProcessPoolExecutor(jobs, initializer=_tune_collector) as pool:
+    # Other start methods can't find the functions of a package's __main__.
+    with ProcessPoolExecutor(jobs, multiprocessing.get_context("fork"), _tune_collector) as pool:
         results = pool.map(
             partial(_run_seed, family, backend), seeds, chunksize=1 if fail_fast else 10
         )
