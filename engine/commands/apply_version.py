@@ -157,6 +157,8 @@ invocation, and whether any at-most-once step has started.
 """
 FAILURE_DEPLOYMENTS = 8
 """A failed attempt records the deployment that it ran on."""
+SUSPENSION_DEPLOYMENTS = 8
+"""An invocation that suspends before it is pinned records the deployment that it ran on."""
 CONTINUOUS_BACKUP = 8
 """Every release that can restore the tables also replays the increments that follow a set."""
 DERIVED_SEEDS = 8

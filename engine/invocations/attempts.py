@@ -16,6 +16,7 @@ from perdure.engine.commands.apply_version import (
     RETRY_FACTS,
     RUNS,
     SAMPLED_AWAITS,
+    SUSPENSION_DEPLOYMENTS,
 )
 from perdure.engine.commands.commands import Effects
 from perdure.engine.commands.effects import (
@@ -242,7 +243,11 @@ def _suspend(
             context, target, Invoked(spec, journal.progress(), context.lsn), Status.INVOKED
         )
         return
-    journal.add_event(EventKind.SUSPENDED, None, pending_tree)
+    attempt, deployment_id = context.attempt, ""
+    is_recorded = journal.pin is None and context.store.apply_version >= SUSPENSION_DEPLOYMENTS
+    if attempt is not None and is_recorded:
+        deployment_id = attempt.pin.deployment_id
+    journal.add_event(EventKind.SUSPENDED, None, pending_tree, deployment_id)
     on_failure = False
     if context.store.apply_version >= SAMPLED_AWAITS:
         pending_tree, on_failure = sample(pending_tree, WATCHED_RESULTS_MAX)

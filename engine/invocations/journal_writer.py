@@ -134,7 +134,11 @@ class JournalWriter:
         return index
 
     def add_event(
-        self, kind: EventKind, failure: AttemptFailure | None, awaiting: Future | None = None
+        self,
+        kind: EventKind,
+        failure: AttemptFailure | None,
+        awaiting: Future | None = None,
+        deployment_id: str = "",
     ) -> None:
         """Stores a diagnostic event. Only the most recent events are retained.
 
@@ -144,7 +148,7 @@ class JournalWriter:
         failure = _truncated(failure) if failure is not None else None
         if awaiting is not None and node_count(awaiting) > EVENT_AWAITED_MAX:
             awaiting = None
-        event = Event(kind, self.length - 1, self._context.now_ms, failure, awaiting)
+        event = Event(kind, self.length - 1, self._context.now_ms, failure, awaiting, deployment_id)
         if kind is EventKind.TRANSIENT_ERROR and self._events:
             last = events.get(self._id, index_suffix(self._events - 1))
             same = (kind, event.after_index, failure)

@@ -105,6 +105,8 @@ class Event(msgspec.Struct, frozen=True, array_like=True, gc=False):
     failure: AttemptFailure | None = None
     # What a suspended invocation is waiting for, or None if the tree is too large to store.
     awaiting: Future | None = None
+    # Where an invocation suspended, if it wasn't pinned to a deployment yet.
+    deployment_id: str = ""
 
 
 def completion_suffix(completion_id: int) -> bytes:

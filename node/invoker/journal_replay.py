@@ -21,10 +21,10 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.capabilities import capabilities_of
 from perdure.node.invoker.last_suspension import add_idle_wait
 from perdure.node.invoker.start_message import start_frame
-from perdure.node.invoker.starting_version import list_declared_at_start
+from perdure.node.invoker.starting_version import find_starting_versions, list_declared
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.registry.manifest import PROTOCOL_VERSION_MAX
-from perdure.node.registry.model import Registry
+from perdure.node.registry.model import Deployment
 from perdure.proto import service_pb2 as pb
 from perdure.proto.definition_stamps import GUARDS_METADATA, PREVIOUS_METADATA
 from perdure.proto.frames import HEADER_BYTES, encode_header
@@ -73,7 +73,8 @@ async def read_replay(
     offered = capabilities_of(route.is_perdure_sdk, store.apply_version)
     parts = []
     if not first:
-        extra = _describe_for_check(row, catalogue.registry, route.deployment_id, idle_wait)
+        began = find_starting_versions(store, catalogue.registry, target, row, route.deployment_id)
+        extra = _describe_for_check(row, began, idle_wait)
         start = start_frame(
             target,
             row,
@@ -98,12 +99,12 @@ async def read_replay(
 
 
 def _describe_for_check(
-    row: Started | Completed, registry: Registry, routed_to: str, idle_wait: Future | None
+    row: Started | Completed, began_on: list[Deployment | None], idle_wait: Future | None
 ) -> pb.StartMessage:
     """Returns the fields of the Start message that a check needs, but an attempt doesn't."""
     start = pb.StartMessage(
-        superseded_at_start=list_declared_at_start(registry, row, routed_to, PREVIOUS_METADATA),
-        guards_at_start=list_declared_at_start(registry, row, routed_to, GUARDS_METADATA),
+        superseded_at_start=list_declared(began_on, row, PREVIOUS_METADATA),
+        guards_at_start=list_declared(began_on, row, GUARDS_METADATA),
     )
     if idle_wait is not None:
         add_idle_wait(start, idle_wait, row.progress.journal_length)

@@ -109,3 +109,14 @@ def test_an_invocation_that_began_after_a_rollback_gets_no_warning_about_older_c
         RollBack(after=1),
     )
     _play(Scenario((Receive(1),), (Story(at=3),), actions))
+
+
+def test_a_suspension_shows_that_an_invocation_began_on_the_restored_version() -> None:
+    actions = (
+        Release((Insert(Receive(7)),), "variable", after=1),
+        RollBack(caution="if needed", after=1),
+        CleanUp(after=1),
+        Release((Rename(3, "reserve"),), after=1),
+        RollBack(releases=2),
+    )
+    _play(Scenario((Receive(2), Charge(3)), (Story(at=4),), actions))
