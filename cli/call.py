@@ -75,7 +75,11 @@ def call(
             raise input_error(handler, "missing argument") from error
         raise
     if not is_new:
-        print_message(f"An earlier call already started {id}, so no new invocation was created.")
+        key = "idempotency key" if idempotency_key else "key"
+        print_message(
+            f"An earlier call with the same {key} already started {id}, so this call's arguments "
+            f"were ignored. To start a new invocation, use another {key}."
+        )
     elif not send:
         print_message(f"Started {id}")
     if send:

@@ -19,6 +19,11 @@ _INTERVAL_S_MAX = 0.5
 _SHOWN_ENTRIES = ("Run", "Call", "OneWayCall", "Sleep")
 # The status reasons of an invocation that may be waiting for another one.
 _BLOCKED = ("call", "several", "key_held")
+# By status reason: advice, and the verb of `perdure invocations` that completes it.
+_NEXT_STEPS = {
+    "failing": ("Raise TerminalError to fail without retries. To stop retrying, run", "cancel"),
+    "gave_up": ("Fix the cause, then run", "resume"),
+}
 
 
 def follow(context: CliContext, id: str, flags: str) -> Timeline:
@@ -51,7 +56,7 @@ class _Progress:
         self._context, self._id, self._flags = context, id, flags
         self._unfinished: list[Step] = []
         self._status = ""
-        self._failing_id = ""
+        self._failing = ("", "")
 
     def update(self) -> None:
         known = len(self.timeline.steps)
@@ -99,10 +104,13 @@ class _Progress:
                         step = history.get("step", "attempt")
                         _show("!", "yellow", f"{prefix}{step} failed: {attempt['message']}")
         self.show_status(text)
-        if id != self._failing_id:
-            self._failing_id = id
-            command = f"perdure invocations describe {plain(id)}{self._flags}"
-            print_message(f"    For the traceback, run `{command}`.")
+        code, subject = str(reason["code"]), f"{plain(id)}{self._flags}"
+        if (id, code) != self._failing:
+            self._failing = id, code
+            print_message(f"    For the traceback, run `perdure invocations describe {subject}`.")
+            if code in _NEXT_STEPS:
+                advice, verb = _NEXT_STEPS[code]
+                print_message(f"    {advice} `perdure invocations {verb} {subject}`.")
 
     def _fetch(self, id: str, part: str) -> Document:
         try:

@@ -473,9 +473,7 @@ class Durable:
             for row in page["invocations"]
             if row["reason"]["code"] == "limited"
         ]
-        return failures or [
-            f"the handler is waiting{self._engine.name_waits()}, and no timer is set"
-        ]
+        return failures or [self._engine.describe_waits()]
 
     def signal(self, invocation_id: str, name: str, value: Any = None, times: int = 1) -> None:
         """Sends a signal to an invocation ``times`` times. It is safe to call this from a stub."""

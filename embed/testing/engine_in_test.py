@@ -14,7 +14,7 @@ from perdure.core.errors import NotFound
 from perdure.core.ids import InvocationId, format_invocation_id, parse_invocation_id
 from perdure.core.limits import MIB
 from perdure.embed.embedded_node import EmbeddedNode
-from perdure.embed.testing.outside_waits import RunId, Wait, find_outside_waits, name_outside_waits
+from perdure.embed.testing.outside_waits import RunId, Wait, describe_waits, find_outside_waits
 from perdure.embed.testing.runs import Stuck
 from perdure.embed.testing.service_link import ServiceLink
 from perdure.embed.testing.virtual_time import InlineExecutor, VirtualClock, VirtualLoop
@@ -245,13 +245,9 @@ class EngineInTest:
         """Returns a ``Wait`` for each run that is waiting for a signal, awakeable or promise."""
         return set(find_outside_waits(self._node.node.partitions)) if self._node else set()
 
-    def name_waits(self) -> str:
-        """Describes the external input that handlers are waiting for.
-
-        The result is a fragment of an error message, such as ``" for signal paid"``. It is empty if
-        no handler is waiting for external input.
-        """
-        return name_outside_waits(self._node.node.partitions) if self._node else ""
+    def describe_waits(self) -> str:
+        """Says what external input handlers are waiting for, for use in an error message."""
+        return describe_waits(self._node.node.partitions if self._node else ())
 
     def has_other_waits(self, known: set[Wait]) -> bool:
         return not self.find_waits() <= known

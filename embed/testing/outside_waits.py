@@ -21,19 +21,23 @@ Wait = tuple[RunId, int]
 """Identifies one wait within a run, by the length of the run's journal at that point."""
 
 
-def name_outside_waits(partitions: Iterable[LocalPartition]) -> str:
-    """Describes the outside input that handlers are waiting for.
-
-    The result is a fragment of an error message, such as ``" for signal paid or a promise"``. The
-    string is empty if no handler is waiting for outside input.
-    """
-    names = dict[str, None]()
+def describe_waits(partitions: Iterable[LocalPartition]) -> str:
+    """Says what outside input handlers are waiting for, and how a test can provide it."""
+    remedies = dict[str, str]()
     for _, _, awaited, promises in _find_awaited(partitions):
         for future in _flatten(awaited):
-            names |= dict.fromkeys(f"signal {name}" for name in future.names)
-            names |= {"an awakeable": None} if set(future.signals) - {CANCEL_SIGNAL} else {}
-            names |= {"a promise": None} if promises & set(future.completions) else {}
-    return f" for {' or '.join(names)}" if names else ""
+            for name in future.names:
+                remedies[f"signal {name}"] = f"`run.signal({name!r}, value)`"
+            if set(future.signals) - {CANCEL_SIGNAL}:
+                remedies["an awakeable"] = "`durable.resolve(awakeable_id, value)`"
+            if promises & set(future.completions):
+                remedies["a promise"] = "the handler that resolves the promise"
+    if not remedies:
+        return "the handler is waiting, and no timer is set"
+    return (
+        f"the handler is waiting for {' or '.join(remedies)}, and no timer is set. "
+        f"Call {' or '.join(remedies.values())} first"
+    )
 
 
 def find_outside_waits(partitions: Iterable[LocalPartition]) -> Iterator[Wait]:

@@ -278,9 +278,10 @@ class CallOptions(Generic[P, R]):
             name = f"{handler.service_name}.{handler.name}"
             raise OutsideHandler(
                 f"{name} can only be called directly from another handler. If this call is in a "
-                "step, move it to the handler that calls the step. Elsewhere, use a "
-                f"client: `await client.call({handler.name}, ...)`. To run the undecorated "
-                f"function, use `{handler.name}.function`"
+                "step, move it to the handler that calls the step. In a test, write "
+                f"`durable.run({handler.name}, ...)`. Elsewhere, use a client: "
+                f"`await client.call({handler.name}, ...)`. To run the undecorated function, use "
+                f"`{handler.name}.function`"
             )
         invocation = current()
         if HOST_HEADER in self._headers and not invocation.start.capabilities.supports_hosts:

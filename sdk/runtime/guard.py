@@ -309,9 +309,10 @@ def _describe_nondeterminism(function: Any, frame: FrameType) -> str:
         caller = caller.f_back
     if not _is_checked(caller):
         return ""
+    cause = "reads the clock" if kind == "datetime" else "generates a random value"
     return (
-        f"{find_user_code()} is not deterministic: it returns a different value in each "
-        f"replay. Use `{_REPLACEMENTS[kind]}`, or move it into a function with @step"
+        f"{find_user_code()} is not deterministic: it {cause}, which differs in each replay. "
+        f"Use `{_REPLACEMENTS[kind]}`, or move it into a function with @step"
     )
 
 

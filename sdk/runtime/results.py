@@ -50,7 +50,9 @@ def read_signal(codec: Codec, name: str, notification: Notification) -> Any:
         return read_result(codec, notification)
     except ValueError as error:
         raise ValueError(
-            f"{name} received a value that doesn't match its declared type: {error}"
+            f"{name} received a value that doesn't match its declared type: {error}. "
+            "The value has been recorded, so sending another won't help. Change the type, catch "
+            "this ValueError, or cancel the invocation"
         ) from error
 
 

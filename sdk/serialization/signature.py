@@ -154,7 +154,9 @@ class Signature(NamedTuple):
             if name in found:
                 values[name] = checked(name, partial(codec.decode, found[name]))
             elif not self._has_default(name):
-                raise TerminalError(f"{name} is missing", code=_BAD_REQUEST)
+                unknown = next((each for each in found if each not in self.arguments), None)
+                hint = "" if unknown is None else f", and there is no parameter {unknown[:60]!r}"
+                raise TerminalError(f"{name} is missing{hint}", code=_BAD_REQUEST)
         return values
 
     def complete(self, given: dict[str, Any]) -> dict[str, Any]:

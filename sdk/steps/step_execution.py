@@ -687,6 +687,8 @@ class StepExecution:
 
     def _ask_for_result(self, outcome: str, error: Exception) -> NeedsCorrection:
         advice = "" if self._guard else ". Then resume the invocation, which runs it again"
+        if hasattr(self._step.function, "is_stub"):
+            advice = ". This test stubs the step, so pass a valid result to `durable.stub`"
         location = describe_function(self._step.function)
         return NeedsCorrection(
             f"step {self.name} ({location}) {outcome} {error}{advice} ({self.place})"

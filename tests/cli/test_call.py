@@ -99,6 +99,11 @@ def test_mistakes_are_usage_errors(perdure, line, advice):
     assert advice in done.err
 
 
+def test_missing_argument_is_reported_with_the_misspelt_one(perdure):
+    done = perdure("""call Shop/buy '{"item": "a", "crad": "1"}'""")
+    assert "card is missing, and there is no parameter 'crad'" in done.err
+
+
 def test_idempotency_key_in_place_of_an_id_gets_advice(perdure):
     assert "`perdure invocations list`" in perdure("invocations describe order-1").err
 
@@ -118,7 +123,7 @@ def test_missing_result_is_reported(perdure):
 def test_idempotency_key_runs_the_handler_once(perdure):
     first, second = (perdure("call Counter/once/add 1 --idempotency-key k") for _ in range(2))
     assert (first.json, second.json) == (1, 1)
-    assert "already started" in second.err
+    assert "already started" in second.err and "use another idempotency key" in second.err
 
 
 def test_send_signal_and_attach(perdure):
@@ -141,7 +146,7 @@ def test_rejected_signal_fails_the_call(perdure):
 def test_retries_are_shown_until_ctrl_c(node, terminal, perdure, tmp_path, name, error):
     log = tmp_path / "stderr"
     with calling(node, log, f"Shop/{name}") as process:
-        wait_for(log.read_text, lambda text: error in text)
+        wait_for(log.read_text, lambda text: error in text and "Raise TerminalError" in text)
         process.send_signal(signal.SIGINT)
         assert process.wait(DEADLINE_SECONDS) == exit_codes.INTERRUPTED
     attach = re.search(r"perdure (call --attach (\S+).*)", log.read_text())

@@ -333,8 +333,29 @@ def test_stub_replaces_a_handler_of_another_program(durable: Durable) -> None:
 
 def test_what_a_handler_waits_for_is_named(durable: Durable) -> None:
     durable.stub(send_mail)
-    with pytest.raises(Stuck, match="the handler is waiting for an awakeable, and no timer"):
+    with pytest.raises(Stuck, match=r"waiting for an awakeable, and no timer.*durable\.resolve"):
         _ = durable.run(ask).result
+
+
+@step
+async def find_shelf() -> str:
+    return "top"
+
+
+@weekly.handler
+async def locate() -> str:
+    return await find_shelf()
+
+
+def test_stub_is_blamed_for_its_invalid_result(durable: Durable) -> None:
+    durable.stub(find_shelf)
+    with pytest.raises(Stuck, match=r"pass a valid result to `durable\.stub`"):
+        _ = durable.run(locate).result
+
+
+def test_calling_the_handler_in_a_test_gets_advice(durable: Durable) -> None:
+    with pytest.raises(RuntimeError, match=r"`durable\.run\(locate, \.\.\.\)`"):
+        durable.run(locate())
 
 
 def test_pytest_imports_perdure_as_it_is() -> None:
