@@ -77,8 +77,8 @@ def call(
     if not is_new:
         key = "idempotency key" if idempotency_key else "key"
         print_message(
-            f"An earlier call with the same {key} already started {id}, so this call's arguments "
-            f"were ignored. To start a new invocation, use another {key}."
+            f"An earlier call with the same {key} already started {id}. To start a new "
+            f"invocation, or to pass other arguments, use another {key}."
         )
     elif not send:
         print_message(f"Started {id}")

@@ -243,7 +243,7 @@ async def _serve(
         on_report(Failed(f"{error}. With `perdure dev`: {option}" if option else str(error)))
         return
     app._on_serve()
-    _warn_of_empty_services(app)
+    _warn_of_unserved(app)
     example = sample_call(app.services.values(), engine.ingress_url)
     names = tuple(sorted(app.services))
     on_report(Started(names, engine.ingress_url, engine.admin_url, example))
@@ -259,13 +259,13 @@ async def _serve(
         await close_resources()
 
 
-def _warn_of_empty_services(app: "App") -> None:
-    for name, service in app.services.items():
-        if not service.handlers:
-            sys.stderr.write(
-                f"Warning: {name} has no handlers. Decorate a function with @<service>.handler, "
-                "as in @shop.handler. A plain @handler is for methods of objects and workflows.\n"
-            )
+def _warn_of_unserved(app: "App") -> None:
+    from perdure.sdk.serving.unserved import describe_empty_services, describe_unserved_classes
+
+    problems = describe_empty_services(app)
+    if app._origin is not None and (module := sys.modules.get(app._origin.module)):
+        problems += describe_unserved_classes(module)
+    sys.stderr.writelines(f"Warning: {problem}.\n" for problem in problems)
 
 
 def program_files(failed: Iterable[str] = ()) -> tuple[Path, ...]:

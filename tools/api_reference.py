@@ -368,7 +368,7 @@ def _parameters(name: str, module: str, overloads: list[Function]) -> tuple[list
         for each, default in zip(positional, defaults, strict=True)
         if each.arg not in ("self", "cls")
     }
-    if arguments.vararg:
+    if arguments.vararg and arguments.vararg.arg != "_":  # which exists only to report a mistake
         found[arguments.vararg.arg] = f"*{arguments.vararg.arg}"
     keywords, options = dict[str, str](), dict[str, str]()
     if name in _OPTIONS:

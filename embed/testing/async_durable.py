@@ -11,7 +11,7 @@ from contextvars import copy_context
 from datetime import datetime
 from functools import partial
 from os import PathLike
-from typing import Any, ParamSpec, Self, TypeVar, Unpack, overload
+from typing import Any, Never, ParamSpec, Self, TypeVar, Unpack, overload
 
 from perdure.embed.testing.durable import Durable, Replay
 from perdure.embed.testing.fixture_client import FixtureClient
@@ -218,9 +218,9 @@ class AsyncDurable:
 
         await self._act(send, set_rule)
 
-    async def advance(self, **duration: float) -> None:
+    async def advance(self, *_: Never, **duration: float) -> None:
         """Moves the virtual clock forward. See ``Durable.advance``."""
-        await self._do(partial(self._durable.advance, **duration))
+        await self._do(partial(self._durable.advance, *_, **duration))
 
     async def replay(self, folder: str | PathLike[str]) -> None:
         """Checks the current code against saved journals. See ``Durable.replay``."""

@@ -10,7 +10,18 @@ from http import HTTPStatus
 from itertools import count
 from os import PathLike, fspath
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, ParamSpec, Self, TypeVar, Unpack, cast, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Literal,
+    Never,
+    ParamSpec,
+    Self,
+    TypeVar,
+    Unpack,
+    cast,
+    overload,
+)
 from urllib.parse import urlencode
 
 import msgspec
@@ -333,12 +344,14 @@ class Durable:
         if self._engine.is_open:
             self._act(self._send_limit(pattern))
 
-    def advance(self, **duration: float) -> None:
+    def advance(self, *_: Never, **duration: float) -> None:
         """Moves the virtual clock forward, running everything that becomes due.
 
         Args:
             duration: Keyword arguments for ``timedelta``, as in ``advance(days=3)``.
         """
+        if _:
+            raise TypeError("name the unit, as in `advance(seconds=3600)` or `advance(days=3)`")
         clock = self._engine.clock
         clock.follow_test()
         moment_ms = clock.now_ms() + round(timedelta(**duration).total_seconds() * 1000)

@@ -42,6 +42,8 @@ class Stub:
     """
 
     def __init__(self, result: Any, fails: Iterable[Exception], lost: int) -> None:
+        if not isinstance(fails, Iterable):
+            raise TypeError(f"fails must be a list of exceptions: write fails=[{fails!r}]")
         self.calls: list[tuple[Any, ...]] = []
         self._result = result
         self._fails = fails
@@ -65,6 +67,8 @@ class Stub:
             key = original.target[1] if isinstance(original, BoundHandler) else None
             for handler in handlers:
                 self._replace_handler(handler, key, patch)
+        elif isinstance(original, str):
+            raise TypeError(f"can't stub {original!r}: pass the step or handler, not its name")
         else:
             raise TypeError(
                 f"can't stub {original!r}, because it isn't a step, handler or resource. If it "

@@ -245,7 +245,7 @@ class CallOptions(Generic[P, R]):
             sagas.tree.add_command(made)
         made.place = journal.last_place
         if strict_mode.is_enabled or invocation.loop.is_paused:
-            watch_future(made, self._handler.name, can_be_sent=True)
+            watch_future(made, self._format_reference(), can_be_sent=True)
         return made
 
     def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent[R]:
@@ -270,17 +270,23 @@ class CallOptions(Generic[P, R]):
         invocation.journal.add(commands.with_digest(command, invocation.signals_digest))
         return sent
 
+    def _format_reference(self) -> str:
+        """Returns roughly how a program refers to the handler, for use in advice."""
+        handler = self._handler
+        prefix = "" if handler.kind is None else f"{handler.service_name}(key)."
+        return f"{prefix}{handler.name}"
+
     def _request(
         self, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> tuple[HandlerAttempt, commands.Request]:
         handler = self._handler
         if not is_in_handler():
-            name = f"{handler.service_name}.{handler.name}"
+            name, code = f"{handler.service_name}.{handler.name}", self._format_reference()
             raise OutsideHandler(
                 f"{name} can only be called directly from another handler. If this call is in a "
                 "step, move it to the handler that calls the step. In a test, write "
-                f"`durable.run({handler.name}, ...)`. Elsewhere, use a client: "
-                f"`await client.call({handler.name}, ...)`. To run the undecorated function, use "
+                f"`durable.run({code}, ...)`. Elsewhere, use a client: "
+                f"`await client.call({code}, ...)`. To run the undecorated function, use "
                 f"`{handler.name}.function`"
             )
         invocation = current()
@@ -346,8 +352,8 @@ def target_of(called: Any) -> "tuple[Handler[..., Any], str | None]":
     """
     if not hasattr(type(called), "target"):
         raise TypeError(
-            f"{find_user_code()} calls {called!r}, which is not a handler. Pass the function "
-            "decorated with @handler, not its name or its result"
+            f"{find_user_code()} calls {called!r}, which is not a handler. Pass the handler "
+            "itself, not its name or its result"
         )
     target: tuple[Handler[..., Any], str | None] = called.target
     return target

@@ -17,14 +17,14 @@ from perdure.sdk.errors import TerminalError
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.protocol.wire import FAILURE
-from perdure.sdk.runtime.awaited import guard_future, watch_value
+from perdure.sdk.runtime.awaited import guard_future, watch_condition, watch_value
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt, current
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.pending import guarded
 from perdure.sdk.runtime.results import read_result, read_signal
 from perdure.sdk.serialization.codecs import Use, codec_for
 from perdure.sdk.serialization.untyped import encode_message, encode_untyped
-from perdure.sdk.source_location import find_user_code
+from perdure.sdk.source_location import find_user_code, is_users
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
@@ -90,6 +90,14 @@ class Awakeable(DurableFuture[T], Generic[T]):
     """
 
     id: str
+
+    def __bool__(self) -> bool:
+        if is_users(sys._getframe(1).f_code.co_filename):
+            watch_condition(self, "an awakeable")
+        return True
+
+    def __str__(self) -> str:
+        return "<awakeable: use its .id to hand it out, or await it for its value>"
 
 
 @overload

@@ -538,7 +538,7 @@ class Method(Generic[S, P, R]):
                 )
             raise TypeError(
                 f"{find_user_code()} calls {self.name} without an object key. Use "
-                f'{self.owner}("key").{self.name}(...)'
+                f'{self.owner}("key").{self.name}'
             )
 
 

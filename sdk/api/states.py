@@ -403,8 +403,8 @@ def states_of(instance: "Object", name: str) -> States | StatesOfStep:
     """
     if instance._states is None:
         raise OutsideHandler(
-            f"{name} belongs to another object and can't be accessed directly. Add a handler that "
-            "returns it, and call that handler"
+            f"{name} belongs to another object and can't be accessed directly. Access it in a "
+            "method that is decorated with @handler, and call that method"
         )
     return instance._states
 

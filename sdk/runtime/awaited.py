@@ -157,6 +157,16 @@ def watch_value(future: DurableFuture[Any], name: str) -> None:
         _watch(future, f"{text} it. Add `await`")
 
 
+def watch_condition(future: DurableFuture[Any], name: str) -> None:
+    """Registers a future that is used as a condition, where it is always true.
+
+    There is no warning if it is awaited later, as in ``if approval: await approval``.
+    """
+    if strict_mode.is_enabled:
+        text = f"{find_user_code()} tests {name} without `await`, so the condition is always true"
+        _watch(future, f"{text}. Test the value that `await` returns")
+
+
 def guard_future(future: DurableFuture[Any], subject: str, **attributes: object) -> None:
     """Prevents a synchronous handler from using a future in place of the result.
 
@@ -232,7 +242,8 @@ def log_unawaited(loop: DurableLoop) -> None:
 
 
 def _watch(future: DurableFuture[Any], text: str) -> None:
-    future.__class__ = _watched(type(future))
+    if not isinstance(future, _Watched):
+        future.__class__ = _watched(type(future))
     future.durable_loop.unawaited[hash(future)] = Unawaited(future, text)
 
 

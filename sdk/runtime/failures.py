@@ -4,7 +4,7 @@ import logging
 import re
 import traceback
 from contextvars import Context, copy_context
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from perdure.sdk.errors import (
     NeedsCorrection,
@@ -184,6 +184,11 @@ def describe_error(error: BaseException) -> str:
             f"{message.rstrip('.')}. Use `perdure.sync.wait(...)` in a synchronous handler, or "
             "`await` in async code. If the coroutine performs I/O, make it a @step"
         )
+    if isinstance(primary, AttributeError) and _is_set_by_init(primary):
+        message += (
+            ". Handlers run without calling __init__, so declare "
+            f"`{primary.name} = state(...)` in the class"
+        )
     origin = find_raising_line(primary) or find_raising_line(error)
     if origin not in message:
         message += f" ({origin})"
@@ -194,3 +199,10 @@ def describe_error(error: BaseException) -> str:
         return message
     where = f" ({location})" if is_new else ""
     return f"{message}, caused by {name_error(root)}{where}"
+
+
+def _is_set_by_init(error: AttributeError) -> bool:
+    """Returns whether an object or workflow lacks an attribute that its ``__init__`` mentions."""
+    kind: Any = type(error.obj)
+    code = getattr(kind.__init__, "__code__", None)
+    return hasattr(kind, "state_fields") and code is not None and error.name in code.co_names

@@ -59,10 +59,12 @@ def load_app(program: str) -> App:
     if not isinstance(app, App):
         raise UnusableProgram(f"{path} has no App named {name}")
     if not app.services:
-        raise UnusableProgram(
-            f'{path} declares no services: create one with shop = Service("Shop"), and decorate a '
-            "function with @shop.handler"
+        from perdure.sdk.serving.unserved import describe_unserved_classes  # rarely needed
+
+        advice = ". ".join(describe_unserved_classes(module)) or (
+            'create one with shop = Service("Shop"), and decorate a function with @shop.handler'
         )
+        raise UnusableProgram(f"{path} declares no services: {advice}")
     app._origin = Origin(module.__name__, directory, environment, program)
     app._remember_sources()
     return app

@@ -4,6 +4,7 @@ import asyncio
 import re
 from collections.abc import Callable
 from copy import copy
+from datetime import timedelta
 from itertools import repeat
 
 import pytest
@@ -12,6 +13,7 @@ from perdure import (
     Client,
     Embedded,
     InvocationPaused,
+    Object,
     Retry,
     RetryLater,
     Service,
@@ -20,6 +22,7 @@ from perdure import (
     awakeable,
     handler,
     promise,
+    resolve,
     signal,
     step,
 )
@@ -269,3 +272,46 @@ def test_call_of_a_missing_handler_is_logged_once(
     found = [vars(each) for each in caplog.records if each.levelname == "WARNING"]
     assert len(found) == 1
     assert "the handler VaultOfOthers/open_door was not found" in str(found)
+
+
+@bank.handler
+async def approve(is_awaited: bool) -> bool:
+    approval = awakeable(bool)
+    resolve(approval.id, False)
+    if approval and is_awaited:
+        return await approval
+    return True
+
+
+def test_awakeable_as_a_condition_gives_a_warning_unless_it_is_awaited(durable: Durable) -> None:
+    assert durable.run(approve, True).result is False
+    with pytest.warns(RuntimeWarning, match="in approve tests an awakeable without `await`"):
+        assert durable.run(approve, False).result is True
+
+
+class Spot(Object, elsewhere=True):
+    def __init__(self, key: str) -> None:
+        super().__init__(key)
+        self._plates = list[str]()
+
+    @handler
+    async def count(self) -> int:
+        return len(self._plates)
+
+
+def test_attribute_from_init_gets_advice(durable: Durable) -> None:
+    with pytest.raises(Stuck, match="Handlers run without calling __init__"):
+        _ = durable.run(Spot("a").count).result
+
+
+def test_mistakes_with_a_stub_get_advice(durable: Durable) -> None:
+    with pytest.raises(TypeError, match="not its name"):
+        durable.stub("charge")
+    with pytest.raises(TypeError, match=r"write fails=\[OSError\(\)\]"):
+        durable.stub(charge, fails=OSError())
+
+
+@pytest.mark.parametrize("duration", [3600, timedelta(hours=1)])
+def test_advancing_without_a_unit_gets_advice(durable: Durable, duration) -> None:
+    with pytest.raises(TypeError, match=r"advance\(seconds=3600\)"):
+        durable.advance(duration)
