@@ -135,7 +135,11 @@ class _Signature:
         if kind in types or (kind == "integer" and "number" in types):
             return text.encode()
         if "string" not in types:
-            raise ValueError(f"{text!r} is not a valid value for {name}")
+            example = """'["a", "b"]'""" if "array" in types else """'{"a": 1}'"""
+            advice = f". Write it as JSON in single quotes, as in {name}={example}"
+            if types.isdisjoint(("array", "object")):
+                advice = ""
+            raise ValueError(f"{text!r} is not a valid value for {name}{advice}")
         return msgspec.json.encode(text)
 
     def _placeholder(self, schema: object) -> str:
@@ -171,7 +175,10 @@ def _parse_assignments(words: Sequence[str]) -> dict[str, str]:
     given: dict[str, str] = {}
     for word in words:
         if (match := _ASSIGNMENT.fullmatch(word)) is None:
-            raise ValueError(f"expected NAME=VALUE pairs or a single JSON value, not {word!r}")
+            advice = ". Quote a value that contains spaces, as in name='a b'" if given else ""
+            raise ValueError(
+                f"expected NAME=VALUE pairs or a single JSON value, not {word!r}{advice}"
+            )
         if match[1] in given:
             raise ValueError(f"{match[1]} was given twice")
         given[match[1]] = match[2]

@@ -21,7 +21,7 @@ _SHOWN_ENTRIES = ("Run", "Call", "OneWayCall", "Sleep")
 _BLOCKED = ("call", "several", "key_held")
 # By status reason: advice, and the verb of `perdure invocations` that completes it.
 _NEXT_STEPS = {
-    "failing": ("Raise TerminalError to fail without retries. To stop retrying, run", "cancel"),
+    "failing": ("Errors other than TerminalError are retried. Fix the cause, or run", "cancel"),
     "gave_up": ("Fix the cause, then run", "resume"),
 }
 
@@ -138,5 +138,5 @@ def _reason(invocation: Document) -> Document:
     return cast(Document, invocation.get("reason", {}))
 
 
-def _message(failure: object) -> object:
-    return cast(Document, failure).get("message")
+def _message(failure: object) -> str:
+    return " ".join(str(cast(Document, failure).get("message", "")).split())

@@ -218,8 +218,8 @@ def _print_refusal(refused: AdminApiError) -> None:
 def _advice(error: PerdureError, command: list[str]) -> str | None:
     if isinstance(error, NodeUnreachable):
         return (
-            "start a node with `perdure dev FILE` or `perdure up`, or point --admin-url or "
-            "PERDURE_ADMIN_URL at a running node"
+            "start a node with `perdure dev FILE` or `perdure up`, and check it for errors. "
+            "To reach another node, use --admin-url or PERDURE_ADMIN_URL"
         )
     if isinstance(error, UnexpectedAnswer):
         return "pass the URL of the node's admin API (port 9070 by default) with --admin-url"

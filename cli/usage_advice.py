@@ -57,6 +57,12 @@ def advise(error: click.UsageError, arguments: Sequence[str]) -> tuple[str, str]
         advice = _advise_option(context.command, error.option_name)
         message = f"`{context.command_path}` has no option {error.option_name}"
         return (message, advice) if advice else None
+    if context.command.name == "reload" and any(each.endswith(".py") for each in arguments):
+        return (
+            "`perdure reload` doesn't take a file",
+            "run `perdure reload` to reload the program that is running. `perdure dev` reloads "
+            "whenever you save",
+        )
     group, depth = context.command, context.command_path.count(" ")
     if not isinstance(group, click.Group) or depth >= len(arguments):
         return None

@@ -113,7 +113,9 @@ class Durable:
         self._services = ServicesInTest(seed, module)
         self._engine = EngineInTest(self._services.are_working)
         self._open_runs: list[Run[Any]] = []
+        self._last_run: Run[Any] | None = None
         self._stubs: list[Stub] = []
+        self._late_stubs: list[Stub] = []  # those that were created after a handler had started
         self._replayed = set[RunId]()
         self._limits: dict[str, bytes] = {}  # rules by pattern, for every engine of the test
         self._calls = 0
@@ -155,6 +157,8 @@ class Durable:
             args: The handler's positional arguments.
             kwargs: The handler's keyword arguments.
         """
+        if not isinstance(self, Durable):
+            raise TypeError("use the fixture instead of the class: `def test_x(durable: Durable)`")
         run: Run[R] = self._do(self._start(handler, args, kwargs))
         self.settle(run)
         return run
@@ -254,6 +258,8 @@ class Durable:
         """
         stub = Stub(result, tuple(fails) if isinstance(fails, list | tuple) else fails, lost)
         self._stubs.append(stub)
+        if self._last_run is not None:
+            self._late_stubs.append(stub)
         stub.replace(step, self.patch)
         called = step.declared if isinstance(step, Method) else step
         if isinstance(called, Handler | BoundHandler):
@@ -472,6 +478,21 @@ class Durable:
         )
         return messages
 
+    def _find_hints(self) -> list[str]:
+        """Returns the likely mistakes of a test that has failed."""
+        hints, run = [], self._last_run
+        if run and run.has_ended and isinstance(run.outcome, Exception) and not run._is_read:
+            hints.append(
+                f"The last handler failed with {run.outcome!r}, which `durable.run` doesn't "
+                "raise. Read `.result` to get the error."
+            )
+        if any(not stub.calls for stub in self._late_stubs):
+            hints.append(
+                "A stub was created after a handler had run, and was never called. Call "
+                "`durable.stub` before `durable.run`."
+            )
+        return hints
+
     def find_reasons(self) -> list[str]:
         """Explains why invocations aren't making progress, for use in a ``Stuck`` error."""
         page = self._do(self._read("/perdure/invocations?limit=1000"))
@@ -611,6 +632,7 @@ class Durable:
             invocation = await self._send(handler, args, kwargs)
             decode = handler.target[0].signature.result.decode
         run: Run[Any] = Run(self, invocation, decode)
+        self._last_run = run
         self._open_runs.append(run)
         return run
 

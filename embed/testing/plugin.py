@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from perdure.embed.testing.async_durable import AsyncDurable
     from perdure.embed.testing.durable import Durable
 
-_FIXTURES = {"durable", "durable_async"}
+_FIXTURE = pytest.StashKey["Durable"]()
 _TERMINAL = pytest.StashKey[int]()  # a copy of stderr, which pytest's capturing doesn't redirect
 
 
@@ -35,11 +35,14 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, Any]:
-    """Adds ``--durable-seed`` to a failed test's report, so that the failure can be reproduced."""
+    """Adds likely mistakes to a failed test's report, and the seed that reproduces the failure."""
     report = yield
-    seed = item.config.getoption("--durable-seed")
-    if report.failed and seed and _FIXTURES.intersection(getattr(item, "fixturenames", ())):
-        report.sections.append(("Durable", f"repeat with: pytest --durable-seed {seed}"))
+    if report.failed and (fixture := item.stash.get(_FIXTURE, None)):
+        lines = fixture._find_hints()
+        if seed := item.config.getoption("--durable-seed"):
+            lines.append(f"repeat with: pytest --durable-seed {seed}")
+        if lines:
+            report.sections.append(("Durable", "\n".join(lines)))
     return report
 
 
@@ -79,7 +82,9 @@ def durable(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> 
     module = getattr(request.node.getparent(pytest.Module), "module", None)
     terminal = request.config.stash.get(_TERMINAL, 2)
     with closing(Durable(monkeypatch, seed, getattr(module, "__name__", ""), terminal)) as fixture:
+        request.node.stash[_FIXTURE] = fixture
         yield fixture
+        del request.node.stash[_FIXTURE]  # pytest retains its items until the session ends
 
 
 @pytest.fixture

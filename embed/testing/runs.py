@@ -63,7 +63,7 @@ class Run(Generic[R]):
         self.id = invocation_id
         self.decode = decode
         self.outcome: R | Exception
-        self.has_ended = False
+        self.has_ended = self._is_read = False
         self._durable = durable
         self._tries = durable.tries[invocation_id]
 
@@ -84,6 +84,7 @@ class Run(Generic[R]):
             TerminalError: The handler failed.
             Stuck: The handler is waiting for outside input or failing repeatedly.
         """
+        self._is_read = True
         if not self.has_ended:
             self._check_thread("the handler hasn't completed", "result(run)")
             self._durable.settle(self)

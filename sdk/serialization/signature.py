@@ -39,6 +39,7 @@ from perdure.sdk.serialization.wrappers import find_passed
 from perdure.sdk.source_location import describe_function, is_users
 
 _BAD_REQUEST = 400
+_SELF_NAMES = ("self", "_self", "_", "this")
 PLAIN_RULES = {"required": False, "contentType": "*/*"}
 """The input rules for ``bytes``, which accept any content type and an empty body."""
 _NO_LOCALS: dict[str, Any] = {}
@@ -154,9 +155,7 @@ class Signature(NamedTuple):
             if name in found:
                 values[name] = checked(name, partial(codec.decode, found[name]))
             elif not self._has_default(name):
-                unknown = next((each for each in found if each not in self.arguments), None)
-                hint = "" if unknown is None else f", and there is no parameter {unknown[:60]!r}"
-                raise TerminalError(f"{name} is missing{hint}", code=_BAD_REQUEST)
+                raise TerminalError(f"{name} is missing", code=_BAD_REQUEST)
         return values
 
     def complete(self, given: dict[str, Any]) -> dict[str, Any]:
@@ -211,6 +210,10 @@ def read_signature(function: Callable[..., Any], *, skips_self: bool = False) ->
     if skips_self and not signature.parameters:
         where = f"{function.__qualname__} ({describe_function(function)})"
         raise TypeError(f"{where} is a method, so its first parameter must be self")
+    if skips_self and (first := next(iter(signature.parameters))) not in _SELF_NAMES:
+        from perdure.sdk.serialization.signature_advice import warn_of_missing_self  # rarely needed
+
+        warn_of_missing_self(function, first)
     found = list(signature.parameters.values())[1 if skips_self else 0 :]
     passed = find_passed(function)
     found = [each for each in found if each.name not in passed or each.default is not each.empty]

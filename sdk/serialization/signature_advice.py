@@ -7,6 +7,7 @@ confidential.
 import inspect
 import json
 from collections.abc import Callable
+from difflib import get_close_matches
 from typing import TYPE_CHECKING, Any
 
 from perdure.sdk.errors import TerminalError
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
     from perdure.sdk.serialization.signature import Signature
 
 _CONTEXT_NAMES = ("ctx", "_ctx", "context", "self")
+_KEYS_COMPARED_MAX = 20
 _DEFINE_FIRST = "Define or import it above this function, and outside `if TYPE_CHECKING:`"
 
 
@@ -33,6 +35,14 @@ def warn_of_context(function: Callable[..., Any], parameter: inspect.Parameter) 
             "type annotation",
             *(function.__qualname__, describe_function(function), parameter.name, NO_CONTEXT),
         )
+
+
+def warn_of_missing_self(function: Callable[..., Any], first: str) -> None:
+    """Logs a warning for a method whose first parameter has an unusual name."""
+    _log.warning(
+        "%s (%s) is a method, so `%s` receives the object, not an argument. Add `self` before it",
+        *(function.__qualname__, describe_function(function), first),
+    )
 
 
 def explain_undefined(function: Callable[..., Any], error: NameError) -> NameError:
@@ -80,6 +90,10 @@ def _advise_on_input(signature: "Signature", payload: bytes) -> str:
             "The handler has only one parameter, so send the value on its own, without "
             f'{{"{first.name}": ...}} around it'
         )
+    unknown = [key for key in keys or () if key not in signature.parameters][:_KEYS_COMPARED_MAX]
+    for name in signature.required if others else ():
+        if name not in (keys or ()) and get_close_matches(name, unknown, n=1):
+            return f'The input has a field with a similar name: check the spelling of "{name}"'
     return ""
 
 

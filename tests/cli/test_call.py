@@ -87,6 +87,8 @@ def test_arguments_get_the_declared_types(perdure, line, result):
         ("Shop/buy item=a card=1 cuont=2", "unknown argument 'cuont'"),
         ("Shop/buy item=a card=1 count=two", "not a valid value for count"),
         ("Shop/buy item=a item=b", "twice"),
+        ("Shop/buy item=green tea card=1", "Quote a value that contains spaces"),
+        ("Shop/ship address=1,2", "Write it as JSON in single quotes"),
         ("Shop/greet", "name=STRING"),
         ("Shop/greet Ada", "name=STRING"),
         ("Shop/greet nmae=Ada", "name=STRING"),
@@ -99,9 +101,9 @@ def test_mistakes_are_usage_errors(perdure, line, advice):
     assert advice in done.err
 
 
-def test_missing_argument_is_reported_with_the_misspelt_one(perdure):
+def test_misspelt_field_is_pointed_out_without_quoting_the_input(perdure):
     done = perdure("""call Shop/buy '{"item": "a", "crad": "1"}'""")
-    assert "card is missing, and there is no parameter 'crad'" in done.err
+    assert 'check the spelling of "card"' in done.err and "crad" not in done.err
 
 
 def test_idempotency_key_in_place_of_an_id_gets_advice(perdure):
@@ -146,7 +148,7 @@ def test_rejected_signal_fails_the_call(perdure):
 def test_retries_are_shown_until_ctrl_c(node, terminal, perdure, tmp_path, name, error):
     log = tmp_path / "stderr"
     with calling(node, log, f"Shop/{name}") as process:
-        wait_for(log.read_text, lambda text: error in text and "Raise TerminalError" in text)
+        wait_for(log.read_text, lambda text: error in text and "TerminalError" in text)
         process.send_signal(signal.SIGINT)
         assert process.wait(DEADLINE_SECONDS) == exit_codes.INTERRUPTED
     attach = re.search(r"perdure (call --attach (\S+).*)", log.read_text())

@@ -24,6 +24,7 @@ from perdure.cli import exit_codes
         ("invocations show inv_1", "`perdure invocations describe`"),
         ("services config veiw", "`perdure services config view`"),
         ("services Shop", "choose from list, describe"),
+        ("reload shop.py", "doesn't take a file"),
         ("up --port 8081", "--ingress-address 127.0.0.1:8081"),
         ("dev shop.py --port=8081", "--ingress-address 127.0.0.1:8081"),
         ("services list --port 9071", "--admin-url"),

@@ -338,7 +338,7 @@ def test_seed_changes_the_order_of_steps() -> None:
 
 _TESTS = """
 import asyncio
-from perdure import Service
+from perdure import Service, TerminalError, step
 
 naps = Service("Naps")
 
@@ -352,16 +352,30 @@ def test_good(durable):
 
 def test_bad(durable):
     assert durable.run(nap).result == "tired"
+
+@step
+async def ring() -> None:
+    raise TerminalError("broken")
+
+@naps.handler
+async def wake() -> None:
+    await ring()
+
+def test_too_late(durable):
+    durable.run(wake)
+    assert durable.stub(ring).calls
 """
 
 
 @pytest.mark.slow
-def test_failure_names_its_seed_in_parallel_runs(tmp_path: Path) -> None:
+def test_failure_reports_its_seed_and_likely_mistakes_in_parallel_runs(tmp_path: Path) -> None:
     (tmp_path / "test_naps.py").write_text(_TESTS)
     command = [sys.executable, "-m", "pytest", "-n2", "--durable-seed=17", "test_naps.py"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120)
-    assert "1 failed, 1 passed" in done.stdout
+    assert "2 failed, 1 passed" in done.stdout
     assert "repeat with: pytest --durable-seed 17" in done.stdout
+    assert done.stdout.count("Read `.result` to get the error") == 1
+    assert done.stdout.count("Call `durable.stub` before `durable.run`") == 1
 
 
 def test_thread_that_answers_a_handler_is_refused_with_the_line(durable: Durable) -> None:

@@ -315,3 +315,16 @@ def test_mistakes_with_a_stub_get_advice(durable: Durable) -> None:
 def test_advancing_without_a_unit_gets_advice(durable: Durable, duration) -> None:
     with pytest.raises(TypeError, match=r"advance\(seconds=3600\)"):
         durable.advance(duration)
+
+
+def test_using_the_fixtures_class_gets_advice() -> None:
+    with pytest.raises(TypeError, match="use the fixture instead of the class"):
+        Durable.run(approve, True)
+
+
+def test_method_without_self_gives_a_warning(caplog) -> None:
+    class Pet(Object, elsewhere=True):
+        @handler
+        async def greet(owner: str) -> None: ...
+
+    assert "`owner` receives the object, not an argument. Add `self`" in caplog.text
