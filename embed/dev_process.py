@@ -263,7 +263,7 @@ def _warn_of_unserved(app: "App") -> None:
     from perdure.sdk.serving.unserved import describe_empty_services, describe_unserved_classes
 
     problems = describe_empty_services(app)
-    if app._origin is not None and (module := sys.modules.get(app._origin.module)):
+    if module := sys.modules.get(app._origin.module):
         problems += describe_unserved_classes(module)
     sys.stderr.writelines(f"Warning: {problem}.\n" for problem in problems)
 
