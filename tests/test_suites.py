@@ -1,4 +1,4 @@
-"""CI runs every test exactly once."""
+"""Every test belongs to exactly one stage of CI."""
 
 import re
 from itertools import combinations
@@ -25,10 +25,10 @@ def test_ci_runs_each_suite_once(suite: Suite) -> None:
     assert _stages().count(suite) == 1
 
 
-def test_full_ci_run_includes_each_stage_once() -> None:
+def test_default_ci_run_includes_each_stage_once_except_the_longest() -> None:
     lists = re.findall(r"^ +run_stages ([a-z -]+)", (ROOT / ".ci/run").read_text(), re.MULTILINE)
 
-    assert sorted(" ".join(lists).split()) == sorted(_stages())
+    assert sorted([*" ".join(lists).split(), "test-slow"]) == sorted(_stages())
 
 
 def test_github_workflow_runs_the_same_stages() -> None:

@@ -21,7 +21,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [lint, test, check, test-ui, test-pythons, sdks, compose, test-all]
+        stage: [lint, test, check, test-ui, test-pythons, sdks, compose, test-all, test-slow]
     steps:
       - uses: actions/checkout@v5
         with:

@@ -21,6 +21,7 @@ def test_a_seed_always_gives_the_same_history() -> None:
     assert run_seed(3).history == run_seed(3).history
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("mutation", MUTATIONS, ids=lambda mutation: mutation.rule)
 def test_mutation_is_noticed(mutation: Mutation) -> None:
     for seed in range(mutation.first_seed, mutation.first_seed + 100):

@@ -35,5 +35,5 @@ class ParallelWorker:
         """
         items.sort(key=lambda item: item.path.parts)
         yield
-        slow = {item.path for item in items if item.get_closest_marker("slow")}
+        slow = {item.path for item in items if any(map(item.get_closest_marker, ("slow", "long")))}
         items.sort(key=lambda item: (item.path not in slow, item.path.parent.name not in _LONGEST))
