@@ -68,7 +68,10 @@ class Stub:
             for handler in handlers:
                 self._replace_handler(handler, key, patch)
         elif isinstance(original, str):
-            raise TypeError(f"can't stub {original!r}: pass the step or handler, not its name")
+            raise TypeError(
+                f"can't stub {original!r}, because a string isn't a step, handler or resource. "
+                "Pass the function itself, not its name"
+            )
         else:
             raise TypeError(
                 f"can't stub {original!r}, because it isn't a step, handler or resource. If it "
