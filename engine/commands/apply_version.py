@@ -153,7 +153,8 @@ RETRY_FACTS = 8
 """Partitions record what bulk retries need to know.
 
 This includes the latest invocation of a debounced group, the purpose of each call to a shared
-invocation, and whether any at-most-once step has started.
+invocation, whether a workflow was awaited before its rerun, and whether any at-most-once step has
+started.
 """
 FAILURE_DEPLOYMENTS = 8
 """A failed attempt records the deployment that it ran on."""

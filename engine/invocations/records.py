@@ -6,7 +6,7 @@ In this module's function names, *record* means an invocation's ``Completed`` ro
 import msgspec
 
 from perdure.core.ids import InvocationId
-from perdure.engine.commands.apply_version import LIFECYCLE
+from perdure.engine.commands.apply_version import LIFECYCLE, RETRY_FACTS
 from perdure.engine.invocations.journal_writer import update_indexes
 from perdure.engine.invocations.transition_types import (
     Handover,
@@ -69,9 +69,13 @@ def supersede_record(rerun: RerunHandover) -> None:
     else:
         context.store.invocations.put(rerun.id, msgspec.structs.replace(row, rerun_as=rerun.new_id))
     # A parent's rerun must still recognize a child workflow that was rerun separately.
-    lineage = row.spec.source.caller_lineage() if is_replaced else row.spec.source.lineage
+    source, text = row.spec.source, row.spec.target.text()
+    lineage = source.caller_lineage() if is_replaced else source.lineage
+    was_awaited = False
+    if is_replaced and context.store.apply_version >= RETRY_FACTS:
+        was_awaited = source.was_awaited or (row.spec.sink is not None and not source.is_cleanup)
     rerun.set_spec(
-        source=Source(SourceKind.RESTART, rerun.id, row.spec.target.text(), 0, lineage),
+        source=Source(SourceKind.RESTART, rerun.id, text, 0, lineage, was_awaited=was_awaited),
         created_at_ms=context.now_ms,
         execute_at_ms=0,
         completion_retention_ms=command.completion_retention_ms,

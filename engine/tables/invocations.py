@@ -129,6 +129,8 @@ class Source(msgspec.Struct, frozen=True, array_like=True, gc=False):
     lineage: Lineage | None = None
     # True if the call is part of its caller's cleanup.
     is_cleanup: bool = False
+    # True for the rerun of a workflow whose caller awaited the original run.
+    was_awaited: bool = False
 
     def caller_lineage(self) -> Lineage | None:
         """Identifies the run that made the call. Returns None if the caller isn't a handler."""

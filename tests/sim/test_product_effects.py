@@ -160,3 +160,28 @@ def test_a_rerun_keeps_only_the_sends_that_a_kill_has_spared(seconds: int, booki
 def test_a_step_whose_wait_was_cancelled_is_not_mistaken_for_a_missing_await() -> None:
     race = t.Wait(3, (t.FanOut(4, work=(t.Check(5),), fan_in="first"), t.Sleep(6)))
     assert play(t.Call(1, (t.Book(2), race))) == ["book"]
+
+
+def test_a_child_is_not_retried_after_its_callers_rerun_was_killed() -> None:
+    child = t.Call(4, (t.Book(5), t.Ask(6, is_rejected=True)), "workflow", is_undone_by_caller=True)
+    call = t.Call(1, (t.Saga(2, (t.Book(3, t.Step(1)), child)),))
+    effects = play(call, s.Rerun(1, after=3), s.Manage("kill", 1, after=0.5))
+    assert effects == ["book", "book", "refund", "refund"]
+
+
+def test_a_child_workflow_is_not_retried_again_once_its_caller_has_carried_on() -> None:
+    child = t.Call(3, (t.Book(4), t.Raise(5)), "workflow")
+    call = t.Call(1, (t.Try(2, (child,)), BUG), "workflow")
+    assert play(call, s.Fix(after=5), s.Retry()) == ["book", "book"]
+
+
+def test_a_saga_that_was_killed_during_a_refund_is_left_to_a_person() -> None:
+    booking = t.Book(4, refund=t.Step(failure="hangs"), refunds_by_call=True)
+    call = t.Call(1, (t.Call(2, (t.Saga(3, (booking, t.Raise(5))),)),))
+    assert play(call, s.Manage("kill", 2, after=2)) == ["book"]
+
+
+def test_a_shielded_block_finishes_when_its_cancelled_saga_is_resumed() -> None:
+    shielded = t.Shield(4, (t.Call(5, (t.Sleep(6, 2),)), t.Check(7)))
+    call = t.Call(1, (t.Saga(2, (t.Book(3, refund=BROKEN), shielded)),))
+    assert play(call, s.Manage("cancel", 1, after=0.3)) == ["book", "refund"]

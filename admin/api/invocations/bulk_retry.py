@@ -65,6 +65,9 @@ class BulkRetry:
         # For each caller that has been checked, the invocations on which its retry depends, or None
         # if it will be skipped.
         self._callers: dict[str, list[str] | None] = {}
+        # Until the selection is seen to include stopped invocations, stopped callers count as
+        # unselected.
+        self._selects_stopped = False
         # The objects with a call that is still compensating, which later calls must not overtake.
         self._held_locks: set[str] = set()
 
@@ -78,7 +81,9 @@ class BulkRetry:
             ids = [*known]
         self._options = replace(self._options, uses_at_most_once=await uses_at_most_once(context))
         self._deadline = asyncio.get_running_loop().time() + _CLEANUP_WAIT_S
-        for positions in split_into_rounds(await read_positions(context, ids)):
+        selected = await read_positions(context, ids)
+        self._selects_stopped |= any(each.is_stopped for each in selected)
+        for positions in split_into_rounds(selected):
             locks: dict[str, str] = {}
             for each in positions:
                 if each.error:
@@ -112,9 +117,10 @@ class BulkRetry:
         rows, missing = await read_by_id(self._context, [*map(parse_invocation, ids)], None)
         for verdict in verdicts:
             id, position = verdict.id, positions[verdict.id]
+            is_unselected = position.is_stopped and not (verdict.skip or self._selects_stopped)
             if id not in rows:  # It has expired, unless its partition is unavailable.
                 self._callers[id] = None if missing else []
-            elif verdict.error or verdict.skip not in _HARMLESS_SKIPS:
+            elif verdict.error or is_unselected or verdict.skip not in _HARMLESS_SKIPS:
                 self._callers[id] = None
             else:
                 rerun_id = msgspec.convert(rows[id], Invocation).rerun_as or ""

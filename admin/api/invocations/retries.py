@@ -284,12 +284,13 @@ async def _read_facts(
     repeated = {call: each for call, each in found.items() if each.state != "never"}
     is_repeated = is_complete and len(repeated) == len(calls)
     handled = sum(each.is_handled for each in found.values())
+    is_handled_rerun = spec.source.was_awaited and await _has_starter_carried_on(context, id, row)
     others = [each for call, each in found.items() if not (each.is_handled or call in repeated)]
-    is_unwanted = is_complete and not others
+    is_unwanted = (is_complete or is_handled_rerun) and not others
     is_workflow = spec.target.kind == HandlerKind.WORKFLOW_RUN
     facts = Facts(
         repetition=combine([*repeated.values()]).state if is_repeated else "never",
-        handled=("all" if is_unwanted else "some") if handled else "none",
+        handled=("all" if is_unwanted else "some") if handled or is_handled_rerun else "none",
         is_cleanup_only=await _is_cleanup_only(context, id, original),
         is_key_reused=is_workflow and workflow_uses.is_superseded(store, target, spec),
         is_superseded=is_superseded(store, target, spec),
@@ -329,9 +330,14 @@ async def _is_cleanup_only(context: Context, id: InvocationId, row: Invocation) 
         return False
     if row.spec.target.kind != HandlerKind.WORKFLOW_RUN:
         return True  # The original run is gone, and with it the link to any caller.
+    # Reruns from earlier releases don't know whether they were awaited.
+    return await _has_starter_carried_on(context, id, row)
+
+
+async def _has_starter_carried_on(context: Context, id: InvocationId, row: Invocation) -> bool:
+    """Returns whether the handler that started a workflow has carried on, given its rerun."""
     if (caller := row.spec.source.lineage) is None:
         return False
-    # A workflow's rerun knows its caller, but not whether that caller awaited it.
     call = HandlerCall(id, caller.origin, caller.accepted_lsn, is_awaited=True)
     return (await find_repetition(context, call, row, False)).is_handled
 

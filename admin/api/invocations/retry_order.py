@@ -52,7 +52,8 @@ class RetryPosition(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
     Invocations with the same `lock` run one at a time. `caller_id` is set if the caller has to be
     retried after this invocation, and `needs_caller` if the work is of no use otherwise.
-    `error` is set if the position couldn't be determined.
+    `is_stopped` is true if it was cancelled or killed. `error` is set if the position couldn't be
+    determined.
     """
 
     id: str
@@ -60,6 +61,7 @@ class RetryPosition(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     lock: str = ""
     caller_id: str = ""
     needs_caller: bool = False
+    is_stopped: bool = False
     error: str = ""
 
 
@@ -163,18 +165,19 @@ def _position_of(context: Context, text: str) -> RetryPosition:
     spec = row.spec
     age, lock, caller = _age_of(store, id, spec), lock_of(spec).hex(), spec.source.caller_lineage()
     is_workflow = spec.target.kind == HandlerKind.WORKFLOW_RUN
+    is_stopped = has_been_stopped(store, id)
     if caller is not None and (is_workflow or (spec.idempotency_key and spec.sink)):
         # A child that makes its parent fail completes first, even if both are reruns.
         tiebreak = age if spec.target.kind == HandlerKind.EXCLUSIVE else (-spec.created_at_ms,)
         caller_id = format_invocation_id(spec.sink.caller if spec.sink else caller.origin)
-        # A workflow's rerun doesn't know whether the original was awaited.
+        # Reruns from earlier releases don't know whether they were awaited.
         may_be_awaited = spec.sink is not None or spec.source.kind == SourceKind.RESTART
         needs_caller = may_be_awaited and not spec.source.is_cleanup
         rank = (_CHILDREN, row.completed_at_ms, *tiebreak)
-        return RetryPosition(text, rank, lock, caller_id, needs_caller)
-    if has_been_stopped(store, id) and any(call_in(entry) for _, entry in store.journal.scan(id)):
-        return RetryPosition(text, (_STOPPED, *age), lock)
-    return RetryPosition(text, (_OTHERS, *age), lock)
+        return RetryPosition(text, rank, lock, caller_id, needs_caller, is_stopped)
+    has_called = is_stopped and any(call_in(entry) for _, entry in store.journal.scan(id))
+    phase = _STOPPED if has_called else _OTHERS
+    return RetryPosition(text, (phase, *age), lock, is_stopped=is_stopped)
 
 
 def _age_of(store: PartitionStore, id: InvocationId, spec: Spec) -> tuple[int, int]:

@@ -190,16 +190,19 @@ def _was_called_off(history: History, run: Run) -> bool:
 
 def _has_new_work(history: History, run: Run, since: float) -> bool:
     steps = (each for each in history.world.work if each.invocation == run.invocation)
+    places = history.places
     return any(
-        each.began > since and each.action != "refund" and not history.places.is_cleanup(each.place)
+        not (places.is_cleanup(each.place) or places.enclosing(each.place, t.Shield))
         for each in steps
+        if each.began > since and each.action != "refund"
     )
 
 
 def _has_interrupted_saga(history: History, root: str) -> bool:
     """Returns whether a call or its descendants may owe a refund that only a person can make."""
     return any(
-        run.detail("raised", saga) == CANCELLED and was_interrupted(history, run, saga)
+        (run.detail("raised", saga) == CANCELLED and was_interrupted(history, run, saga))
+        or (("undoing", saga) in run.notes and history.was_cut_short(run))
         for run, saga, _ in history.visits(t.Saga)
         if root in history.places.lineage(run.place)
     )
