@@ -68,14 +68,13 @@ def supersede_record(rerun: RerunHandover) -> None:
         _delete(context.store, rerun.id, row)
     else:
         context.store.invocations.put(rerun.id, msgspec.structs.replace(row, rerun_as=rerun.new_id))
+    is_awaited = row.spec.sink is not None and not row.spec.source.is_cleanup
+    if is_replaced and is_awaited and context.store.apply_version >= RETRY_FACTS:
+        rerun.set_prefix(was_awaited=True)
     # A parent's rerun must still recognize a child workflow that was rerun separately.
-    source, text = row.spec.source, row.spec.target.text()
-    lineage = source.caller_lineage() if is_replaced else source.lineage
-    was_awaited = False
-    if is_replaced and context.store.apply_version >= RETRY_FACTS:
-        was_awaited = source.was_awaited or (row.spec.sink is not None and not source.is_cleanup)
+    lineage = row.spec.source.caller_lineage() if is_replaced else row.spec.source.lineage
     rerun.set_spec(
-        source=Source(SourceKind.RESTART, rerun.id, text, 0, lineage, was_awaited=was_awaited),
+        source=Source(SourceKind.RESTART, rerun.id, row.spec.target.text(), 0, lineage),
         created_at_ms=context.now_ms,
         execute_at_ms=0,
         completion_retention_ms=command.completion_retention_ms,

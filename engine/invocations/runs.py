@@ -43,13 +43,14 @@ def inherited(
     These fields are common to reruns and ``continue_as_new``. Most come from the old run, and the
     functions in ``transitions.py`` may change them later.
     """
+    was_awaited = row.spec.prefix is not None and row.spec.prefix.was_awaited
     return {
         "context": context,
         "id": target,
         "row": row,
         "new_id": new_id,
         "spec": msgspec.structs.replace(row.spec, accepted_lsn=context.lsn),
-        "prefix": Prefix(0, 0, pin, new_id, row.progress.host),
+        "prefix": Prefix(0, 0, pin, new_id, row.progress.host, was_awaited=was_awaited),
         "run": run_of(target, row.spec),
         "has_attachers": row.progress.has_attachers and new_id == target,
         "cancellation": row.progress.cancellation,

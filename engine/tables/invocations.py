@@ -129,8 +129,6 @@ class Source(msgspec.Struct, frozen=True, array_like=True, gc=False):
     lineage: Lineage | None = None
     # True if the call is part of its caller's cleanup.
     is_cleanup: bool = False
-    # True for the rerun of a workflow whose caller awaited the original run.
-    was_awaited: bool = False
 
     def caller_lineage(self) -> Lineage | None:
         """Identifies the run that made the call. Returns None if the caller isn't a handler."""
@@ -238,6 +236,8 @@ class Prefix(msgspec.Struct, frozen=True, array_like=True, gc=False):
     adopted: tuple[tuple[int, int], ...] = ()
     # The number of discarded calls that must finish cleaning up before this rerun may run.
     cleanups: int = 0
+    # True for the rerun of a workflow whose caller awaited the original run.
+    was_awaited: bool = False
 
 
 class Spec(msgspec.Struct, frozen=True, array_like=True, gc=False):

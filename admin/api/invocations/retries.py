@@ -284,7 +284,8 @@ async def _read_facts(
     repeated = {call: each for call, each in found.items() if each.state != "never"}
     is_repeated = is_complete and len(repeated) == len(calls)
     handled = sum(each.is_handled for each in found.values())
-    is_handled_rerun = spec.source.was_awaited and await _has_starter_carried_on(context, id, row)
+    was_awaited = spec.prefix is not None and spec.prefix.was_awaited
+    is_handled_rerun = was_awaited and await _has_starter_carried_on(context, id, row)
     others = [each for call, each in found.items() if not (each.is_handled or call in repeated)]
     is_unwanted = (is_complete or is_handled_rerun) and not others
     is_workflow = spec.target.kind == HandlerKind.WORKFLOW_RUN
