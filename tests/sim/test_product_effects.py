@@ -185,3 +185,10 @@ def test_a_shielded_block_finishes_when_its_cancelled_saga_is_resumed() -> None:
     shielded = t.Shield(4, (t.Call(5, (t.Sleep(6, 2),)), t.Check(7)))
     call = t.Call(1, (t.Saga(2, (t.Book(3, refund=BROKEN), shielded)),))
     assert play(call, s.Manage("cancel", 1, after=0.3)) == ["book", "refund"]
+
+
+def test_a_rerun_does_not_overtake_the_refund_of_a_grandchild() -> None:
+    saga = t.Saga(4, (t.Book(5, refund=t.Step(3)), t.Sleep(6, 6)))
+    call = t.Call(1, (t.Call(2, (t.Call(3, (saga,)),)),))
+    effects = play(call, s.Manage("cancel", 1, after=2), s.Rerun(1, after=0.2))
+    assert effects[:2] == ["book", "refund"]

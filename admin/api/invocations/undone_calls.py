@@ -71,6 +71,8 @@ class _Visit(NamedTuple):
     is_direct: bool
     # One of its callers has yet to clean up. An open saga leaves no trace in a journal.
     may_be_undone: bool = False
+    # Its caller has ended, so a rerun that waits for that caller doesn't wait for this call.
+    has_outlived_caller: bool = False
 
 
 class _Findings(NamedTuple):
@@ -79,6 +81,8 @@ class _Findings(NamedTuple):
     undone: list[str]
     partly_redone: list[str]
     at_risk: list[str]
+    # Descendants of any kind that are cleaning up, and that the rerun wouldn't wait for.
+    unawaited: list[str]
 
 
 @ROUTES.add("GET", _PATH, permission=Permission.LOOK, routing=by_invocation, errors=(400, 503))
@@ -105,7 +109,7 @@ async def check_undone_calls(
         Unprocessable: It would.
         PerdureError: A descendant's partition can't be read.
     """
-    undone, partly_redone, at_risk = await _find_undone(context, target, cut)
+    undone, partly_redone, at_risk, unawaited = await _find_undone(context, target, cut)
     if undone:
         calls = "a call" if len(undone) == 1 else f"{len(undone)} calls"
         ids = " ".join(undone[:_IDS_SHOWN_MAX])
@@ -122,6 +126,11 @@ async def check_undone_calls(
             f"was undone, run `perdure invocations purge {partly_redone[0]}`, and then rerun. "
             "Otherwise, rerun the call if it has failed, and then its caller with --force "
             "(force=True in Python)"
+        )
+    if unawaited and looks_ahead:
+        raise Unprocessable(
+            f"{unawaited[0]}, which one of its calls started, is still cleaning up and could undo "
+            "the rerun's work. Rerun when it has finished, or use --force (force=True in Python)"
         )
     if at_risk and looks_ahead:
         raise Unprocessable(
@@ -145,11 +154,13 @@ async def _find_undone(context: Context, target: InvocationId, cut: int) -> _Fin
         calls += tuple(each for each in _read_local(store, target).calls if each.callee not in kept)
     interrupts = not isinstance(row, Completed)
     pending = [_Visit(call, is_direct=True) for call in calls]
-    seen, found = set(pending), _Findings([], [], [])
+    seen, found = set(pending), _Findings([], [], [], [])
     while batch := pending[-_CONCURRENT_READS_MAX:]:
         del pending[-_CONCURRENT_READS_MAX:]
         runs = await asyncio.gather(*(_read(context, each.call, asks_others) for each in batch))
-        for (call, is_direct, may_be_undone), run in zip(batch, runs, strict=True):
+        for (call, is_direct, may_be_undone, has_outlived), run in zip(batch, runs, strict=True):
+            if has_outlived and run.is_cancelling:
+                found.unawaited.append(call.callee)
             if _attaches(call, run, is_direct):
                 if may_be_undone and not (run.has_failed or run.is_unfinished):
                     found.at_risk.append(call.callee)
@@ -164,7 +175,9 @@ async def _find_undone(context: Context, target: InvocationId, cut: int) -> _Fin
             for inner in run.calls:
                 at_ms = max(call.undone_at_ms, inner.undone_at_ms)
                 repeated = msgspec.structs.replace(inner, undone_at_ms=at_ms)
-                entry = _Visit(repeated, False, may_be_undone or is_cancelled)
+                entry = _Visit(
+                    repeated, False, may_be_undone or is_cancelled, not run.is_unfinished
+                )
                 if entry not in seen:
                     seen.add(entry)
                     pending.append(entry)
