@@ -11,6 +11,7 @@ pytestmark = pytest.mark.slow
 BROKEN = t.Step(failure="broken")
 BUG = t.Check(20, t.Step(1, "broken"))
 HOTEL = t.Saga(21, (t.Book(22), t.Sleep(23, 6)))
+SLOW_REFUND = t.Call(3, (t.Saga(4, (t.Book(5, refund=t.Step(6)), t.Sleep(6, 6))),))
 
 
 def play(call: t.Call, *actions: Action, is_sync: bool = False) -> list[str]:
@@ -190,5 +191,17 @@ def test_a_shielded_block_finishes_when_its_cancelled_saga_is_resumed() -> None:
 def test_a_rerun_does_not_overtake_the_refund_of_a_grandchild() -> None:
     saga = t.Saga(4, (t.Book(5, refund=t.Step(3)), t.Sleep(6, 6)))
     call = t.Call(1, (t.Call(2, (t.Call(3, (saga,)),)),))
+    effects = play(call, s.Manage("cancel", 1, after=2), s.Rerun(1, after=0.2))
+    assert effects[:2] == ["book", "refund"]
+
+
+def test_an_interrupting_rerun_waits_for_refunds_at_any_depth() -> None:
+    call = t.Call(1, (t.Call(2, (t.Call(7, (SLOW_REFUND,)),)),))
+    assert play(call, s.Rerun(1, after=2, interrupt=True)) == ["book", "refund", "book"]
+
+
+def test_a_rerun_does_not_overtake_a_refund_below_calls_that_are_cleaning_up() -> None:
+    inner = t.Call(7, (t.OnCancel(8, (SLOW_REFUND,), (t.Sleep(9, 2),)),))
+    call = t.Call(1, (t.Call(10, (t.OnCancel(11, (inner,), (t.Sleep(12, 2),)),)),))
     effects = play(call, s.Manage("cancel", 1, after=2), s.Rerun(1, after=0.2))
     assert effects[:2] == ["book", "refund"]

@@ -159,7 +159,8 @@ async def _find_undone(context: Context, target: InvocationId, cut: int) -> _Fin
         del pending[-_CONCURRENT_READS_MAX:]
         runs = await asyncio.gather(*(_read(context, each.call, asks_others) for each in batch))
         for (call, is_direct, may_be_undone, has_outlived), run in zip(batch, runs, strict=True):
-            if has_outlived and run.is_cancelling:
+            # A nested call that is already cancelled may end without waiting for its own calls.
+            if run.is_cancelling and (has_outlived or (run.calls and not is_direct)):
                 found.unawaited.append(call.callee)
             if _attaches(call, run, is_direct):
                 if may_be_undone and not (run.has_failed or run.is_unfinished):
