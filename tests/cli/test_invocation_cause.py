@@ -60,14 +60,22 @@ def test_commands_lead_to_a_straggler(
     with embedded as engine:
         terminal, url = Terminal(capsys, monkeypatch), ("--admin-url", embedded.admin_url)
         parent = engine.send(import_all)
-        wait_for(lambda: parent.describe().reason, lambda text: "Stores/import_store" in text)
-        why = terminal.type("invocations", "describe", parent.id, "--json", *url).json["why"]
-        child = why["chain"][1]["id"]
-        described = terminal.type("invocations", "describe", parent.id, *url).out
-        assert f"perdure invocations inspect {child}" in described
-        inspected = terminal.type("invocations", "inspect", parent.id, *url).out
+
+        def run(command, *options):
+            return terminal.type("invocations", command, parent.id, *options, *url)
+
+        # While results are arriving, the parent alternates between running and waiting.
+        why = wait_for(
+            lambda: run("describe", "--json").json["why"],
+            lambda found: "cleared:Lights" in found["sentence"],
+        )
+        advice = f"perdure invocations inspect {why['chain'][1]['id']}\n"
+        wait_for(lambda: run("describe").out, lambda text: advice in text)
+        inspected = wait_for(
+            lambda: run("inspect").out,
+            lambda text: "Waiting for 1 of 130" in text and text.endswith(advice),
+        )
         assert "store = 110" in inspected and "store = 50" not in inspected
-        assert inspected.endswith(f"perdure invocations inspect {child}\n")
 
 
 @pytest.mark.slow
