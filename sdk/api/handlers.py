@@ -344,6 +344,14 @@ class Service:
     def __repr__(self) -> str:
         return f"<service {self.service_name}>"
 
+    if not TYPE_CHECKING:  # type checkers report this mistake statically
+
+        def __call__(self, *_: Any, **__: Any) -> NoReturn:
+            raise TypeError(
+                f"the service {self.service_name} is not callable. To declare a handler, add "
+                "`.handler` to the decorator, as in @shop.handler"
+            )
+
     @overload
     def handler(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> Handler[P, R]: ...
     @overload

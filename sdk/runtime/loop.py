@@ -550,7 +550,8 @@ class DurableLoop(asyncio.AbstractEventLoop):
                 location = describe_function(function)
             self.refuse(
                 f"{location} needs a thread for {name}, but handlers can't use threads, because a "
-                f"replay would run the function again. Decorate {name} with @step"
+                f"replay would run the function again. Call {name} in a `def` function with @step, "
+                "and await that step directly. It runs in a thread"
             )
         return executor.run(partial(func, *args))
 

@@ -328,3 +328,10 @@ def test_method_without_self_gives_a_warning(caplog) -> None:
         async def greet(owner: str) -> None: ...
 
     assert "`owner` receives the object, not an argument. Add `self`" in caplog.text
+
+
+def test_using_a_service_as_a_decorator_gets_advice() -> None:
+    with pytest.raises(TypeError, match=r"add `\.handler` to the decorator"):
+
+        @Service("Clinic", elsewhere=True)
+        async def book() -> None: ...
