@@ -79,3 +79,9 @@ def test_a_synchronous_handler_starts_its_timeout_while_a_step_is_stopping() -> 
     interrupted = t.Timeout(2, (t.Book(3, t.Step(5, stop_seconds=3)),), seconds=1)
     timed = t.Timeout(4, (t.Sleep(5, 20),), seconds=6)
     assert_agreement(scenario_of(interrupted, timed, has_sync_handlers=True))
+
+
+def test_the_arguments_of_the_next_run_are_fixed_before_a_saga_has_compensated() -> None:
+    failing = t.Saga(3, (t.Book(4, refund=t.Step(6)), t.Raise(5)))
+    late = t.Shield(6, (t.Book(7, t.Step(3)),))
+    assert_agreement(scenario_of(t.Wait(2, (late, failing, t.Sleep(8, 1))), t.Continue(9)))

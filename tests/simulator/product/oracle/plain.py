@@ -82,7 +82,7 @@ class _Invocation:
 
 
 class _Continued(BaseException):
-    """Carries the nodes of the next run."""
+    """Carries the arguments of the next run: its nodes, and the receipt so far."""
 
 
 class _Handler(Interpreter):
@@ -148,15 +148,15 @@ class _Handler(Interpreter):
             outcome = self._invocation.cancellation if is_clean else TerminalError("not undone")
         self._is_over = True
         if isinstance(outcome, _Continued):
-            self._continue(outcome.args[0])
+            self._continue(*outcome.args)
         else:
             self.link.send(partial(self._invocation.end, outcome))
 
-    def _continue(self, nodes: t.Nodes) -> None:
+    def _continue(self, nodes: t.Nodes, receipt: Receipt) -> None:
         for step in self._steps:
             self.link.stop(step)
         successor = self._invocation.handler = _Handler(self._invocation, nodes)
-        successor.receipt.update(self.receipt)
+        successor.receipt.update(receipt)
         successor._siblings.is_cancel_pending = self._siblings.is_cancel_pending
         self.link.send(successor.start)
         while not self.signals.empty():
@@ -267,7 +267,7 @@ class _Handler(Interpreter):
 
     async def perform_special(self, node: t.Node, place: str) -> object:
         if isinstance(node, t.Continue):
-            raise _Continued(self.nodes[self.nodes.index(node) + 1 :])
+            raise _Continued(self.nodes[self.nodes.index(node) + 1 :], dict(self.receipt))
         if isinstance(node, t.Ask):
             await asyncio.sleep(node.seconds + self._loop.latency())
             if node.is_rejected:
