@@ -127,7 +127,7 @@ def test_handler_has_no_threads() -> None:
         await asyncio.to_thread(compute)
 
     with pytest.raises(
-        AssertionError, match=r"test_handlers.py:\d+ in connect .* compute with @step"
+        AssertionError, match=r"test_handlers.py:\d+ in connect .* Call compute in .* @step"
     ):
         run(connect, cut=0)
 
