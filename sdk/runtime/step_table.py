@@ -304,7 +304,9 @@ class StepTable:
         for step in (*self._new.values(), *self._held.values()):
             if step.completion <= last_completion or step.result._has_lost_race:
                 continue
-            if not is_awaited(step.result):
+            # An abandoned task may not have reached its ``await`` yet.
+            is_abandoned = step.result.creator in step.result.durable_loop.tasks
+            if not (is_abandoned or is_awaited(step.result)):
                 if step.result.has_handle:
                     raise RuntimeError(
                         f"{step.place} starts step {step.name} without waiting for it before the "

@@ -85,3 +85,8 @@ def test_the_arguments_of_the_next_run_are_fixed_before_a_saga_has_compensated()
     failing = t.Saga(3, (t.Book(4, refund=t.Step(6)), t.Raise(5)))
     late = t.Shield(6, (t.Book(7, t.Step(3)),))
     assert_agreement(scenario_of(t.Wait(2, (late, failing, t.Sleep(8, 1))), t.Continue(9)))
+
+
+def test_an_abandoned_task_is_not_blamed_for_a_missing_await() -> None:
+    waiting = t.FanOut(4, (t.Check(5), t.Check(6)), "in_turn")
+    assert_agreement(scenario_of(t.Try(2, (t.Gather(3, (waiting, t.Raise(7))),))))
