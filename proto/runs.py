@@ -18,6 +18,9 @@ SAGA_SCOPE = "saga scope"
 SAGA_ERROR_HANDLED = "saga error handled"
 """The name of the journal entry from which a task group's retryable error cancels its sagas."""
 
+SAGA_CANCELLED = "saga cancelled"
+"""The name of the journal entry for a retryable error in a cancelled handler with sagas."""
+
 SAGA_INCOMPLETE = "saga incomplete"
 """The name of a journal entry that describes a saga's failed and skipped compensations."""
 

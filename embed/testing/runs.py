@@ -5,13 +5,13 @@ from collections.abc import Callable
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from perdure.proto.runs import SAGA_ERROR_HANDLED, SAGA_SCOPE
+from perdure.proto.runs import SAGA_CANCELLED, SAGA_ERROR_HANDLED, SAGA_SCOPE
 
 if TYPE_CHECKING:
     from perdure.embed.testing.durable import Durable
 
 R = TypeVar("R")
-_MARKERS = (SAGA_SCOPE, SAGA_ERROR_HANDLED)  # these aren't operations of the handler
+_MARKERS = (SAGA_SCOPE, SAGA_CANCELLED, SAGA_ERROR_HANDLED)  # not operations of the handler
 _UNITS = ((86_400, "d"), (3_600, "h"), (60, "m"), (1, "s"))
 # The SDK's name for each command, by protocol message type.
 _WORDS = {

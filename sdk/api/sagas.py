@@ -122,14 +122,18 @@ class Saga:
             return
         block = self._take_block()
         try:
-            if error is None or find_continuation(error):
+            faults = block and block.sagas.cancelled_faults
+            if error is not None and find_continuation(error):
+                yield None
+            elif block and faults and (count := faults.find_undo_count(block.scope)) is not None:
+                del self._undo[count:]
+                yield from self._cancel(block, error, is_taken=_is_cancelled())
+            elif error is None or (block and faults and faults.is_discarded(block.scope)):
                 yield None
             elif self._has_failed(error, block):
                 yield from _Rollback(self, block, error).provide()
             elif self._undo and _is_cancelled():
-                yield from _Rollback(self, block, error).provide()
-                current().cancel()
-                raise asyncio.CancelledError from error
+                yield from self._cancel(block, error, is_taken=True)
             else:
                 if block is not None and self._undo and _is_retryable(error):
                     block.sagas.on_fault(block.scope, error, is_compensating=False)
@@ -137,6 +141,17 @@ class Saga:
         finally:
             if block is not None:
                 block.sagas.leave(block.scope)
+
+    def _cancel(
+        self, block: "_Block | None", error: BaseException | None, *, is_taken: bool
+    ) -> Iterator["_Rollback"]:
+        """Provides a rollback, and then delivers the cancellation if the saga has taken it."""
+        if block is not None:
+            block.sagas.on_cancelled_fault(block.scope, len(self._undo))
+        yield from _Rollback(self, block, error or asyncio.CancelledError()).provide()
+        if is_taken:
+            current().cancel()
+        raise asyncio.CancelledError from error
 
     def _has_failed(self, error: BaseException, block: "_Block | None") -> bool:
         if self._undo:

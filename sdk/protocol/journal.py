@@ -139,6 +139,7 @@ class Journal:
     _awaited_command = 0  # see ``call_after``
     _on_command: Callable[[], None] | None = None
     before_new_command: "Callable[[Journal], None] | None" = None
+    before_mismatch: Callable[[Command], None] | None = None  # receives the recorded command
     arguments: "ArgumentComparison | None" = None  # set once a replayed command differs at all
     _last_accepted = 0  # see ``Start``
     _has_foreign_result = False  # a step finished with arguments that differ from its entry
@@ -344,6 +345,8 @@ class Journal:
         run = self.start.run if self.start is not None else None
         last_retained = run.retained[-1].last_command if run is not None and run.retained else 0
         if not fits(recorded, command, is_strict=self.is_strict and number > last_retained):
+            if self.before_mismatch is not None and self.mismatch is None:
+                self.before_mismatch(recorded)
             was, now = describe_difference(recorded, command)
             now = f"{now}   {location}" if location != "?" else now
             raise self._mismatch(was, now, (recorded, command, location))
@@ -391,6 +394,14 @@ class Journal:
     def peek(self) -> Command | None:
         """Returns the next recorded command without consuming it, or None after the last one."""
         return self._recorded[0] if self._recorded else None
+
+    def put_back_command(self, step: Command) -> range:
+        """Undoes an ``add`` that met a recorded step. Returns the completion IDs that it frees."""
+        self._recorded.appendleft(step)
+        self._commands -= 1
+        freed = range(commands.read_completion(step), self._completions + 1)
+        self._completions = freed.start - 1
+        return freed
 
     def check_complete(self, now: str) -> None:
         """Raises ``JournalMismatch`` if the handler hasn't replayed all recorded commands.

@@ -18,8 +18,9 @@ from perdure.sdk.errors import JournalMismatch, TerminalError
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol.commands import Command, as_compensation
 from perdure.sdk.runtime.cancel_origins import CancelOrigin
+from perdure.sdk.runtime.cancelled_faults import CancelledFaults
 from perdure.sdk.runtime.group_faults import GroupFaults
-from perdure.sdk.runtime.handler_attempt import HandlerAttempt
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt, is_in_handler, running_invocation
 from perdure.sdk.runtime.saga_reports import SagaReports
 from perdure.sdk.runtime.scopes import Scope, ScopeTree, Task
 
@@ -52,6 +53,8 @@ class SagaScopes:
         self._interrupted: dict[Scope, None] = {}  # a second signal has yet to reach them
         self._faults: list[tuple[Task, Exception]] = []
         self._awaited: list[Scope] = []  # the blocks that delay the handler's end
+        self.cancelled_faults = CancelledFaults(attempt, self.tree, self._cleanups)
+        attempt.journal.before_mismatch = _before_mismatch
 
     def applies(self) -> bool:
         """Returns False if an earlier release has recorded what happens next.
@@ -92,6 +95,11 @@ class SagaScopes:
             block.emptied = self._attempt.loop.create_future()
             await block.emptied
         self._raise_lost_fault()
+
+    def on_cancelled_fault(self, block: Scope, undo_count: int) -> None:
+        """Records that a saga compensates for a cancellation, in place of a retryable error."""
+        # The entry implies the rules, so that the tasks that only a replay starts are stopped too.
+        self._is_recorded |= self.cancelled_faults.record(block, undo_count)
 
     def on_fault(self, block: Scope, error: Exception, *, is_compensating: bool) -> None:
         """Notes a retryable error that has kept a failed or cancelled saga from compensating."""
@@ -167,6 +175,7 @@ class SagaScopes:
                     task.cancel()
 
     def end_task(self, task: Task) -> None:
+        self._is_recorded |= self.cancelled_faults.end_task(task, has_open_sagas=bool(self._blocks))
         for scope in self.tree.owner_of(task).lineage():
             if scope in self._cleanups:
                 self._cleanups[scope].children.add(hash(task))
@@ -183,6 +192,7 @@ class SagaScopes:
     def on_idle(self, main: asyncio.Task[bytes]) -> None:
         """Delivers the cancellations that are due, and updates ``is_delaying_end``."""
         self.tree.release_shared_calls()
+        self.cancelled_faults.on_idle()
         for scope in [*self._interrupted]:
             if scope in self._interrupted and scope.task is not None and self.applies():
                 scope.task.cancel()
@@ -242,10 +252,12 @@ class SagaScopes:
         Such a handler never receives the cancellation, and the server would end the invocation
         without letting the sagas of its other tasks compensate.
         """
-        can_take = self._blocks and not isinstance(error, JournalMismatch)
-        if can_take and not self.has_taken_cancel and self._attempt.take_cancel():
+        is_recorded = self.cancelled_faults.is_recorded(error)
+        can_take = (self._blocks or is_recorded) and not isinstance(error, JournalMismatch)
+        if can_take and not self.has_taken_cancel and (self._attempt.take_cancel() or is_recorded):
             self.has_taken_cancel = self.applies()
-            self._faults.clear()  # there will be no attempt with a fix
+            if self._blocks:
+                self._faults.clear()  # there will be no attempt with a fix
         return self.has_taken_cancel
 
     def warn_of_open_sagas(self) -> None:
@@ -255,3 +267,9 @@ class SagaScopes:
                 "neither finish nor compensate. Await the task, or cancel it",
                 self._attempt.description,
             )
+
+
+def _before_mismatch(recorded: Command) -> None:
+    # A bound method would keep the journal in a reference cycle.
+    if is_in_handler() and (sagas := running_invocation().loop.sagas) is not None:
+        sagas.cancelled_faults.on_mismatch(recorded)

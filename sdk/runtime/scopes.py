@@ -27,9 +27,10 @@ _LOCKED_WAIT_MINUTES = 10
 class Scope:
     """The unfinished work of a task, of a saga's block, or of its compensations."""
 
-    def __init__(self, parent: "Scope | None", task: Task | None) -> None:
+    def __init__(self, parent: "Scope | None", task: Task | None, number: int) -> None:
         self.parent = parent  # None only for the root, which never closes
         self.task = task
+        self.number = number  # the same in every replay
         self.work: dict[Work, None] = {}
         self.is_open = True
         self.is_stopping = False
@@ -56,7 +57,8 @@ class ScopeTree:
     """The scopes of one attempt. The root owns the tasks that no other scope does."""
 
     def __init__(self, attempt: HandlerAttempt) -> None:
-        self.root = Scope(None, None)
+        self.root = Scope(None, None, 0)
+        self.last_number = 0
         self._attempt = attempt
         self._stacks: dict[Task, list[Scope]] = {}  # each task's open scopes, outermost first
         self._commands: dict[int, tuple[DurableFuture[Any], Scope]] = {}  # by completion ID
@@ -77,7 +79,8 @@ class ScopeTree:
         return self._stacks[task][-1] if task is not None and task in self._stacks else self.root
 
     def open(self, task: Task) -> Scope:
-        scope = Scope(self.innermost(task), task)
+        self.last_number += 1
+        scope = Scope(self.innermost(task), task, self.last_number)
         self._stacks[task].append(scope)
         return scope
 
@@ -94,7 +97,8 @@ class ScopeTree:
 
     def add_task(self, task: Task, creator: Task | None) -> None:
         owner = self.innermost(creator)
-        self._stacks[task] = [Scope(owner, task)]
+        self.last_number += 1
+        self._stacks[task] = [Scope(owner, task, self.last_number)]
         owner.work[task] = None
 
     def end_task(self, task: Task) -> list[Scope]:
@@ -105,6 +109,9 @@ class ScopeTree:
         del self._stacks[task]
         owner.remove(task)
         return scopes
+
+    def scope_of(self, task: Task) -> Scope:
+        return self._stacks[task][0]
 
     def owner_of(self, task: Task) -> Scope:
         parent = self._stacks[task][0].parent

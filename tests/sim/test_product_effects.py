@@ -14,9 +14,9 @@ HOTEL = t.Saga(21, (t.Book(22), t.Sleep(23, 6)))
 SLOW_REFUND = t.Call(3, (t.Saga(4, (t.Book(5, refund=t.Step(6)), t.Sleep(6, 6))),))
 
 
-def play(call: t.Call, *actions: Action, is_sync: bool = False) -> list[str]:
+def play(call: t.Call, *actions: Action, is_sync: bool = False, **options: bool) -> list[str]:
     """Asserts that all invariants hold, and returns the bookings and refunds in order."""
-    report = simulate(s.Scenario((s.Story(call, actions),), has_sync_handlers=is_sync))
+    report = simulate(s.Scenario((s.Story(call, actions),), has_sync_handlers=is_sync, **options))
     assert not report.violations, report.ledger.format()
     effects = (each.work.action for each in report.ledger.effects.values())
     return [each for each in effects if each != "check"]
@@ -205,3 +205,40 @@ def test_a_rerun_does_not_overtake_a_refund_below_calls_that_are_cleaning_up() -
     call = t.Call(1, (t.Call(10, (t.OnCancel(11, (inner,), (t.Sleep(12, 2),)),)),))
     effects = play(call, s.Manage("cancel", 1, after=2), s.Rerun(1, after=0.2))
     assert effects[:2] == ["book", "refund"]
+
+
+AFTER_THE_ERROR = {
+    "end of the block": (),
+    "booking": (t.Book(7),),
+    "sleep": (t.Sleep(7, 1),),
+    "call": (t.Call(7, (t.Book(8),)),),
+    "signal": (t.Receive(7),),
+    "state": (t.Change(7, "assigned"),),
+    "terminal error": (t.Raise(7),),
+    "nested saga": (t.Saga(7, (t.Book(8),)),),
+    "gather": (t.Gather(7, (t.Book(8), t.Saga(9, (t.Book(10),)))),),
+    "task group": (t.Group(7, (t.Book(8), t.Book(9))), t.Book(10)),
+}
+
+
+@pytest.mark.parametrize("is_sync", [False, True])
+@pytest.mark.parametrize("rest", AFTER_THE_ERROR.values(), ids=AFTER_THE_ERROR)
+def test_a_saga_stays_cancelled_if_its_error_does_not_recur(rest: t.Nodes, is_sync: bool) -> None:
+    first = t.Book(3, refund=t.Step(3), refunds_by_call=True)
+    second = t.Book(4, t.Step(3), t.Step(3), refunds_by_call=True)
+    call = t.Call(1, (t.Saga(2, (first, second, t.Stumble(5), *rest)),), "object")
+    # The pause makes the result of the booking and the cancellation arrive together.
+    actions = s.Manage("pause", 1, after=1), s.Manage("cancel", 1, after=4)
+    effects = play(call, *actions, is_sync=is_sync, suspends_early=True)
+    assert effects == ["book", "book", "refund", "refund"]
+
+
+@pytest.mark.parametrize("kind", [t.Gather, t.Group])
+@pytest.mark.parametrize("rest", AFTER_THE_ERROR.values(), ids=AFTER_THE_ERROR)
+def test_a_saga_stays_cancelled_if_a_siblings_error_does_not_recur(rest: t.Nodes, kind) -> None:
+    bookings = (t.Book(token, refund=t.Step(3), refunds_by_call=True) for token in (13, 14))
+    hotel = t.Saga(12, (*bookings, t.Sleep(15, 60)))
+    sibling = t.Sequence(3, (t.Check(4, t.Step(3)), t.Stumble(5), *rest))
+    call = t.Call(1, (kind(2, (hotel, sibling)),), "object")
+    actions = s.Manage("pause", 1, after=1), s.Manage("cancel", 1, after=4)
+    assert play(call, *actions, suspends_early=True) == ["book", "book", "refund", "refund"]

@@ -79,6 +79,12 @@ def refunds_run_in_reverse(history: History) -> Verdicts:
         failed_at = run.when("undoing", saga)
         early = [each for each in items if run.when("registered", each) < failed_at]
         times = [min(run.when("refund", each), run.when(REFUND_HANDLER, each)) for each in early]
+        has_stumbled = any(each.startswith(f"{saga}.") for each in history.world.stumbled)
+        if has_stumbled and history.record(run).outcome != "succeeded":
+            # If a cancellation has replaced the retryable error, a replay runs past that point. It
+            # may register refunds for items that it never books, or reach the end of the block.
+            times = [each for each in times if each < inf]
+            failed_at = 0 if failed_at == inf else failed_at
         for later, earlier in pairwise([*times, failed_at]):
             if later < inf:
                 yield earlier < later, (saga, run)

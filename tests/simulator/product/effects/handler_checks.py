@@ -10,7 +10,7 @@ from tests.simulator.product.effects.services import key_of
 from tests.simulator.product.effects.world import Request, Run, Work
 
 _EXPECTED_ERRORS = {CANCELLED, "TerminalError", "StepFailed", "ExceptionGroup"} | {
-    "AlreadyRunning", "Cancelled", "DeadlineExceeded",
+    "AlreadyRunning", "Cancelled", "DeadlineExceeded", "EarlierAttemptFailed",
 }  # fmt: skip
 
 
