@@ -240,7 +240,7 @@ class Step(Generic[P, R]):
         result.place = journal.last_place
         result.read_recorded = self._read
         if len(invocation.loop.tasks) > 1:
-            result.creator = hash(invocation.loop.running_task)
+            result._creator = hash(invocation.loop.running_task)
         if strict_mode.is_enabled or invocation.loop.is_paused:
             watch_future(result, self.name)
         invocation.listen(completion, result.receive)

@@ -137,7 +137,7 @@ class DurableFuture(NumberedFuture[T]):
     is_call = False
     callee: str | None = None  # a call's invocation ID, once it is known
     is_shielded = False
-    creator = -1  # the number of the task that called a step, if the handler had several tasks
+    _creator = -1  # the number of the task that called a step, if the handler had several tasks
 
     def __init__(
         self, loop: "DurableLoop", completion: int | None, signal: int | str | None = None

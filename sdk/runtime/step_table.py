@@ -305,7 +305,7 @@ class StepTable:
             if step.completion <= last_completion or step.result._has_lost_race:
                 continue
             # An abandoned task may not have reached its ``await`` yet.
-            is_abandoned = step.result.creator in step.result.durable_loop.tasks
+            is_abandoned = step.result._creator in step.result.durable_loop.tasks
             if not (is_abandoned or is_awaited(step.result)):
                 if step.result.has_handle:
                     raise RuntimeError(
