@@ -23,7 +23,6 @@ from perdure.engine.invocations.transition_types import RerunHandover, Terminati
 from perdure.engine.tables.calls import CLEANUP, AwaitedCleanup
 from perdure.engine.tables.invocations import (
     CallerSink,
-    Completed,
     Invoked,
     SinkType,
     Spec,
@@ -46,10 +45,8 @@ def wait(rerun: RerunHandover) -> None:
     if store.apply_version < RERUNS_AWAIT_CLEANUP:
         return
     callees = {each.callee: each.target for each in _take_all(store, rerun.id, rerun.row.spec)}
-    cancels_sends = not isinstance(rerun.row, Completed)
     for call in calls_in(rerun.journal):
-        is_open = call.index >= rerun.command.cut and call.result is None
-        if is_open and (cancels_sends or not call.is_send):
+        if call.index >= rerun.command.cut and call.result is None:
             callees[call.callee] = call.target
     for number, (callee, target) in enumerate(callees.items()):
         cleanup = AwaitedCleanup(number, callee, target)

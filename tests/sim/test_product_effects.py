@@ -242,3 +242,8 @@ def test_a_saga_stays_cancelled_if_a_siblings_error_does_not_recur(rest: t.Nodes
     call = t.Call(1, (kind(2, (hotel, sibling)),), "object")
     actions = s.Manage("pause", 1, after=1), s.Manage("cancel", 1, after=4)
     assert play(call, *actions, suspends_early=True) == ["book", "book", "refund", "refund"]
+
+
+def test_a_rerun_waits_for_the_refund_of_a_cancelled_send() -> None:
+    call = t.Call(1, (t.Call(3, SLOW_REFUND.body, mode="send"),))
+    assert play(call, s.Manage("cancel", 3, after=2), s.Rerun(1)) == ["book", "refund", "book"]
