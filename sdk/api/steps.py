@@ -209,8 +209,7 @@ class Step(Generic[P, R]):
                 copy_value((args, kwargs))  # raises if an argument is a pending result
         if self._codec is None:  # the return type was a forward reference
             self._codec = _find_codec(self.function) or codec_for(Any, Use.STEP_RESULT)
-        journal = invocation.journal
-        values = args
+        journal, values = invocation.journal, args
         if self._carrier is not None:
             values += find_bound_values(self._carrier, self.scope)
         fingerprint = take_fingerprint(values, kwargs) if values or kwargs else b""
@@ -237,8 +236,7 @@ class Step(Generic[P, R]):
             called_at_ms = commands.called_at_ms(recorded) or commands.called_at_ms(command)
             give_up_at_ms = called_at_ms + round(to_seconds("total", total) * 1000)
         result: StepResult[R] = StepResult(invocation.loop, completion)
-        result.place = journal.last_place
-        result.read_recorded = self._read
+        result.place, result.read_recorded = journal.last_place, self._read
         if len(invocation.loop.tasks) > 1:
             result._creator = hash(invocation.loop.running_task)
         if strict_mode.is_enabled or invocation.loop.is_paused:
