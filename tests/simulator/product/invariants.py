@@ -760,8 +760,17 @@ def retries_repeat_every_failure(history: History) -> Verdicts:
             for each in site.lineage()
         )
         is_excused |= _was_refused_as_undone(history, site)
+        is_excused |= _has_interrupted_cleanup(history, site, record)
         if not (is_excused or _caller_fell_short(history, site) or _has_posted(history, site)):
             yield bool(_since_retry(history, Kind.ENTERED, site)), (site.token, record)
+
+
+def _has_interrupted_cleanup(history: History, site: Site, record: Record) -> bool:
+    """Returns whether a retry asked for a review, after an operator may have stopped a saga."""
+    return history.ledger.skipped.get(record.id) == "compensation_failed" and any(
+        site in each.lineage() and each.contains(s.Compensated) and history.requests(each, "cancel")
+        for each in history.tree.sites_of(site.story)
+    )
 
 
 def _has_posted(history: History, site: Site) -> bool:
