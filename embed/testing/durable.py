@@ -62,6 +62,7 @@ from perdure.sdk.serialization.payloads import decode_text
 from perdure.sdk.serialization.untyped import encode_untyped
 from perdure.sdk.serving.check.checker import Checker
 from perdure.sdk.serving.replay import Recording
+from perdure.sdk.steps.current_step import running_step
 from perdure.sdk.steps.runners import run_async
 
 if TYPE_CHECKING:
@@ -432,6 +433,14 @@ class Durable:
         """The engine's event loop, which is stopped between calls to the fixture."""
         return self._engine.loop
 
+    @property
+    def _is_called_back(self) -> bool:
+        """True if the caller must leave running the engine to the test.
+
+        A step's thread continues during the short stops of the loop, and must not take it over.
+        """
+        return self.loop.is_running() or running_step.get() is not None
+
     async def send_value(self, awakeable_id: str, value: Any) -> None:
         """Resolves an awakeable, retrying if the engine crashes. Runs on the engine's loop."""
         while True:
@@ -577,7 +586,7 @@ class Durable:
         Handlers then run until they block. If a stub calls this method, the event loop is already
         running, so ``work`` is only scheduled.
         """
-        if self.loop.is_running():  # called from a stub
+        if self._is_called_back:  # from a stub
             self._engine.start_task(work)
             return
         self._do(work)
@@ -610,7 +619,7 @@ class Durable:
 
     def _query(self, work: Coroutine[Any, Any, T]) -> T:
         """Like ``_do``, but also works while another thread is running the engine."""
-        if self.loop.is_running() and asyncio._get_running_loop() is None:
+        if self._is_called_back and asyncio._get_running_loop() is None:
             return asyncio.run_coroutine_threadsafe(work, self.loop).result()
         return self._do(work)
 

@@ -11,7 +11,6 @@ from perdure.embed.testing.fixture_client import FixtureClient
 from perdure.sdk.client import redirection
 from perdure.sdk.client.async_client import Client
 from perdure.sdk.errors import Unreachable
-from perdure.sdk.steps.current_step import running_step
 from perdure.web.buffered_response import WholeResponse
 
 if TYPE_CHECKING:
@@ -62,7 +61,7 @@ class RedirectedClient(FixtureClient):
         self, method: str, path: str, body: bytes, headers: Mapping[str, str], **options: Any
     ) -> WholeResponse:
         durable = self._durable
-        if running_step.get() is None and not durable.loop.is_running():
+        if not durable._is_called_back:
             return await super().fetch(method, path, body, headers, **options)
 
         async def request() -> WholeResponse:

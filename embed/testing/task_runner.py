@@ -46,7 +46,7 @@ class TaskRunner:
 
     def send(self, requests: Requests) -> None:
         send = partial(self._send, requests)
-        if self._engine.loop.is_running():  # the caller may be blocking that loop, so don't wait
+        if self._durable._is_called_back:  # the caller may be blocking the loop, so don't wait
             self._engine.loop.call_soon_threadsafe(self._engine.start_task, send())
         else:
             self._block(partial(self._durable._request, send, skips_time=False))

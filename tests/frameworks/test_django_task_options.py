@@ -2,7 +2,9 @@
 
 import asyncio
 import sys
+from contextvars import ContextVar
 from datetime import timedelta
+from unittest.mock import patch
 
 import pytest
 from django.db import transaction
@@ -93,6 +95,16 @@ def test_later_tasks_start_immediately_and_keep_their_delays(durable):
     assert calls == ["3", "2"]
     durable.run_tasks()
     assert calls == ["3", "2", "1", "0"]
+
+
+def test_step_that_enqueues_while_the_engine_is_stopped_leaves_it_to_the_test(durable):
+    durable.run_tasks()
+    count_down.enqueue(0)
+    with patch("perdure.embed.testing.durable.running_step", ContextVar("step", default="step")):
+        count_down.enqueue(0)
+    assert calls == ["0"]
+    durable.advance(seconds=1)
+    assert calls == ["0", "0"]
 
 
 def test_task_has_the_context_of_enqueue(durable, tenant):
