@@ -24,6 +24,9 @@ SAGA_CANCELLED = "saga cancelled"
 SAGA_INCOMPLETE = "saga incomplete"
 """The name of a journal entry that describes a saga's failed and skipped compensations."""
 
+SAGA_MARKERS = (SAGA_SCOPE, SAGA_ERROR_HANDLED, SAGA_CANCELLED, SAGA_INCOMPLETE)
+"""The journal entries that the SDK records for sagas. They have no side effects."""
+
 _Number = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
 
 

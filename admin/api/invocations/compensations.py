@@ -24,22 +24,14 @@ from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType as T
 from perdure.proto.frames import is_command
 from perdure.proto.journal_commands import decode_entry
-from perdure.proto.runs import SAGA_CANCELLED, SAGA_INCOMPLETE, SAGA_SCOPE, Ending
+from perdure.proto.runs import SAGA_MARKERS, Ending
 
 SagaState = Literal["done", "resumable", "resumed", "stuck"]
 
 _OPERATIONS = (T.RUN_COMMAND, T.CALL_COMMAND, T.ONE_WAY_CALL_COMMAND)
 _RESULTS = (T.RUN_COMPLETION, T.CALL_COMPLETION)
 # The SDK records these steps for itself, and they have no side effects.
-_BOOKKEEPING = (
-    SAGA_CANCELLED,
-    SAGA_INCOMPLETE,
-    SAGA_SCOPE,
-    "saga",
-    "defer cancellation",
-    "keep state",
-    "reload state",
-)
+_BOOKKEEPING = (*SAGA_MARKERS, "saga", "defer cancellation", "keep state", "reload state")
 BUILTIN_PREFIX = "perdure."
 
 

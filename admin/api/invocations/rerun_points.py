@@ -10,18 +10,11 @@ from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType as T
 from perdure.proto.frames import is_command
 from perdure.proto.journal_commands import decode_entry
-from perdure.proto.runs import SAGA_CANCELLED, SAGA_INCOMPLETE, SAGA_SCOPE
+from perdure.proto.runs import SAGA_MARKERS
 
 _NAMES_SHOWN_MAX = 20
 # The SDK records these steps itself, possibly in the middle of a saga's compensations.
-_MARKERS = {
-    ("defer cancellation",),
-    ("keep state",),
-    ("reload state",),
-    (SAGA_CANCELLED,),
-    (SAGA_SCOPE,),
-    (SAGA_INCOMPLETE,),
-}
+_MARKERS = {(name,) for name in (*SAGA_MARKERS, "defer cancellation", "keep state", "reload state")}
 
 
 def find_step(journal: Sequence[Entry], selector: str) -> int:
