@@ -80,7 +80,9 @@ def refunds_run_in_reverse(history: History) -> Verdicts:
         early = [each for each in items if run.when("registered", each) < failed_at]
         times = [min(run.when("refund", each), run.when(REFUND_HANDLER, each)) for each in early]
         has_stumbled = any(each.startswith(f"{saga}.") for each in history.world.stumbled)
-        if has_stumbled and history.record(run).outcome != "succeeded":
+        record = history.record(run)
+        is_cancelled = record.outcome != "succeeded" and history.may_have_been_cancelled(record)
+        if has_stumbled and is_cancelled:
             # If a cancellation has replaced the retryable error, a replay runs past that point. It
             # may register refunds for items that it never books, or reach the end of the block.
             times = [each for each in times if each < inf]
