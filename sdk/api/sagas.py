@@ -32,7 +32,8 @@ class Saga:
     Compensations run when the block is cancelled or raises a terminal error, such as
     ``TerminalError`` or ``StepFailed``, and the error is then re-raised. A retryable error doesn't
     trigger them, because the handler will resume where it left off. They do run if the handler is
-    cancelled while waiting for that retry.
+    cancelled while waiting for that retry. Don't catch a retryable error outside the block: there
+    is then no retry, and the compensations are only reported as skipped.
 
     Before it compensates, the saga cancels the steps, calls and tasks that its block has started,
     and waits for them to end. A cancellation that arrives from then on is delivered after the
@@ -137,6 +138,7 @@ class Saga:
             else:
                 if block is not None and self._undo and _is_retryable(error):
                     block.sagas.on_fault(block.scope, error, is_compensating=False)
+                    block.sagas.reports.postpone(error, self._list_compensations())
                 yield None
         finally:
             if block is not None:
@@ -152,6 +154,10 @@ class Saga:
         if is_taken:
             current().cancel()
         raise asyncio.CancelledError from error
+
+    def _list_compensations(self) -> list[str]:
+        """Returns the names of the compensations that have yet to start, in running order."""
+        return [_name_of(undo) for undo in reversed(self._undo)]
 
     def _has_failed(self, error: BaseException, block: "_Block | None") -> bool:
         if self._undo:
@@ -227,9 +233,10 @@ class _Rollback:
         if self._block is None or self._attempt is None or self._attempt.is_over:
             return
         sagas, scope = self._block
-        skipped = [_name_of(undo) for undo in reversed(self._saga._undo)]
+        skipped = self._saga._list_compensations()
         if _is_retryable(error):
             sagas.on_fault(scope, error, is_compensating=True)
+            sagas.reports.postpone(error, [each.name for each in self._failures] + skipped)
         elif self._failures or skipped:
             sagas.reports.add(self._cause, self._failures, skipped)
 

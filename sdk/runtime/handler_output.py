@@ -45,6 +45,7 @@ def make_output(
         return error
     if sagas is not None:
         sagas.warn_of_open_sagas()
+        sagas.reports.add_postponed()
         if isinstance(result, Failure):
             result = sagas.reports.annotate(result)
     output = commands.output(result)

@@ -36,6 +36,8 @@ class SagaReports:
         self._attempt = attempt
         self._texts: list[str] = []
         self._has_cancellation_failed = False
+        self._postponed: list[str] = []
+        self._postponed_count = 0  # of compensations
 
     def add(
         self, cause: BaseException, failures: Sequence[FailedCompensation], skipped: Sequence[str]
@@ -48,17 +50,37 @@ class SagaReports:
         text = f"{problems} after {_describe_error(cause)}"
         if skipped:
             text += f"; skipped: {_join(skipped)}"
+        if self._record(text) and attempt.cancellation.is_requested:
+            self._has_cancellation_failed |= any(isinstance(f.error, Exception) for f in failures)
+
+    def postpone(self, error: Exception, skipped: Sequence[str]) -> None:
+        """Notes a saga that has left its compensations to the retry that ``error`` should cause."""
+        self._postponed_count += len(skipped)
+        self._postponed.append(
+            f"the retryable error {_describe_error(error)} left a saga, but the handler ended "
+            f"without a retry; skipped: {_join(skipped)}"
+        )
+
+    def add_postponed(self) -> None:
+        """Reports those sagas, because the handler has ended and there will be no retry."""
+        if self._postponed:
+            self._attempt.run.skipped_compensations += self._postponed_count
+            advice = ". To make a saga compensate, raise TerminalError inside its block"
+            self._record(_join(self._postponed, ". "), advice)
+
+    def _record(self, text: str, advice: str = "") -> bool:
+        """Logs and records a report. Returns False if an earlier release continued without it."""
+        attempt = self._attempt
 
         def log_and_encode() -> bytes:
             if attempt.runs_steps:
-                _log.error("a saga of %s is incomplete: %s", attempt.description, text)
+                _log.error("a saga of %s is incomplete: %s%s", attempt.description, text, advice)
             return attempt.payloads.encode(json.dumps(text).encode())
 
-        if attempt.record_if_new(SAGA_INCOMPLETE, log_and_encode) is not None:
-            self._texts.append(text)
-            if attempt.cancellation.is_requested:
-                errors = (each.error for each in failures)
-                self._has_cancellation_failed |= any(isinstance(e, Exception) for e in errors)
+        if attempt.record_if_new(SAGA_INCOMPLETE, log_and_encode) is None:
+            return False
+        self._texts.append(text)
+        return True
 
     def annotate(self, failure: Failure) -> Failure:
         """Appends the reports to the invocation's failure.

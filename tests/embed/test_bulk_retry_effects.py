@@ -125,6 +125,18 @@ async def buy(way: str, reserves: bool = False, goes_on: bool = False) -> None:
     await purchase(way, reserves, goes_on)
 
 
+@store.handler
+async def buy_and_convert_error() -> None:
+    try:
+        async with Saga() as saga:
+            saga.undo(do, "refund")
+            await do("charge")
+            if "stock" in broken:
+                raise LookupError("tea")
+    except LookupError:
+        raise TerminalError("sold out") from None
+
+
 class Purchase(Workflow, elsewhere=True):
     @handler
     async def run(self, way: str) -> None:
@@ -263,6 +275,11 @@ def test_caller_is_retried_only_after_its_compensation(durable, caller, way):
     for _ in range(2):
         assert retry(durable).failures == []
         assert effects == ["charge", "refund", "charge", "ship"]
+
+
+def test_saga_that_a_caught_error_left_uncompensated_is_not_retried(durable):
+    fail(durable, "stock", buy_and_convert_error)
+    assert (codes(retry(durable).skips), effects) == ({"compensation_failed"}, ["charge"])
 
 
 @pytest.mark.parametrize(

@@ -311,6 +311,79 @@ def test_failed_compensation_is_reported(durable, start, is_sync: bool, continue
     assert done == (["flight"] if continues else [])
 
 
+async def book_with_a_bug(is_in_compensation: bool = False) -> None:
+    def crash() -> None:
+        if "code" in broken:
+            raise KeyError("custmer")
+
+    async with Saga() as saga:
+        saga.undo(note, "undo")
+        await note("booked")
+        if is_in_compensation:
+            saga.undo(crash)
+            await fail(1)
+        crash()
+
+
+async def catch(awaitable) -> None:
+    with suppress(KeyError, ExceptionGroup):
+        await awaitable
+
+
+async def ignore(coroutine) -> None:
+    await asyncio.wait([asyncio.create_task(coroutine)])
+
+
+@pytest.mark.parametrize(
+    ("work", "skipped"),
+    [
+        (lambda: catch(book_with_a_bug()), "note"),
+        (lambda: catch(grouped(book_with_a_bug(), fail(1_000))), "note"),
+        (lambda: ignore(book_with_a_bug()), "note"),
+        (lambda: asyncio.gather(book_with_a_bug(), return_exceptions=True), "note"),
+        (lambda: catch(book_with_a_bug(is_in_compensation=True)), "crash, note"),
+    ],
+)
+def test_saga_is_reported_if_its_retryable_error_is_swallowed(start, caplog, work, skipped) -> None:
+    async def main() -> None:
+        await work()
+        await later("carried on", 1)
+
+    broken.add("code")
+    run = start(main)
+    assert (run.describe().status, done) == ("succeeded", ["booked", "carried on"])
+    [report] = [each for each in caplog.messages if "is incomplete" in each]
+    assert "KeyError: 'custmer'" in report
+    assert f"skipped: {skipped}. To make a saga compensate, raise TerminalError" in report
+
+
+def test_failure_lists_compensations_that_a_converted_error_skipped(durable, start) -> None:
+    def main() -> None:
+        try:
+            with sync.Saga() as saga:
+                saga.undo(note, "undo")
+                raise KeyError("custmer")
+        except KeyError:
+            raise TerminalError("no such customer") from None
+
+    error = describe(durable, start(main))["reason"]["error"]
+    assert error.startswith("no such customer [the retryable error KeyError: 'custmer' left a saga")
+    assert error.endswith("skipped: note]")
+
+
+def test_saga_is_not_reported_if_its_error_is_retried(start, caplog) -> None:
+    async def main() -> None:
+        await book_with_a_bug()
+
+    broken.add("code")
+    run = start(main, 2)
+    broken.clear()
+    run.resume()
+    run.result()
+    assert done == ["booked"]
+    assert "is incomplete" not in caplog.text
+
+
 @pytest.mark.parametrize("fails_after", [0, 1_000])
 def test_cancellation_does_not_hide_a_failed_compensation(durable, start, fails_after) -> None:
     async def main() -> None:
