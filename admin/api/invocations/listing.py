@@ -30,6 +30,7 @@ from perdure.admin.api.http.permissions import limited_viewer
 from perdure.admin.api.http.requests import Request, Response, json_response, parse_invocation
 from perdure.admin.api.http.table_scan import Position, behind, scan, store_of
 from perdure.admin.api.invocations import invocation_json
+from perdure.admin.api.invocations.blockers import mark_blockers
 from perdure.admin.api.invocations.filters import (
     FILTERS,
     Filter,
@@ -140,6 +141,16 @@ class InvocationIds(msgspec.Struct):
 )
 async def list_invocations(context: Context, request: Request) -> Response:
     """List invocations, one page at a time. By default, they are unordered."""
+    response = await _list_page(context, request)
+    partitions = map(PartitionId, _partitions(context, request))
+    if request.get(BRIEF) or all(map(context.forwarder.is_local, partitions)):
+        return response
+    page = msgspec.json.decode(response.body)
+    await mark_blockers(page["invocations"], partial(read_by_id, context, viewer=None))
+    return json_response(200, page)
+
+
+async def _list_page(context: Context, request: Request) -> Response:
     criteria = filter_of(request, context.clock.now_ms())
     has_id_cursor = (request.get(CURSOR) or "").startswith(_ID_PREFIX)
     has_status = criteria.statuses is not None or criteria.outcomes is not None

@@ -132,7 +132,8 @@ class Reason(msgspec.Struct, kw_only=True):
     - `error` is the start of the error message, if the invocation is failing, has failed, or was
       paused by an error.
     - `blocker` is set if the invocation is waiting, directly or not, for one that is failing or
-      paused. Only partitions with the same leader are searched. The `why` route searches them all.
+      paused. Except in lists, only partitions with the same leader are searched. The `why` route
+      is more thorough.
     """
 
     code: ReasonCode

@@ -140,6 +140,42 @@ def test_filters_that_an_older_release_ignores_hold(
         assert [each["created_at"] for each in found] == [format_time(each) for each in numbers]
 
 
+def waiting_row(partition: int, number: int, awaited: Document) -> Document:
+    waits_for = [{"kind": "call", "invocation": awaited["id"]}]
+    reason = {"code": "call", "short": "", "sentence": "", "since": "", "waits_for": waits_for}
+    return row(partition, number, status="suspended", reason=reason)
+
+
+@pytest.mark.parametrize("order", ["none", "newest"])
+@pytest.mark.parametrize(
+    ("status", "code", "leaderless", "blocker"),
+    [
+        ("backing-off", "failing", None, "failing"),
+        ("paused", "gave_up", None, "paused"),
+        ("running", "working", None, None),
+        ("paused", "gave_up", 2, None),
+    ],
+)
+def test_list_finds_blockers_on_other_nodes(order, status, code, leaderless, blocker) -> None:
+    reason = {"code": code, "short": "", "sentence": "", "since": ""}
+    grandchild = row(2, 1, status=status, reason=reason)
+    child = waiting_row(1, 2, grandchild)
+    parents = [waiting_row(0, number, child) for number in (4, 3)]
+    lookups = []
+
+    def answer(asked: ForwardRequest) -> Document:
+        if asked.method == "GET":
+            return {"invocations": parents if asked.partition == 0 else []}
+        lookups.append(asked.partition)
+        if asked.partition == leaderless:
+            raise PartitionUnavailable("it has no leader")
+        return {"invocations": [child if asked.partition == 1 else grandchild]}
+
+    listed = page(node(answer), request(order=order))["invocations"]
+    assert [each["reason"].get("blocker") for each in listed] == [blocker] * 2
+    assert lookups == [1, 2]
+
+
 def test_chain_goes_through_other_nodes() -> None:
     """One leader says that its invocation waits for the next; another one doesn't answer."""
     ids = [row(partition, partition)["id"] for partition in range(3)]
