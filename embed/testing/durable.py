@@ -31,6 +31,7 @@ from perdure.embed.check.journals import load, load_file
 from perdure.embed.testing.engine_in_test import EngineInTest
 from perdure.embed.testing.fixture_client import FixtureClient, run_here
 from perdure.embed.testing.fixture_hooks import FixtureHooks
+from perdure.embed.testing.hints import Hints
 from perdure.embed.testing.limit_rules import LimitOptions, encode_rule
 from perdure.embed.testing.outside_waits import RunId, Wait
 from perdure.embed.testing.patches import Patches
@@ -114,9 +115,8 @@ class Durable:
         self._services = ServicesInTest(seed, module)
         self._engine = EngineInTest(self._services.are_working)
         self._open_runs: list[Run[Any]] = []
-        self._last_run: Run[Any] | None = None
         self._stubs: list[Stub] = []
-        self._late_stubs: list[Stub] = []  # those that were created after a handler had started
+        self._hints = Hints()
         self._replayed = set[RunId]()
         self._limits: dict[str, bytes] = {}  # rules by pattern, for every engine of the test
         self._calls = 0
@@ -259,8 +259,7 @@ class Durable:
         """
         stub = Stub(result, tuple(fails) if isinstance(fails, list | tuple) else fails, lost)
         self._stubs.append(stub)
-        if self._last_run is not None:
-            self._late_stubs.append(stub)
+        self._hints.on_stub(stub)
         stub.replace(step, self.patch)
         called = step.declared if isinstance(step, Method) else step
         if isinstance(called, Handler | BoundHandler):
@@ -487,21 +486,6 @@ class Durable:
         )
         return messages
 
-    def _find_hints(self) -> list[str]:
-        """Returns the likely mistakes of a test that has failed."""
-        hints, run = [], self._last_run
-        if run and run.has_ended and isinstance(run.outcome, Exception) and not run._is_read:
-            hints.append(
-                f"The last handler failed with {run.outcome!r}, which `durable.run` doesn't "
-                "raise. Read `.result` to get the error."
-            )
-        if any(not stub.calls for stub in self._late_stubs):
-            hints.append(
-                "A stub was created after a handler had run, and was never called. Call "
-                "`durable.stub` before `durable.run`."
-            )
-        return hints
-
     def find_reasons(self) -> list[str]:
         """Explains why invocations aren't making progress, for use in a ``Stuck`` error."""
         page = self._do(self._read("/perdure/invocations?limit=1000"))
@@ -639,9 +623,10 @@ class Durable:
         else:
             self._services.check_served(handler)
             invocation = await self._send(handler, args, kwargs)
+            self._hints.on_handler(handler.target[0].function)
             decode = handler.target[0].signature.result.decode
         run: Run[Any] = Run(self, invocation, decode)
-        self._last_run = run
+        self._hints.on_run(run)
         self._open_runs.append(run)
         return run
 

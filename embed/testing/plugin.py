@@ -38,7 +38,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, Any]:
     """Adds likely mistakes to a failed test's report, and the seed that reproduces the failure."""
     report = yield
     if report.failed and (fixture := item.stash.get(_FIXTURE, None)):
-        lines = fixture._find_hints()
+        lines = [*fixture._hints]
         if seed := item.config.getoption("--durable-seed"):
             lines.append(f"repeat with: pytest --durable-seed {seed}")
         if lines:

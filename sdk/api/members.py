@@ -6,14 +6,15 @@ Examples are assigning to an attribute that isn't a state field, and giving two 
 import warnings
 from collections.abc import Iterable, Mapping
 from difflib import get_close_matches
-from inspect import getattr_static
+from inspect import getattr_static, unwrap
 from typing import TYPE_CHECKING, Any
 
 from perdure.sdk.api.mappings import MappingField
 from perdure.sdk.api.promises import PromiseField
 from perdure.sdk.api.states import StateField
 from perdure.sdk.api.steps import Step
-from perdure.sdk.source_location import find_user_code
+from perdure.sdk.own_log import log as _log
+from perdure.sdk.source_location import describe_function, find_user_code
 
 if TYPE_CHECKING:
     from perdure.sdk.api.handlers import Object
@@ -75,6 +76,7 @@ def check_members(kind: type[Any], members: Mapping[str, object], handlers: Iter
         TypeError: A state field uses a reserved name, or a method is a ``process=True`` step.
     """
     owner = kind.__name__
+    _check_init(kind)
     for name, each in vars(kind).items():
         is_own = name not in _RESERVED and not name.startswith("_")
         if is_own and isinstance(each, list | dict | set) and not each:
@@ -98,6 +100,21 @@ def check_members(kind: type[Any], members: Mapping[str, object], handlers: Iter
             )
     _warn_of_twins(f"{owner}: two fields are stored as", [each.name for each in fields.values()])
     _warn_of_twins(f"{owner}: two handlers are named", handlers)
+
+
+def _check_init(kind: type[Any]) -> None:
+    """Warns about an ``__init__`` that doesn't pass the key on to the base class.
+
+    This isn't an error, because such an object still works if it is only called over HTTP.
+    """
+    code = getattr(unwrap(kind.__init__), "__code__", None)
+    if "__init__" in vars(kind) and code is not None and "__init__" not in code.co_names:
+        _log.warning(
+            "%s defines __init__ (%s), but handlers run without calling it. Remove it, declare "
+            "state in the class, as in `items = state(factory=list)`, and read the key from "
+            "`self.key`",
+            *(kind.__name__, describe_function(kind.__init__)),
+        )
 
 
 def _warn_of_twins(what: str, names: Iterable[str]) -> None:

@@ -60,9 +60,10 @@ def to_builtin(value: Any) -> Any:
         case bytes():
             return bytes(value)
         case _ if hasattr(type(value), "__await__"):
+            origin = getattr(value, "place", "") or f"a {type(value).__name__} object"
             raise TypeError(
-                f"objects of type {type(value).__name__} are pending results, which a synchronous "
-                "handler has to pass to `sync.wait(...)`"
+                f"the result from {origin} is still pending. Add `await`, or `sync.wait(...)` in "
+                "a synchronous handler"
             )
         case Mapping():
             return dict(value)

@@ -338,6 +338,7 @@ def test_seed_changes_the_order_of_steps() -> None:
 
 _TESTS = """
 import asyncio
+from unittest.mock import AsyncMock, patch
 from perdure import Service, TerminalError, step
 
 naps = Service("Naps")
@@ -364,6 +365,11 @@ async def wake() -> None:
 def test_too_late(durable):
     durable.run(wake)
     assert durable.stub(ring).calls
+
+def test_mocked(durable):
+    with patch("test_naps.ring", AsyncMock()) as mock:
+        durable.run(wake)
+    mock.assert_called_once()
 """
 
 
@@ -372,7 +378,8 @@ def test_failure_reports_its_seed_and_likely_mistakes_in_parallel_runs(tmp_path:
     (tmp_path / "test_naps.py").write_text(_TESTS)
     command = [sys.executable, "-m", "pytest", "-n2", "--durable-seed=17", "test_naps.py"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120)
-    assert "2 failed, 1 passed" in done.stdout
+    assert "3 failed, 1 passed" in done.stdout
+    assert done.stdout.count("use `durable.stub(ring, ...)`") == 1
     assert "repeat with: pytest --durable-seed 17" in done.stdout
     assert done.stdout.count("Read `.result` to get the error") == 1
     assert done.stdout.count("Call `durable.stub` before `durable.run`") == 1

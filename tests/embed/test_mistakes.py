@@ -304,6 +304,30 @@ def test_attribute_from_init_gets_advice(durable: Durable) -> None:
         _ = durable.run(Spot("a").count).result
 
 
+@bank.handler
+async def buy_without_waiting() -> dict[str, str]:
+    return {"payment": buy("4242")}
+
+
+def test_pending_result_in_a_return_value_is_traced_to_its_line(durable: Durable) -> None:
+    line = buy_without_waiting.function.__code__.co_firstlineno + 2
+    with pytest.raises(Stuck, match=rf"from test_mistakes.py:{line} .*pending. Add `await`"):
+        _ = durable.run(buy_without_waiting).result
+
+
+def test_init_that_drops_the_key_gives_a_warning(caplog) -> None:
+    class Shelf(Object, elsewhere=True):
+        def __init__(self) -> None:
+            self.books = []
+
+    class Seat(Object, elsewhere=True):
+        def __init__(self, number: int) -> None:
+            super().__init__(str(number))
+
+    [warning] = caplog.messages
+    assert warning.startswith("Shelf defines __init__ (test_mistakes.py:")
+
+
 def test_mistakes_with_a_stub_get_advice(durable: Durable) -> None:
     with pytest.raises(TypeError, match="not its name"):
         durable.stub("charge")
