@@ -12,9 +12,7 @@ from functools import cached_property
 from types import TracebackType
 from typing import Any, TypeVar
 
-from perdure.core.limits import FRAME_BYTES_MAX
 from perdure.embed.check.local_steps import run_locally
-from perdure.proto.frames import FrameReader, is_command
 from perdure.proto.step_errors import TRACEBACK
 from perdure.sdk.errors import JournalMismatch, TerminalError, UndecodablePayload
 from perdure.sdk.protocol import wire
@@ -28,7 +26,7 @@ from perdure.sdk.serving.replay import Recording
 from perdure.sdk.source_location import skip_to_users
 
 T = TypeVar("T")
-_COMMAND_NUMBER = re.compile(r"recorded #(\d+)")
+_MISMATCH_INDEX = re.compile(r"recorded #(\d+)")
 
 
 class Replay:
@@ -209,14 +207,10 @@ async def find_recurring_error(
     replay = Replay(app, recording, runs_middleware=middleware)
     if run_step is not None:
         failed_at = run_step + 1
-    if failed_at is not None:
-        # Convert the journal index to a command number, which is what mismatches report.
-        entries = FrameReader(FRAME_BYTES_MAX).feed(recording.frames)[1:]
-        failed_at = sum(is_command(entry.type) for entry in entries[:failed_at])
-    elif recording.has_failed:
+    elif failed_at is None and recording.has_failed:
         journal = Journal(recording.version)
         journal.feed(recording.frames)
-        failed_at = journal.commands_to_replay  # the last command is the result
+        failed_at = journal.index_of(journal.commands_to_replay)  # the last command is the result
     # Tracebacks are cleared when the replay ends, so save them and restore them afterwards.
     tracebacks: list[tuple[BaseException, TracebackType | None]] = []
 
@@ -240,8 +234,8 @@ def _is_failure(
     """Returns whether a test should fail because of the error that ended the replay."""
     error = replay.halted.error
     if isinstance(error, JournalMismatch):
-        number = _COMMAND_NUMBER.search(str(error))
-        return failed_at is None or number is None or int(number[1]) < failed_at
+        index = _MISMATCH_INDEX.search(str(error))
+        return failed_at is None or index is None or int(index[1]) < failed_at
     if isinstance(error, asyncio.CancelledError):
         return False
     # The handler raised a terminal error, which may be the intended fix.

@@ -40,6 +40,7 @@ class ArgumentDifference(msgspec.Struct, frozen=True, gc=False):
 
     Attributes:
         command: The command's number in the journal.
+        index: Its index among all entries.
         description: A readable description, such as ``step "charge"``.
         location: The source location of the step or call.
         is_expected: True if the difference needn't be reported. This applies to inputs that differ
@@ -48,6 +49,7 @@ class ArgumentDifference(msgspec.Struct, frozen=True, gc=False):
     """
 
     command: int
+    index: int
     description: str
     location: str
     is_expected: bool
@@ -87,7 +89,7 @@ class ArgumentComparison:
         self._permutation: MixUp | None = None  # a move in the first complete permutation
 
     def compare(
-        self, recorded: Command, now: Command, fingerprint: bytes, position: Position
+        self, recorded: Command, now: Command, fingerprint: bytes, position: Position, index: int
     ) -> MixUp | None:
         """Compares a replayed command's arguments with the recorded ones.
 
@@ -103,7 +105,8 @@ class ArgumentComparison:
         before, after, is_timestamp = found
         description, is_step = commands.describe(now), commands.is_run(now)
         is_expected = is_timestamp or number <= self._last_retained
-        self.differences.append(ArgumentDifference(number, description, location, is_expected))
+        difference = ArgumentDifference(number, index, description, location, is_expected)
+        self.differences.append(difference)
         if number <= self._last_accepted:
             return None
         if is_step:

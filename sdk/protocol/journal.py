@@ -157,6 +157,7 @@ class Journal:
         self._recorded: deque[Command] = deque()
         self._unchanged: list[Command] = []  # replayed as recorded; emptied after the replay
         self._entries = 0
+        self._indexes = [0]  # of the recorded commands, by number
         self._known_notifications = 0  # recorded in earlier attempts, and not yet delivered
         self.received_notifications = 0  # including replayed ones and acknowledgements
         self._commands = 0
@@ -201,6 +202,7 @@ class Journal:
                 self._entries += 1
                 self._read_input(payload)
             elif is_command(kind):
+                self._indexes += (self._entries,)
                 self._entries += 1
                 self.entries_at_last_command = self._entries
                 self._recorded.append(Command(kind, payload))
@@ -247,7 +249,7 @@ class Journal:
 
     @property
     def last_command(self) -> int:
-        """The index of the last command added or replayed. The handler's input has index 0."""
+        """The number of the last command added or replayed. The handler's input has number 0."""
         return self._commands
 
     @property
@@ -259,6 +261,16 @@ class Journal:
     def last_recorded(self) -> Command | None:
         """The last recorded command, unless the code has already reached it."""
         return self._recorded[-1] if self._recorded else None
+
+    def index_of(self, number: int) -> int:
+        """Returns a command's index among all entries, which is the number that users see.
+
+        Commands that this attempt adds are assumed to follow the recorded entries directly.
+        """
+        if number < len(self._indexes):
+            return self._indexes[number]
+        assert self.start is not None, "the handler has started"
+        return self.start.known_entries + number - len(self._indexes)
 
     def next_signal(self) -> int:
         """Allocates a signal number for a new awakeable."""
@@ -358,7 +370,8 @@ class Journal:
             self.arguments = ArgumentComparison(
                 self._codec, last_retained, self._last_accepted, self.notifications, self._unchanged
             )
-        self._stop_mix_up(self.arguments.compare(recorded, command, fingerprint, position))
+        index = self.index_of(number)
+        self._stop_mix_up(self.arguments.compare(recorded, command, fingerprint, position, index))
 
     def _stop_mix_up(self, mix_up: "MixUp | None") -> None:
         """Discards unsent output and raises ``JournalMismatch`` if ``mix_up`` is set.
@@ -377,7 +390,8 @@ class Journal:
                 self.send(*commands.run(self.next_completion(), _MIX_UP_MARKER))
                 advice = _RERUN_ADVICE
             self.mismatch = JournalMismatch(
-                f"{self.headline()}\n{mix_up.describe()}\n{advice} Iterate over sets with sorted()."
+                f"{self.headline()}\n{mix_up.describe(self.index_of)}\n"
+                f"{advice} Iterate over sets with sorted()."
             )
         if self.mismatch is not None:
             raise self.mismatch
@@ -520,13 +534,10 @@ class Journal:
     def _mismatch(
         self, recorded: str, now: str, compared: "tuple[Command, Command | None, str]"
     ) -> JournalMismatch:
-        lines = [
-            self.headline(),
-            f"  recorded #{self._commands}  {recorded}",
-            f"  now          {now}",
-        ]
+        index = self.index_of(self._commands)
+        lines = [self.headline(), f"  recorded #{index}  {recorded}", f"  now          {now}"]
         if self.last_place:
-            lines.append(f"  before that  #{self._commands - 1}, {self.last_place}")
+            lines.append(f"  before that  #{self.index_of(self._commands - 1)}, {self.last_place}")
         if recorded == _MIX_UP_STEP:
             lines.append(_RERUN_ADVICE)
         else:
@@ -537,7 +548,7 @@ class Journal:
             )
         self.mismatch = JournalMismatch("\n".join(lines))
         if self.divergence is None:
-            self.divergence = (str(self.mismatch), self._commands, *compared)
+            self.divergence = (str(self.mismatch), index, *compared)
         return self.mismatch
 
     def _read_input(self, payload: bytes) -> None:

@@ -12,6 +12,7 @@ Arguments also move in two kinds of correct programs:
 """
 
 from collections import Counter
+from collections.abc import Callable
 from math import lgamma, log
 from typing import NamedTuple
 
@@ -46,15 +47,16 @@ class MixUp(NamedTuple):
     command: int
     location: str
 
-    def describe(self) -> str:
+    def describe(self, index_of: Callable[[int], int]) -> str:
         """Returns the lines that describe this mix-up in a ``JournalMismatch`` message.
 
-        The caller adds the headline and the advice.
+        ``index_of`` converts command numbers to journal indexes. The caller adds the headline and
+        the advice.
         """
         where = f"   {self.location}" if self.location != "?" else ""
         return (
-            f"  recorded #{self.recorded_command}  {self.description}\n"
-            f"  now          its arguments have moved to #{self.command}{where}\n"
+            f"  recorded #{index_of(self.recorded_command)}  {self.description}\n"
+            f"  now          its arguments have moved to #{index_of(self.command)}{where}\n"
             "  so results would be mixed up. Is this a loop over a set, or a reordered list?"
         )
 

@@ -27,5 +27,5 @@ def warn_of_changed_arguments(invocation: str, comparison: "ArgumentComparison")
                 "%s replayed %s (#%d, %s) with different arguments, but the recorded result still "
                 "applies. Unless a deploy changed the arguments, the handler isn't deterministic, "
                 "for example because it iterates over a set",
-                *(invocation, difference.description, difference.command, difference.location),
+                *(invocation, difference.description, difference.index, difference.location),
             )

@@ -197,12 +197,12 @@ def recording(tmp_path_factory: pytest.TempPathFactory) -> Recording:
         (_KEPT, {}, []),
         ('if changed("audit"): await audit()\n    ' + _KEPT, {}, []),
         ("await charge(1); " + _KEPT, {}, ['#1  step "reserve"', 'step "charge"', "LINE in buy"]),
-        ("await reserve(item)", {}, ['#2  step "charge"', "LINE in buy", "#1, LINE in buy"]),
+        ("await reserve(item)", {}, ['#3  step "charge"', "LINE in buy", "#1, LINE in buy"]),
         ("return 1", {}, ['#1  step "reserve"', "the end of the handler"]),
         (
             'await reserve(item); raise TerminalError("sold out")',
             {},
-            ['#2  step "charge"', 'with the error "sold out"', "LINE in buy"],
+            ['#3  step "charge"', 'with the error "sold out"', "LINE in buy"],
         ),
         ("await asyncio.Event().wait()", {}, ['#1  step "reserve"', "the code waits"]),
         (

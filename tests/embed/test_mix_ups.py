@@ -99,7 +99,7 @@ def test_restoring_the_order_resumes_the_invocation(
     durable.serve(app, replay="each")
     run = durable.run(handler)
     regions.reverse()
-    with pytest.raises(Stuck, match=r"have moved to #2 +test_mix_ups.py"):
+    with pytest.raises(Stuck, match=r"have moved to #3 +test_mix_ups.py"):
         run.signal("go", True)
         _ = run.result
     regions.reverse()
@@ -188,7 +188,7 @@ def test_acceptance_does_not_cover_later_steps(durable: Durable, app: App) -> No
         _ = run.result
     regions[:] = "badce"
     resume(durable, run)
-    with pytest.raises(Stuck, match="have moved to #4"):
+    with pytest.raises(Stuck, match="have moved to #8"):
         _ = run.result
 
 

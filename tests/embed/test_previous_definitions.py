@@ -163,7 +163,7 @@ def test_closest_definition_reports_the_mismatch(durable: Durable, releases: Rel
     run = durable.start(releases.deploy(_OLD))
     releases.deploy(_NEW, "await charge(100); await audit()")
     checked = releases.check(run)
-    assert checked.definition == "old_1" and "recorded #2  timer" in checked.problem.text
+    assert checked.definition == "old_1" and "recorded #3  timer" in checked.problem.text
 
 
 @pytest.mark.parametrize("before", ["", "await charge(100); "])

@@ -153,7 +153,7 @@ def _find_changed_arguments(
     if changed is None:
         return None
     text, redacted = (
-        f"  recorded #{changed.command}  {description}\n"
+        f"  recorded #{changed.index}  {description}\n"
         f"  now          different arguments   {changed.location}"
         for description in (changed.description, redact_description(changed.description))
     )

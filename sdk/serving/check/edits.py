@@ -20,7 +20,7 @@ class Divergence(NamedTuple):
     """The first command at which a replay differs from its journal."""
 
     message: str
-    number: int
+    entry: int  # its index in the journal
     recorded: Command
     now: Command | None  # None if the code issues no further command
     location: str

@@ -73,7 +73,7 @@ def explain_mismatch(
         if now == _redact(divergence.recorded):
             now += " with another key or value"
         redacted = (
-            f"  recorded #{divergence.number}  {_redact(divergence.recorded)}\n"
+            f"  recorded #{divergence.entry}  {_redact(divergence.recorded)}\n"
             f"  now          {now}   {divergence.location.strip('?')}".rstrip()
         )
         remedy = suggest_remedy(handler, divergence, frames)

@@ -87,7 +87,8 @@ def test_one_collision_among_many_changes_is_no_mix_up() -> None:
     for number in range(200):
         recorded = run.payload + commands.FINGERPRINT_KEY + take_fingerprint((number, "v1"), {})
         now = take_fingerprint((number, "v2"), {})
-        assert not comparison.compare(run._replace(payload=recorded), run, now, (number, "", None))
+        position = (number, "", None)
+        assert not comparison.compare(run._replace(payload=recorded), run, now, position, number)
     first, second = (take_fingerprint((number, "v1"), {}) for number in (1, 2))
     assert not comparison.check_new(run, first, (300, "", None))
     assert comparison.check_new(run, second, (301, "", None))
