@@ -58,11 +58,14 @@ class Operator:
             perdure, others[0], "cluster", "wait", "--timeout", "0"
         )
         assert (code, answer["is_safe"]) == (1, False)
-        (cause,), _ = await until(
-            lambda: asyncio.gather(*map(problems, others)),
-            lambda lists: lists[0] == lists[1] and [p["severity"] for p in lists[0]] == ["warning"],
-        )
-        assert cause["what"].startswith(f"{node.node_name} is dead")
+
+        def agree_on_cause(lists) -> bool:
+            # Until the failure is detected, the only warning is that the node didn't respond.
+            dead = f"{node.node_name} is dead"
+            found = [(each["severity"], each["what"].startswith(dead)) for each in lists[0]]
+            return lists[0] == lists[1] and found == [("warning", True)]
+
+        await until(lambda: asyncio.gather(*map(problems, others)), agree_on_cause)
 
     async def _damage(self, node: ClusterNode, partition: int, from_byte: int) -> None:
         """Overwrites a stopped node's table file. With its header intact, it still opens."""
