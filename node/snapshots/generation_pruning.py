@@ -21,7 +21,11 @@ from perdure.node.snapshots.generations import (
     read_generations,
 )
 from perdure.node.snapshots.increment_format import LOG_PREFIX, parse_increment_key
-from perdure.node.snapshots.increment_pruning import has_erased_data, list_increments
+from perdure.node.snapshots.increment_pruning import (
+    delete_increments,
+    find_unreachable,
+    list_increments,
+)
 from perdure.node.snapshots.pins import read_pinned_keys, read_pins
 from perdure.node.snapshots.snapshot_files import has_objects_before, list_sets
 from perdure.node.snapshots.snapshot_format import SETS_PREFIX, Pin
@@ -64,7 +68,12 @@ def prune_erased(own: OwnGeneration, lsns: Mapping[int, int]) -> bool:
     """
     own.check_newest()
     current, destination = own.find(), own.destination
-    older = [g for g in _up_to(own)[1:] if not _is_clean(destination, g, current, lsns)]
+    older: list[Generation] = []
+    for generation in _up_to(own)[1:]:
+        if _is_clean(destination, generation, current, lsns):
+            _delete_stray_increments(destination, generation)
+        else:
+            older.append(generation)
     # An abandoned split leaves a folder that never became a generation.
     listed = (_FOLDER.match(item.key) for item in destination.list(FOLDERS_PREFIX))
     unused = {match[0] for match in listed if match}
@@ -110,6 +119,16 @@ def delete_generation(destination: ObjectStore, folder: str) -> bool:
     return not _snapshot_keys(store)
 
 
+def _delete_stray_increments(destination: ObjectStore, generation: Generation) -> None:
+    """Deletes the increments that follow no set, which a crash may have left behind.
+
+    They may predate an erasure, and no restore can use them.
+    """
+    store = open_folder(destination, generation.folder)
+    sets = list_sets(store, generation.fingerprint)
+    delete_increments(store, find_unreachable(list_increments(store), sets))
+
+
 def _snapshot_keys(store: ObjectStore, *prefixes: str) -> list[str]:
     """Lists the object keys of sets, snapshots and increments, excluding manually pinned sets.
 
@@ -134,7 +153,7 @@ def _has_set(own: OwnGeneration) -> bool:
 def _is_clean(
     destination: ObjectStore, generation: Generation, current: Generation, lsns: Mapping[int, int]
 ) -> bool:
-    """Returns True if an older generation is known to contain none of the erased data.
+    """Returns True if an older generation's sets are known to contain none of the erased data.
 
     Restored tables still record their last erasure, even one that finished long before the restore.
     This check avoids deleting an older generation for such an erasure.
@@ -150,11 +169,10 @@ def _is_clean(
     factor = len(restored) // len(sets[0].members) if sets else 0
     if not factor:  # partly deleted, or split after the restored set was taken
         return False
-    increments = list_increments(store)
     return all(
         partition < len(restored)
         and lsn <= restored[partition]
         and not has_objects_before(store, partition // factor, lsn)
-        and not has_erased_data(increments, sets, {partition // factor: lsn})
+        and all(each.members[partition // factor].snapshot.lsn >= lsn for each in sets)
         for partition, lsn in lsns.items()
     )

@@ -93,7 +93,7 @@ def test_erasure_after_a_split_looks_at_the_parent_partition(
 
 
 @pytest.mark.parametrize(("number", "is_spared"), [(2, False), (3, True)])
-def test_erasure_deletes_a_generation_with_an_increment_from_before_its_sets(
+def test_erasure_deletes_only_the_stray_increments_of_a_clean_generation(
     destination: ObjectStore, number: int, is_spared: bool
 ) -> None:
     chain = chain_name(1, 0, 0)
@@ -103,6 +103,7 @@ def test_erasure_deletes_a_generation_with_an_increment_from_before_its_sets(
     second = restored(destination, SECOND, source)
     save_set(second, SECOND, 20)
     assert prune_erased(second, {0: 5})
+    assert 10 in times(destination)
     assert (destination.get(key) is not None) == is_spared
 
 
