@@ -194,6 +194,7 @@ async def _return() -> int:
         (_forget, r"calls step charge without awaiting.*await charge\("),
         (_misdeclare, r"step misdeclared \(test_mistakes.py:\d+\) has run, but .*`str`, got `int`"),
         (_connect, "uses loop.create_connection.*@step"),
+        (_pass_on, "is still pending. Add `await`"),
     ],
 )
 def test_mistake_names_line_and_cure(main: Callable[..., Any], said: str) -> None:
@@ -204,7 +205,7 @@ def test_mistake_names_line_and_cure(main: Callable[..., Any], said: str) -> Non
     assert f"test_mistakes.py:{main.__code__.co_firstlineno + 1} in {main.__name__}" in text
 
 
-@pytest.mark.parametrize("main", [_use, _add, _pass_on])
+@pytest.mark.parametrize("main", [_use, _add])
 def test_missing_await_is_suspected(main: Callable[..., Any]) -> None:
     with pytest.raises(AssertionError, match=r"StepResult.* Is an `await` missing") as found:
         run(make(main), cut=0, close=0)
