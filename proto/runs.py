@@ -24,6 +24,21 @@ SAGA_CANCELLED = "saga cancelled"
 SAGA_INCOMPLETE = "saga incomplete"
 """The name of a journal entry that describes a saga's failed and skipped compensations."""
 
+SAGA_FAILED = "saga"
+"""The name of the journal entry with which a saga compensates for a permanent, wrapped error."""
+
+DEFER_CANCELLATION = "defer cancellation"
+"""The name of the journal entry from which a cancellation waits for cleanup to finish."""
+
+KEEP_STATE = "keep state"
+"""The name of the journal entry with which a rerun skips a write that was already stored."""
+
+RELOAD_STATE = "reload state"
+"""The name of the journal entry after which a rerun fetches its unused lazy state again."""
+
+ANNOUNCEMENT_SUFFIX = " begins"
+"""Follows the name of a ``once`` step in the journal entry that announces the step."""
+
 SAGA_MARKERS = (SAGA_SCOPE, SAGA_ERROR_HANDLED, SAGA_CANCELLED, SAGA_INCOMPLETE)
 """The journal entries that the SDK records for sagas. They have no side effects."""
 

@@ -17,7 +17,7 @@ which would repeat the steps that have just succeeded.
 from functools import partial
 from typing import Any, TypeVar
 
-from perdure.proto.runs import Run
+from perdure.proto.runs import KEEP_STATE, RELOAD_STATE, Run
 from perdure.sdk.api.states import StateField, States, read_state
 from perdure.sdk.errors import NeedsCorrection
 from perdure.sdk.protocol import commands
@@ -111,7 +111,7 @@ class RerunStates(States):
         names = [name for name in self._loaded if name not in self._values]
         if not names or invocation.is_failing:
             return
-        if invocation.record_if_new("reload state", lambda: b"true"):
+        if invocation.record_if_new(RELOAD_STATE, lambda: b"true"):
             for name in names:
                 completion = invocation.journal.next_completion()
                 invocation.journal.add(commands.lazy_get(completion, name))
@@ -126,5 +126,5 @@ class RerunStates(States):
     def _send(self, field: StateField[Any], content: bytes) -> None:
         # Earlier releases stored the value again, so the journal records the decision.
         is_stored = field.name in self._already_stored
-        if not (is_stored and self.invocation.record_if_new("keep state", lambda: b"true")):
+        if not (is_stored and self.invocation.record_if_new(KEEP_STATE, lambda: b"true")):
             super()._send(field, content)

@@ -8,6 +8,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, NamedTuple, ParamSpec, Self, TypeGuard
 
+from perdure.proto.runs import SAGA_FAILED
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.runtime.causes import find_result
 from perdure.sdk.runtime.handler_attempt import current, is_in_handler, running_invocation
@@ -287,7 +288,7 @@ def _is_final(error: BaseException) -> bool:
         return True
     # Earlier releases didn't compensate here. The journal shows whether the handler has already
     # continued past this point.
-    return current().record_if_new("saga", lambda: b"true") is not None
+    return current().record_if_new(SAGA_FAILED, lambda: b"true") is not None
 
 
 def _is_cancelled() -> bool:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec
 
 from perdure.core.clock import Clock
 from perdure.proto.frames import MessageType
+from perdure.proto.runs import DEFER_CANCELLATION
 from perdure.sdk.errors import (
     AttemptOver,
     Failure,
@@ -717,7 +718,7 @@ class HandlerAttempt:
             return
         cancellation = self.cancellation
         # Earlier releases interrupted the compensation, so the journal records the decision.
-        if cancellation.can_defer and self.record_if_new("defer cancellation", lambda: b"true"):
+        if cancellation.can_defer and self.record_if_new(DEFER_CANCELLATION, lambda: b"true"):
             cancellation.defer()
         else:
             if cancellation.is_requested and self.loop.sagas is not None:

@@ -5,6 +5,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Protocol
 
 from perdure.core.limits import STEPS_AT_ONCE_MAX
+from perdure.proto.runs import ANNOUNCEMENT_SUFFIX
 from perdure.proto.step_marks import MARK_BASE
 from perdure.proto.step_reports import FailedAttempts, StepCrash, StepProgress
 from perdure.sdk.errors import Failure
@@ -148,7 +149,7 @@ class StepTable:
         """
         completion = self._journal.next_completion()
         self.announced.add(completion)
-        self._journal.add(commands.run(completion, f"{name} begins"))
+        self._journal.add(commands.run(completion, name + ANNOUNCEMENT_SUFFIX))
 
     def hold(self, step: Step, invocation: "HandlerAttempt", digest: Callable[[], bytes]) -> None:
         """Holds back a ``once`` step until its announcement is stored (see ``announce``).

@@ -6,6 +6,7 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from perdure.proto.frames import FrameReader
+from perdure.proto.runs import SAGA_FAILED
 from perdure.sdk.api.handlers import Handler
 from perdure.sdk.api.steps import Step
 from perdure.sdk.protocol.commands import Command, describe, is_run
@@ -13,7 +14,7 @@ from perdure.sdk.serving.check import remedies
 from perdure.sdk.source_location import is_users
 
 # The SDK records these like steps, along with markers whose names aren't identifiers.
-_BUILT_IN_STEPS = ("now", "saga", "enqueued_at")
+_BUILT_IN_STEPS = ("now", SAGA_FAILED, "enqueued_at")
 
 
 class Divergence(NamedTuple):
