@@ -53,7 +53,7 @@ _READY_SECONDS = 30.0
 _COUNTS = (
     ("attempts", "node/invoker/attempt_stream.py", "open"),
     ("records applied", "engine/state_machine.py", "apply"),
-    ("calls passed on", "node/runtime/partition_rpc.py", "_propose"),
+    ("calls passed on", "node/routing/partition_rpc.py", "_propose"),
     ("groups written", "cluster/log/group_commit.py", "_take_group"),
     ("jobs for other threads", "core/executor.py", "submit"),
     ("reads by the client", "web/client_connection.py", "data_received"),

@@ -306,9 +306,9 @@ def split(
     both destinations.
     """
     from perdure.core.entropy import SystemEntropy
-    from perdure.node.runtime.snapshot_split import SplitTarget, split_set
     from perdure.node.snapshots.restore import find_backup
     from perdure.node.snapshots.restore_loss import check_nothing_follows
+    from perdure.node.split.snapshot_split import SplitTarget, split_set
 
     backup = find_backup(store, set_name)
     if not accept_data_loss:

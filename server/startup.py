@@ -61,7 +61,7 @@ if TYPE_CHECKING:  # These are imported only by nodes that use them.
     from perdure.node.bootstrap.cluster_bootstrap import BootstrapResult
     from perdure.node.ingress.connect import CheckWorker
     from perdure.node.runtime.snapshot_setup import NodeSnapshots
-    from perdure.node.runtime.split_protocol import SplitParticipant
+    from perdure.node.split.split_protocol import SplitParticipant
     from perdure.node.tracing.export import Tracing
     from perdure.node.workers.connections import WorkerInfo
     from perdure.node.workers.relay import OtherNodes
@@ -365,8 +365,8 @@ class Startup:
 
         This runs before the partitions open, because it may replace their tables and log on disk.
         """
-        from perdure.node.runtime.split_protocol import SplitParticipant
-        from perdure.node.runtime.split_steps import NodeSplitSteps
+        from perdure.node.split.split_protocol import SplitParticipant
+        from perdure.node.split.split_steps import NodeSplitSteps
 
         steps = NodeSplitSteps(self._config, self.folder, self._clock, self.entropy)
         self._split = SplitParticipant(self._config.node_name, registers, steps)

@@ -69,30 +69,23 @@ from perdure.admin.api.http.requests import (
 )
 from perdure.admin.api.http.routes import Match, Route, Router
 from perdure.admin.api.invocations import (
-    actions,
     attempts,
-    batches,
     children,
-    descendants,
     detail,
     explanation,
     ingress_call,
     input_previews,
     inspection,
-    jobs,
     listing,
     queue_position,
-    repeated_calls,
     replay,
-    retries,
-    retry_order,
-    started_steps,
     times,
-    undone_calls,
 )
-from perdure.admin.api.invocations.actions import ACCEPT_ARGUMENTS, FROM_ENTRY, FROM_STEP
 from perdure.admin.api.objects import objects, promises, state, state_scan
 from perdure.admin.api.openapi.admin_document import api_document
+from perdure.admin.api.operations import actions, batches, jobs, retries, retry_order
+from perdure.admin.api.operations.actions import ACCEPT_ARGUMENTS, FROM_ENTRY, FROM_STEP
+from perdure.admin.api.rerun_safety import descendants, repeated_calls, started_steps, undone_calls
 from perdure.admin.api.triggers import (
     databases,
     hooks,

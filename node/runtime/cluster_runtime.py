@@ -48,6 +48,8 @@ from perdure.engine.tables.scrubs import SCRUB_KEY
 from perdure.engine.tables.timers import Outgoing
 from perdure.node.partition.gateway import LocalPartition
 from perdure.node.partition.rpc_messages import Deliver, Delivered, LeaderStarted, MessagesDropped
+from perdure.node.routing.partition_rpc import PartitionRpc, send_delivery
+from perdure.node.routing.routed_gateway import RoutedGateway
 from perdure.node.runtime.base import BootStatistics, Runtime, RuntimeStatistics
 from perdure.node.runtime.cluster_clock import ClusterClock
 from perdure.node.runtime.damaged_tables import DamagedTables
@@ -56,8 +58,6 @@ from perdure.node.runtime.identity import Identity
 from perdure.node.runtime.interfaces import RuntimeOptions, RuntimePorts
 from perdure.node.runtime.log_trimmer import WITHOUT_SNAPSHOTS, LogTrimmer, TrimmerPorts
 from perdure.node.runtime.partition_replica import PartitionReplica, ReplicaPorts
-from perdure.node.runtime.partition_rpc import PartitionRpc, send_delivery
-from perdure.node.runtime.routed_gateway import RoutedGateway
 from perdure.node.runtime.table_comparison import TableComparer
 from perdure.node.runtime.table_transfer import TableServer
 from perdure.node.snapshots.cluster_barrier import SnapshotBarrier

@@ -19,7 +19,7 @@ from perdure.node.partition.leader import Leader
 from perdure.node.partition.leader_ports import RouteApplied, RouteDropped, RouteMessage
 from perdure.node.partition.processor import Processor
 from perdure.node.registry.callee import CatalogueResolver
-from perdure.node.runtime.child_placement import ChildPlacement
+from perdure.node.routing.child_placement import ChildPlacement
 from perdure.node.runtime.identity import Identity
 from perdure.node.runtime.interfaces import RuntimeOptions, RuntimePorts
 from perdure.node.runtime.partition_tables import check_tables

@@ -19,8 +19,8 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import Outgoing
 from perdure.node.partition.gateway import LocalGateway, LocalPartition
 from perdure.node.partition.processor import Proposed
+from perdure.node.routing.call_placement import CallPlacement
 from perdure.node.runtime.base import BootStatistics, Runtime, RuntimeStatistics
-from perdure.node.runtime.call_placement import CallPlacement
 from perdure.node.runtime.disk_space import DiskSpace
 from perdure.node.runtime.identity import Identity
 from perdure.node.runtime.interfaces import RuntimeOptions, RuntimePorts

@@ -27,8 +27,8 @@ from perdure.engine.commands.apply_version import COMPARES_TABLES
 from perdure.engine.commands.commands import CompareTables
 from perdure.engine.tables.meta import META_KEY
 from perdure.node.partition.gateway import LocalPartition, propose_and_wait
+from perdure.node.routing.routed_gateway import RoutedGateway
 from perdure.node.runtime.partition_replica import PartitionReplica
-from perdure.node.runtime.routed_gateway import RoutedGateway
 from perdure.node.snapshots.table_digest import TableDigest
 from perdure.storage.kv_store import Snapshot
 

@@ -29,7 +29,7 @@ from perdure.cluster.log import replication_sender
 from perdure.cluster.protocol.log_replica import ReplicaCore
 from perdure.cluster.protocol.log_types import Member, NodeId, Store
 from perdure.core.invariant import InvariantViolation
-from perdure.node.runtime.routed_gateway import RoutedGateway
+from perdure.node.routing.routed_gateway import RoutedGateway
 from perdure.storage.wal_format import Frame
 
 _FLUSHED_SECONDS = 20.0  # by then, the tables on the other disks have all records

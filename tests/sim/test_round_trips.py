@@ -26,8 +26,8 @@ from perdure.engine.tables.invocations import (
     Target,
 )
 from perdure.engine.tables.keys import object_group, state_suffix
-from perdure.node.runtime.partition_rpc import PartitionRpc
-from perdure.node.runtime.routed_gateway import ROUTE_PUSHED_RESULT_MS
+from perdure.node.routing.partition_rpc import PartitionRpc
+from perdure.node.routing.routed_gateway import ROUTE_PUSHED_RESULT_MS
 
 ROUND_TRIP_S = 0.2
 KEYS = {partition_of(key_partition_key(f"k{n}"), PARTITIONS): f"k{n}" for n in range(40)}

@@ -19,11 +19,11 @@ from tests.simulator.environment.loop import SimLoop, run
 from perdure.cluster.metadata.register_store import CasOutcome, Versioned
 from perdure.cluster.protocol.membership import CLUSTER_KEY, ClusterMeta, NodeMeta
 from perdure.core.errors import MembershipRefused, MetadataUnavailable, SnapshotDamaged
-from perdure.node.runtime import split_state
-from perdure.node.runtime.split_protocol import Progress, SplitParticipant
-from perdure.node.runtime.split_state import Phase, SplitState, stage_of
 from perdure.node.snapshots.saved_registers import SPLIT_KEY
 from perdure.node.snapshots.snapshot_format import Retained, SetMember, SnapshotSet
+from perdure.node.split import split_state
+from perdure.node.split.split_protocol import Progress, SplitParticipant
+from perdure.node.split.split_state import Phase, SplitState, stage_of
 
 _OLD, _NEW = 2, 4
 _NAMES = ("n1", "n2", "n3")

@@ -11,11 +11,11 @@ from perdure.core.errors import BadRequest, MembershipRefused, SnapshotsUnavaila
 from perdure.core.limits import PARTITIONS_MAX
 from perdure.engine.commands.apply_version import SPLITS_IN_PLACE
 from perdure.node.access.permissions import Permission
-from perdure.node.runtime import split_state
-from perdure.node.runtime.split_protocol import read_members, read_split
-from perdure.node.runtime.split_state import Phase, SplitState, stage_of
 from perdure.node.snapshots.saved_registers import SPLIT_KEY
 from perdure.node.snapshots.status import NO_DESTINATION
+from perdure.node.split import split_state
+from perdure.node.split.split_protocol import read_members, read_split
+from perdure.node.split.split_state import Phase, SplitState, stage_of
 
 PARTITIONS = parameters.number(
     "partitions", "The new number of partitions.", 1, PARTITIONS_MAX, None
@@ -100,7 +100,7 @@ async def cancel_split(context: Context, request: Request) -> Split:
 
 
 def _check_possible(context: Context, target: int) -> None:
-    from perdure.node.runtime.snapshot_split import check_count
+    from perdure.node.split.snapshot_split import check_count
 
     check_count(context.runtime.identity.partition_count, target)
     context.gateway.check_version(SPLITS_IN_PLACE, "splits")

@@ -1,1 +1,1 @@
-"""Endpoints that list, explain and change invocations, one at a time or in bulk."""
+"""Endpoints that list and explain invocations."""

@@ -17,8 +17,8 @@ from perdure.admin.api.http.forwarding import ForwardRequest, LeaderForwarder, b
 from perdure.admin.api.http.permissions import names_invocation
 from perdure.admin.api.http.requests import Request, Response
 from perdure.admin.api.http.routes import Route, Router
-from perdure.admin.api.invocations import actions, batches
 from perdure.admin.api.invocations.listing import list_invocations
+from perdure.admin.api.operations import actions, batches
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.core.clock import SystemClock
 from perdure.core.errors import NotFound, PartitionUnavailable, Unprocessable

@@ -1,6 +1,6 @@
 """The journal entry from which an invocation is rerun."""
 
-from perdure.admin.api.invocations.rerun_points import find_cut, find_step
+from perdure.admin.api.rerun_safety.rerun_points import find_cut, find_step
 from perdure.engine.tables.journal import Entry
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType as T

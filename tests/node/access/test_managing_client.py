@@ -8,7 +8,7 @@ from tests.admin.api.running_node import RunningNode
 from tests.node.access.conftest import KEYS, bearer
 
 from perdure import AccessRefused, SyncClient, TerminalError
-from perdure.admin.api.invocations.batches import acting_viewer
+from perdure.admin.api.operations.batches import acting_viewer
 from perdure.node.access.caller import Caller
 from perdure.node.access.permissions import Grant, Permission, Role
 

@@ -19,7 +19,7 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import Outgoing
 from perdure.node.partition.outbox_sender import OutboxSender
 from perdure.node.partition.rpc_messages import Deliver, Delivered
-from perdure.node.runtime.partition_rpc import send_delivery
+from perdure.node.routing.partition_rpc import send_delivery
 from perdure.storage.memory import MemoryStore
 
 TARGETS = (1, 2)
@@ -169,7 +169,7 @@ def test_large_outbox_does_not_overflow_session(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(limits, "FABRIC_QUEUE_BYTES_MAX", 100_000)
-    monkeypatch.setattr("perdure.node.runtime.partition_rpc.FABRIC_QUEUE_BYTES_HIGH", 50_000)
+    monkeypatch.setattr("perdure.node.routing.partition_rpc.FABRIC_QUEUE_BYTES_HIGH", 50_000)
     store = PartitionStore(MemoryStore(), bytes(16), PartitionId(0))
 
     async def check(harness: FabricHarness) -> None:

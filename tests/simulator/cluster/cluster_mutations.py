@@ -21,8 +21,8 @@ from perdure.engine.commands.actions import Outcome
 from perdure.engine.commands.commands import Command, Invoke
 from perdure.engine.state_machine import StateMachine
 from perdure.node.partition.leader_fence import Fence
+from perdure.node.routing.routed_gateway import RoutedGateway
 from perdure.node.runtime.partition_replica import PartitionReplica
-from perdure.node.runtime.routed_gateway import RoutedGateway
 from perdure.web.client_connection import ClientConnection
 from perdure.web.delivery_deadline import DeliveryDeadline
 from perdure.web.relay import Relay

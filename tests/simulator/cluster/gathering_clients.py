@@ -9,7 +9,7 @@ from tests.simulator.node.simulated_node import Request, SimulatedNode, Violatio
 from perdure.core.ids import InvocationId
 from perdure.engine.commands.actions import Outcome
 from perdure.engine.tables.invocations import Success
-from perdure.node.runtime.leader_requests import invocation_of
+from perdure.node.routing.leader_requests import invocation_of
 
 
 class Runs:

@@ -32,11 +32,7 @@ from perdure.core.limits import DISK_FREE_BYTES_MIN
 from perdure.core.task_set import cancel_and_wait
 from perdure.node.config.model import ClusterConfig, Config
 from perdure.node.config.values import Address
-from perdure.node.runtime import split_state
 from perdure.node.runtime.cluster_runtime import ClusterPorts
-from perdure.node.runtime.split_protocol import SplitParticipant
-from perdure.node.runtime.split_state import Phase, SplitState, stage_of
-from perdure.node.runtime.split_steps import NodeSplitSteps
 from perdure.node.snapshots.generations import OwnGeneration
 from perdure.node.snapshots.policy import SnapshotPolicy
 from perdure.node.snapshots.repository import RepositoryPorts, SnapshotRepository
@@ -47,6 +43,10 @@ from perdure.node.snapshots.snapshot_format import SnapshotSet
 from perdure.node.snapshots.snapshot_source import SnapshotSource, SnapshotStore
 from perdure.node.snapshots.table_backup import UnpackedTables
 from perdure.node.snapshots.writer import SnapshotWriter, SnapshotWriterPorts
+from perdure.node.split import split_state
+from perdure.node.split.split_protocol import SplitParticipant
+from perdure.node.split.split_state import Phase, SplitState, stage_of
+from perdure.node.split.split_steps import NodeSplitSteps
 from perdure.storage import wal
 from perdure.storage.object_store import ObjectStore
 

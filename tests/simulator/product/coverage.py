@@ -15,7 +15,8 @@ from tests.simulator.product.generator import BULK_VERBS, SINGLE_VERBS
 
 from perdure import App, Client, Handler
 from perdure.admin.api.http.job_registry import Verb
-from perdure.admin.api.invocations import actions, inspection
+from perdure.admin.api.invocations import inspection
+from perdure.admin.api.operations import actions
 from perdure.sdk.api.handler_options import HandlerOptions, ServiceOptions
 from perdure.sdk.api.steps import StepOptions
 from perdure.sdk.client.started import Handle

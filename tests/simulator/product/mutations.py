@@ -14,7 +14,8 @@ from tests.simulator.product import scenario as s
 from tests.simulator.product.families import AnyScenario
 
 from perdure import Retry
-from perdure.admin.api.invocations import actions, descendants, repeated_calls, retries
+from perdure.admin.api.operations import actions, retries
+from perdure.admin.api.rerun_safety import descendants, repeated_calls
 from perdure.core import hashing
 from perdure.core.ids import InvocationId
 from perdure.engine import erasure, hooks, schedules

@@ -12,7 +12,7 @@ from tests.simulator.product.mutations import Mutation
 from tests.simulator.product.scenario import Action
 
 from perdure import Retry
-from perdure.admin.api.invocations import actions, bulk_retry, retries
+from perdure.admin.api.operations import actions, bulk_retry, retries
 from perdure.core import hashing
 from perdure.engine.invocations import (
     attempts,

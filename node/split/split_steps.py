@@ -16,7 +16,6 @@ from perdure.core.failpoint import failpoint
 from perdure.node.config.model import Config
 from perdure.node.runtime.scrubber import SCRUB_FILES
 from perdure.node.runtime.snapshot_setup import open_store
-from perdure.node.runtime.split_protocol import Progress
 from perdure.node.snapshots.generation_pruning import delete_generation
 from perdure.node.snapshots.generations import (
     OwnGeneration,
@@ -32,6 +31,7 @@ from perdure.node.snapshots.snapshot_files import (
     read_usable_manifest,
 )
 from perdure.node.snapshots.snapshot_format import Latest, SnapshotSet, encode, latest_key
+from perdure.node.split.split_protocol import Progress
 from perdure.storage import wal
 from perdure.storage.data_directory import COPIES_FOLDER, PARTITIONS_FOLDER
 from perdure.storage.disk import sync_path
@@ -98,7 +98,7 @@ class NodeSplitSteps:
             sync_path(self._folder)
 
     def _split(self, final: SnapshotSet, partitions: int, progress: Progress) -> SnapshotSet:
-        from perdure.node.runtime.snapshot_split import SplitTarget, split_set
+        from perdure.node.split.snapshot_split import SplitTarget, split_set
 
         destination = self._destination()
         source = OwnGeneration(destination, _owner_of(final)).open()

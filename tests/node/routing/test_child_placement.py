@@ -3,7 +3,7 @@
 from collections import Counter
 
 from perdure.core.ids import PartitionId, partition_of
-from perdure.node.runtime.child_placement import ChildPlacement
+from perdure.node.routing.child_placement import ChildPlacement
 
 PARTITIONS = 24
 OWN = PartitionId(5)

@@ -13,17 +13,17 @@ from msgspec.structs import replace
 
 from perdure.admin.api.http.context import Context
 from perdure.admin.api.http.requests import parse_invocation
-from perdure.admin.api.invocations.compensations import Cleanup
 from perdure.admin.api.invocations.invocation_json import Invocation
 from perdure.admin.api.invocations.listing import read_by_id
-from perdure.admin.api.invocations.retries import RetryOptions, RetryVerdict, submit
-from perdure.admin.api.invocations.retry_decision import Includable
-from perdure.admin.api.invocations.retry_order import (
+from perdure.admin.api.operations.retries import RetryOptions, RetryVerdict, submit
+from perdure.admin.api.operations.retry_decision import Includable
+from perdure.admin.api.operations.retry_order import (
     RetryPosition,
     read_positions,
     split_into_rounds,
 )
-from perdure.admin.api.invocations.started_steps import uses_at_most_once
+from perdure.admin.api.rerun_safety.compensations import Cleanup
+from perdure.admin.api.rerun_safety.started_steps import uses_at_most_once
 from perdure.core.retry import Backoff
 from perdure.node.access.caller import Caller
 

@@ -14,7 +14,8 @@ import msgspec
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import ForwardRequest
 from perdure.admin.api.http.requests import Request, Response, json_response, parse_invocation
-from perdure.admin.api.invocations.actions import (
+from perdure.admin.api.invocations.listing import read_by_id
+from perdure.admin.api.operations.actions import (
     KEEP,
     LATEST,
     VERBS,
@@ -24,10 +25,9 @@ from perdure.admin.api.invocations.actions import (
     resume,
     start,
 )
-from perdure.admin.api.invocations.bulk_retry import BulkRetry
-from perdure.admin.api.invocations.listing import read_by_id
-from perdure.admin.api.invocations.retries import RetryVerdict
-from perdure.admin.api.invocations.retry_decision import (
+from perdure.admin.api.operations.bulk_retry import BulkRetry
+from perdure.admin.api.operations.retries import RetryVerdict
+from perdure.admin.api.operations.retry_decision import (
     INCLUDED_BY,
     NEEDS_REVIEW,
     SKIP_REASONS,

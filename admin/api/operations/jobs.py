@@ -29,14 +29,6 @@ from perdure.admin.api.http.json_types import Count, Given, format_time
 from perdure.admin.api.http.requests import Request, Response, json_response, parse_invocation
 from perdure.admin.api.http.routes import Routing, Success
 from perdure.admin.api.http.scatter import query_other_nodes
-from perdure.admin.api.invocations.actions import LATEST, choose
-from perdure.admin.api.invocations.batches import (
-    acting_viewer,
-    apply_verb,
-    send_signal,
-    warn_about_deployment,
-)
-from perdure.admin.api.invocations.bulk_retry import BulkRetry
 from perdure.admin.api.invocations.filters import (
     CREATED_BEFORE,
     FILTERS,
@@ -55,9 +47,17 @@ from perdure.admin.api.invocations.listing import (
     list_invocations,
     read_by_id,
 )
-from perdure.admin.api.invocations.retry_decision import Includable
-from perdure.admin.api.invocations.retry_jobs import RetryJob
-from perdure.admin.api.invocations.unstarted_promises import purge_selected
+from perdure.admin.api.operations.actions import LATEST, choose
+from perdure.admin.api.operations.batches import (
+    acting_viewer,
+    apply_verb,
+    send_signal,
+    warn_about_deployment,
+)
+from perdure.admin.api.operations.bulk_retry import BulkRetry
+from perdure.admin.api.operations.retry_decision import Includable
+from perdure.admin.api.operations.retry_jobs import RetryJob
+from perdure.admin.api.operations.unstarted_promises import purge_selected
 from perdure.admin.invocation_status import STATUSES
 from perdure.core.entropy import ulid
 from perdure.core.errors import BadRequest, NotFound

@@ -20,7 +20,7 @@ from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import ForwardRequest, by_invocation
 from perdure.admin.api.http.json_types import format_time
 from perdure.admin.api.http.requests import Request, parse_invocation
-from perdure.admin.api.invocations.compensations import (
+from perdure.admin.api.rerun_safety.compensations import (
     Cleanup,
     has_compensated,
     kept_commands,

@@ -8,7 +8,7 @@ import pytest
 
 from perdure.core.hashing import SERVICE_BUCKETS, idempotent_service_partition_key
 from perdure.core.ids import partition_of
-from perdure.node.runtime.call_placement import CallPlacement
+from perdure.node.routing.call_placement import CallPlacement
 from perdure.proto.automatic_keys import decode_buckets, make_key
 
 PARTITIONS = 24

@@ -14,15 +14,15 @@ import msgspec
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import ForwardRequest, by_invocation
 from perdure.admin.api.http.requests import Request, parse_invocation
-from perdure.admin.api.invocations.compensations import (
+from perdure.admin.api.rerun_safety.compensations import (
     Cleanup,
     SagaState,
     kept_commands,
     read_operations,
     read_saga,
 )
-from perdure.admin.api.invocations.repeated_calls import has_been_stopped
-from perdure.admin.api.invocations.started_steps import has_started_step
+from perdure.admin.api.rerun_safety.repeated_calls import has_been_stopped
+from perdure.admin.api.rerun_safety.started_steps import has_started_step
 from perdure.core.errors import PartitionUnavailable, PerdureError
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of, partition_of
 from perdure.engine.tables.calls import REPEATED

@@ -35,8 +35,8 @@ from perdure.node.partition.rpc_messages import (
     ResultPushed,
     encode_outcome,
 )
-from perdure.node.runtime.partition_rpc import PartitionRpc
-from perdure.node.runtime.routed_gateway import RoutedGateway
+from perdure.node.routing.partition_rpc import PartitionRpc
+from perdure.node.routing.routed_gateway import RoutedGateway
 
 TWO = NodeId(2)
 PARTITION = PartitionId(0)

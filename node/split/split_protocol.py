@@ -2,7 +2,7 @@
 
 Nodes coordinate only through the ``split`` register in the metadata store. A node reads the
 register before joining the cluster, and restarts whenever the phase changes. See
-``node/snapshots/DESIGN.md``.
+``node/split/DESIGN.md``.
 """
 
 import asyncio
@@ -27,11 +27,11 @@ from perdure.core.errors import (
 from perdure.core.limits import REGISTER_REFRESH_MS
 from perdure.core.structured_logging import logger
 from perdure.core.task_set import cancel_and_wait
-from perdure.node.runtime import split_state as edits
-from perdure.node.runtime.split_state import Phase, SplitState, Stage, stage_of
 from perdure.node.snapshots.restore import partition_registers
 from perdure.node.snapshots.saved_registers import SPLIT_KEY
 from perdure.node.snapshots.snapshot_format import SnapshotSet
+from perdure.node.split import split_state as edits
+from perdure.node.split.split_state import Phase, SplitState, Stage, stage_of
 
 log = logger("split")
 

@@ -65,8 +65,8 @@ from perdure.node.partition.rpc_messages import (
     WatchInvocation,
     decode_outcome,
 )
-from perdure.node.runtime.call_placement import CallPlacement
-from perdure.node.runtime.leader_requests import (
+from perdure.node.routing.call_placement import CallPlacement
+from perdure.node.routing.leader_requests import (
     TRANSIENT,
     as_outcome_unknown,
     find_confirmed,

@@ -16,15 +16,24 @@ from msgspec.structs import replace
 
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.requests import Request, parse_invocation
-from perdure.admin.api.invocations.actions import LATEST, check_retry, choose, rerun
-from perdure.admin.api.invocations.compensations import (
+from perdure.admin.api.operations.actions import LATEST, check_retry, choose, rerun
+from perdure.admin.api.operations.retry_decision import (
+    Facts,
+    Includable,
+    SkipCode,
+    WarningCode,
+    decide,
+)
+from perdure.admin.api.operations.retry_forwarding import by_partition, post_to_leader
+from perdure.admin.api.operations.retry_order import has_newer_success
+from perdure.admin.api.rerun_safety.compensations import (
     Cleanup,
     SagaState,
     is_cleanup_run,
     read_saga,
 )
-from perdure.admin.api.invocations.descendants import read_work, survey
-from perdure.admin.api.invocations.repeated_calls import (
+from perdure.admin.api.rerun_safety.descendants import read_work, survey
+from perdure.admin.api.rerun_safety.repeated_calls import (
     Repetition,
     calls_of,
     combine,
@@ -33,15 +42,6 @@ from perdure.admin.api.invocations.repeated_calls import (
     has_been_stopped,
     has_newer_rerun,
 )
-from perdure.admin.api.invocations.retry_decision import (
-    Facts,
-    Includable,
-    SkipCode,
-    WarningCode,
-    decide,
-)
-from perdure.admin.api.invocations.retry_forwarding import by_partition, post_to_leader
-from perdure.admin.api.invocations.retry_order import has_newer_success
 from perdure.core.errors import NotFound, PerdureError
 from perdure.core.ids import InvocationId, PartitionId, format_invocation_id, partition_key_of
 from perdure.core.limits import BATCH_INVOCATIONS_MAX

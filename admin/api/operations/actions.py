@@ -16,11 +16,11 @@ from perdure.admin.api.http.requests import (
     parse_invocation,
 )
 from perdure.admin.api.http.routes import Success
-from perdure.admin.api.invocations.killed_sends import check_killed_sends
-from perdure.admin.api.invocations.owed_compensations import check_compensations
-from perdure.admin.api.invocations.rerun_points import find_cut, find_step, keeps_cancellation
-from perdure.admin.api.invocations.stale_state import check_state
-from perdure.admin.api.invocations.undone_calls import check_undone_calls
+from perdure.admin.api.rerun_safety.killed_sends import check_killed_sends
+from perdure.admin.api.rerun_safety.owed_compensations import check_compensations
+from perdure.admin.api.rerun_safety.rerun_points import find_cut, find_step, keeps_cancellation
+from perdure.admin.api.rerun_safety.stale_state import check_state
+from perdure.admin.api.rerun_safety.undone_calls import check_undone_calls
 from perdure.core.entropy import ulid
 from perdure.core.errors import (
     BadRequest,

@@ -40,7 +40,7 @@ from perdure.node.partition.rpc_messages import (
     WatchInvocation,
     encode_outcome,
 )
-from perdure.node.runtime.leader_requests import (
+from perdure.node.routing.leader_requests import (
     as_outcome_unknown,
     find_confirmed,
     find_confirmed_holder,

@@ -1,0 +1,1 @@
+"""Endpoints that change invocations, one at a time or in bulk."""

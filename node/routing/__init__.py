@@ -1,0 +1,1 @@
+"""Chooses a partition for each call, and delivers requests to that partition's leader."""

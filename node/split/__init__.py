@@ -1,0 +1,1 @@
+"""Splits a cluster's partitions into more partitions."""
