@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime
-from functools import cache, partial
+from functools import partial
 from os import PathLike
 from secrets import token_hex  # noqa: TID251 - Django doesn't run in the simulator
 from typing import Any
@@ -16,7 +16,7 @@ from typing import Any
 from django.apps import apps
 from django.conf import settings
 from django.core import checks
-from django.db import DEFAULT_DB_ALIAS, connections
+from django.db import connections
 from django.db.transaction import TransactionManagementError
 from django.utils import timezone
 
@@ -46,6 +46,7 @@ from perdure.django.execution import (
 from perdure.django.json_values import check_size, to_json_value
 from perdure.django.lookup import find_task
 from perdure.django.payloads import find_payloads
+from perdure.django.servers import ClientBackend
 from perdure.django.task_batches import send_tasks
 from perdure.django.tasks_api import (
     BaseTaskBackend,
@@ -55,12 +56,9 @@ from perdure.django.tasks_api import (
     task_backends,
     task_enqueued,
 )
-from perdure.django.testing import holds_calls
-from perdure.sdk.client.async_client import TIMEOUT_S
 from perdure.sdk.client.sync_client import SyncCall, SyncClient
 from perdure.sdk.errors import OutsideStep
 from perdure.sdk.runtime.handler_attempt import is_in_handler
-from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.runtime.propagation import add_context, make_context, propagated
 from perdure.sdk.serialization.codecs import codec_for
 from perdure.sdk.steps.once.django import (
@@ -86,7 +84,6 @@ _OPTIONS: dict[str, tuple[type[Any], ...]] = {
     "schedules": (dict,),
     "send_in_tests": (bool,),
 }
-_TLS_OPTIONS = ("ca_file", "certificate_file", "key_file")
 _QUEUE = re.compile(r"[A-Za-z0-9_.-]{1,36}")  # queue names become part of pool names
 _PAUSES_S = (0, 0.05, 0.1, 0.2, 0.4)
 """The delays between lookups when ``get_result`` can't find a task.
@@ -107,7 +104,7 @@ class PerdureTask(Task):  # type: ignore[misc]  # Django has no types
     tries: int | None = None
 
 
-class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
+class Backend(BaseTaskBackend, ClientBackend):  # type: ignore[misc]  # Django has no types
     """A backend for Django's Tasks framework that runs each task as a durable invocation.
 
         INSTALLED_APPS = [..., "perdure.django"]
@@ -145,10 +142,7 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
 
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
         super().__init__(alias, params)
-        self._url = self.options.get("url", "http://localhost:8080")
-        self.admin_url = self.options.get("admin_url", "http://localhost:9070")
-        self.database = self.options.get("database", DEFAULT_DB_ALIAS)
-        self.has_outbox = self.options.get("outbox", False)
+        ClientBackend.__init__(self, alias, self.options)
 
     @property
     def results(self) -> list[Any]:
@@ -242,17 +236,6 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
                 hint = "Use up to 36 letters, digits, underscores, dots and hyphens."
                 yield checks.Error(f"QUEUES: {queue!r} is invalid.", hint, name, "perdure.E003")
 
-    def _make_key(self, service: str) -> str | None:
-        """Returns an idempotency key for a task that will be sent directly to the server.
-
-        Returns None if the task will be stored first, as in the outbox, in which case it needs a
-        plain random key. The client's keys use a format that depends on the server's release, and
-        the server could be downgraded before a stored task is delivered.
-        """
-        if self.has_outbox or find_step_connection() is not None or self._holds_tasks():
-            return None
-        return self._connect(self._url)._client._make_key(service)
-
     def _submit(self, entry: outbox.Entry, result: Any) -> None:
         """Arranges for a task to be sent when the caller's transactions commit.
 
@@ -321,10 +304,6 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
         # Use the context variables captured at `enqueue`, not their values at the commit.
         return make_context({}).run(using) if propagated else using(), entry.handler
 
-    def _holds_tasks(self) -> bool:
-        """Returns whether tasks go to ``results`` instead of the server, as they do in tests."""
-        return held_tasks.runner is not None or holds_calls(self.options)
-
     def _find_entry(self, admin: SyncClient, result_id: str) -> outbox.Entry | None:
         """Looks up a task that is still in the outbox table, or is being forwarded to its queue.
 
@@ -341,15 +320,6 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
         if sent_at and datetime.fromisoformat(sent_at).timestamp() < overdue_s:
             return None  # the task arrived, and has since been cancelled or purged
         return results.decode(stored.input, outbox.Entry)
-
-    def _connect(self, url: str) -> SyncClient:
-        timeout_s = self.options.get("timeout", TIMEOUT_S)
-        return _client(
-            url, self.options.get("token"), timeout_s, find_payloads(), **self._tls_files()
-        )
-
-    def _tls_files(self) -> dict[str, Any]:
-        return {name: self.options[name] for name in _TLS_OPTIONS if name in self.options}
 
 
 def find_outboxes() -> list[Backend]:
@@ -423,14 +393,6 @@ def _make_entry(task: Any, args: Any, kwargs: Any, key: str | None = None) -> ou
     if seconds_until(entry.call.run_after, timezone.now()) * 1000 >= DELAY_MS_MAX:
         raise InvalidTask("run_after must be less than 100 years in the future.")
     return entry
-
-
-@cache
-def _client(
-    url: str, token: str | None, timeout_s: float, payloads: Payloads, **tls_files: Any
-) -> SyncClient:
-    """Returns a cached client for the given settings, shared by all threads."""
-    return SyncClient(url, token=token, timeout=timeout_s, codec=payloads, **tls_files)
 
 
 def _find_problem(option: str, value: Any) -> tuple[str, str | None]:

@@ -23,7 +23,7 @@ from perdure.django.commits import call_outside_loop
 from perdure.django.delivery import Delivery, SentMessage, is_in_transaction, sent
 from perdure.django.messages import Message, find_due_time, make_send, parse_change
 from perdure.django.payloads import find_payloads
-from perdure.django.servers import connect_async, find_backend, is_remote
+from perdure.django.servers import ClientBackend, connect_async, find_backend, is_remote
 from perdure.sdk.api.calls import target_of
 from perdure.sdk.client import redirection
 from perdure.sdk.client.async_client import Client, ClientCall
@@ -41,9 +41,6 @@ from perdure.sdk.runtime import tracing
 from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.steps.once.django import check_message
-
-if TYPE_CHECKING:
-    from perdure.django.backend import Backend
 
 T = TypeVar("T")
 
@@ -127,7 +124,7 @@ class DjangoClient(Client):
             return await self._wait(backend, request)
         return await self._run(partial(round_trips.fetch, backend, request))
 
-    def _find_backend(self) -> "Backend":
+    def _find_backend(self) -> ClientBackend:
         if is_in_handler():
             raise OutsideStep(
                 "a handler can't use the clients of perdure.django, because a replay would repeat "
@@ -156,7 +153,7 @@ class DjangoClient(Client):
         result: T = await sync_to_async(function)()
         return result
 
-    async def _wait(self, backend: "Backend", request: round_trips.Request) -> Any:
+    async def _wait(self, backend: ClientBackend, request: round_trips.Request) -> Any:
         """Makes a long-running request without occupying a thread."""
         await self._run(partial(round_trips.check_transaction, backend, request))
         transit = round_trips.Transit(backend, request)
@@ -236,7 +233,7 @@ class _BlockingClient(DjangoClient):
             )
         return call_outside_loop(find_backend(self._alias).database, function)
 
-    async def _wait(self, backend: "Backend", request: round_trips.Request) -> Any:
+    async def _wait(self, backend: ClientBackend, request: round_trips.Request) -> Any:
         return await self._run(partial(round_trips.fetch, backend, request))
 
     async def _pause(self, seconds: float) -> None:

@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from functools import partial
 from secrets import token_hex  # noqa: TID251 - Django doesn't run in the simulator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 from django.db import connections
@@ -21,14 +21,11 @@ from perdure.django.commits import (
 )
 from perdure.django.messages import Message, post
 from perdure.django.recordings import clear_after_test
-from perdure.django.servers import connect, find_backend, is_remote
+from perdure.django.servers import ClientBackend, connect, find_backend, is_remote
 from perdure.sdk.client import redirection
 from perdure.sdk.client.sync_client import InlineRunner
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.steps.once.django import MESSAGE_PREFIX, PendingTask, find_step_connection
-
-if TYPE_CHECKING:
-    from perdure.django.backend import Backend
 
 # HTTP statuses worth retrying: they clear once the token is fixed or the queue has capacity.
 _TRANSIENT_CODES = (401, 403, 429)
@@ -70,7 +67,7 @@ class Delivery:
     """
 
     def __init__(
-        self, backend: "Backend", message: Message, arguments: tuple[Any, Any] = ((), {})
+        self, backend: ClientBackend, message: Message, arguments: tuple[Any, Any] = ((), {})
     ) -> None:
         """Prepares ``message`` for delivery. Nothing is sent until ``submit`` is called.
 
@@ -179,7 +176,7 @@ def send_stored(stored: str) -> None:
     Delivery(find_backend(message.backend, may_be_removed=True), message)._after_step()
 
 
-def is_in_transaction(backend: "Backend") -> bool:
+def is_in_transaction(backend: ClientBackend) -> bool:
     """Returns whether a transaction is open, ignoring those that wrap a ``TestCase``."""
     if has_raw_transaction(backend.database) or find_step_connection() is not None:
         return True
@@ -199,5 +196,5 @@ def find_unsent() -> Iterator[Message]:
                 yield delivery.message
 
 
-def _find_transactions(backend: "Backend") -> list[Any]:
+def _find_transactions(backend: ClientBackend) -> list[Any]:
     return find_transactions(backend.database, includes_others="database" not in backend.options)

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from django.db.transaction import TransactionManagementError
 
@@ -13,13 +13,10 @@ from perdure.django import message_outbox
 from perdure.django.commits import has_raw_transaction
 from perdure.django.delivery import find_unsent, is_in_transaction
 from perdure.django.messages import lane_of
-from perdure.django.servers import connect, is_remote
+from perdure.django.servers import ClientBackend, connect, is_remote
 from perdure.sdk.client.async_client import TIMEOUT_S
 from perdure.sdk.client.sync_client import InlineRunner
 from perdure.sdk.errors import TerminalError, Unreachable
-
-if TYPE_CHECKING:
-    from perdure.django.backend import Backend
 
 _INVOCATION = re.compile(r"/(?:restate/invocation|(?:perdure/)?invocations|perdure/streams)/(\w+)")
 _READING_POST = re.compile(r"/restate/lookup|/perdure/invocations/\w+/inspect.*")
@@ -56,7 +53,7 @@ class Request(NamedTuple):
         return match[1] if match else None
 
 
-def check_transaction(backend: "Backend", request: Request) -> None:
+def check_transaction(backend: ClientBackend, request: Request) -> None:
     """Checks that a request is safe to make inside the caller's open transactions, if any.
 
     Raises:
@@ -85,7 +82,7 @@ def check_transaction(backend: "Backend", request: Request) -> None:
             )
 
 
-def fetch(backend: "Backend", request: Request) -> Any:
+def fetch(backend: ClientBackend, request: Request) -> Any:
     """Sends a request, and blocks until the response arrives.
 
     The request must first pass ``check_transaction``. A 404 is retried if the invocation may still
@@ -116,7 +113,7 @@ class Transit:
     retries.
     """
 
-    def __init__(self, backend: "Backend", request: Request) -> None:
+    def __init__(self, backend: ClientBackend, request: Request) -> None:
         self._backend = backend
         self._request = request
         self._id = request.invocation_id

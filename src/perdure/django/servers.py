@@ -1,19 +1,65 @@
 """Looks up perdure backends in ``TASKS``, and creates clients for their servers."""
 
-from typing import TYPE_CHECKING, Any
+from functools import cache
+from typing import Any
 
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
+from django.db import DEFAULT_DB_ALIAS
 
+from perdure.django import held_tasks
+from perdure.django.payloads import find_payloads
 from perdure.django.tasks_api import task_backends
+from perdure.django.testing import holds_calls
 from perdure.sdk.client import redirection
 from perdure.sdk.client.async_client import TIMEOUT_S, Client
+from perdure.sdk.client.sync_client import SyncClient
+from perdure.sdk.runtime.payloads import Payloads
+from perdure.sdk.steps.once.django import find_step_connection
 
-if TYPE_CHECKING:
-    from perdure.django.backend import Backend
+_TLS_OPTIONS = ("ca_file", "certificate_file", "key_file")
 
 
-def find_backend(alias: str | None, *, may_be_removed: bool = False) -> "Backend":
+class ClientBackend:
+    """The part of a backend that clients use: its options, and the connections to its server.
+
+    ``Backend`` adds Django's Tasks API.
+    """
+
+    def __init__(self, alias: str, options: dict[str, Any]) -> None:
+        self.alias = alias
+        self.options = options
+        self._url = options.get("url", "http://localhost:8080")
+        self.admin_url = options.get("admin_url", "http://localhost:9070")
+        self.database = options.get("database", DEFAULT_DB_ALIAS)
+        self.has_outbox = options.get("outbox", False)
+
+    def _make_key(self, service: str) -> str | None:
+        """Returns an idempotency key for a task that will be sent directly to the server.
+
+        Returns None if the task will be stored first, as in the outbox, in which case it needs a
+        plain random key. The client's keys use a format that depends on the server's release, and
+        the server could be downgraded before a stored task is delivered.
+        """
+        if self.has_outbox or find_step_connection() is not None or self._holds_tasks():
+            return None
+        return self._connect(self._url)._client._make_key(service)
+
+    def _holds_tasks(self) -> bool:
+        """Returns whether tasks go to ``results`` instead of the server, as they do in tests."""
+        return held_tasks.runner is not None or holds_calls(self.options)
+
+    def _connect(self, url: str) -> SyncClient:
+        timeout_s = self.options.get("timeout", TIMEOUT_S)
+        return _client(
+            url, self.options.get("token"), timeout_s, find_payloads(), **self._tls_files()
+        )
+
+    def _tls_files(self) -> dict[str, Any]:
+        return {name: self.options[name] for name in _TLS_OPTIONS if name in self.options}
+
+
+def find_backend(alias: str | None, *, may_be_removed: bool = False) -> ClientBackend:
     """Returns the perdure backend that has the given alias in ``TASKS``.
 
     If ``alias`` is None, this is the ``default`` backend, or else the only perdure backend. With
@@ -25,16 +71,14 @@ def find_backend(alias: str | None, *, may_be_removed: bool = False) -> "Backend
     Raises:
         ImproperlyConfigured: There is no such backend.
     """
-    from perdure.django.backend import Backend  # avoids a circular import
-
     backends = {name: task_backends[name] for name in getattr(settings, "TASKS", ())}
-    own = {name: each for name, each in backends.items() if isinstance(each, Backend)}
+    own = {name: each for name, each in backends.items() if isinstance(each, ClientBackend)}
     if (name := alias or "default") in own:
         return own[name]
     if len(own) == 1 and (alias is None or may_be_removed):
         return own.popitem()[1]
     # A test may have replaced the backend, usually with Django's `ImmediateBackend`.
-    substitute = Backend(name, {})
+    substitute = ClientBackend(name, {})
     if (name in backends if alias else not own) and substitute._holds_tasks():
         return substitute
     raise ImproperlyConfigured(
@@ -43,7 +87,7 @@ def find_backend(alias: str | None, *, may_be_removed: bool = False) -> "Backend
     )
 
 
-def connect(backend: "Backend", *, is_admin: bool = False) -> Client:
+def connect(backend: ClientBackend, *, is_admin: bool = False) -> Client:
     """Returns a client for the backend's server, or for the current test's engine.
 
     The client's coroutines block instead of yielding to an event loop.
@@ -62,12 +106,20 @@ def connect(backend: "Backend", *, is_admin: bool = False) -> Client:
     return backend._connect(backend.admin_url if is_admin else backend._url)._client
 
 
-def is_remote(backend: "Backend") -> bool:
+def is_remote(backend: ClientBackend) -> bool:
     """Returns whether requests go to a real server, instead of being intercepted for a test."""
     return redirection.engine is None and not backend._holds_tasks()
 
 
-def connect_async(backend: "Backend", codec: Any) -> Client:
+def connect_async(backend: ClientBackend, codec: Any) -> Client:
     """Returns a new ingress client for use on the running event loop."""
     token, timeout = backend.options.get("token"), backend.options.get("timeout", TIMEOUT_S)
     return Client(backend._url, token=token, codec=codec, timeout=timeout, **backend._tls_files())
+
+
+@cache
+def _client(
+    url: str, token: str | None, timeout_s: float, payloads: Payloads, **tls_files: Any
+) -> SyncClient:
+    """Returns a cached client for the given settings, shared by all threads."""
+    return SyncClient(url, token=token, timeout=timeout_s, codec=payloads, **tls_files)
