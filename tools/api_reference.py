@@ -150,7 +150,11 @@ _INTERNAL = {
     "Stub": "answer give repeat replace reset",
 }
 # Undocumented bases, whose methods are listed with these classes.
-_MIXINS = {"Started": "Handle", "SyncStarted": "SyncHandle"}
+_MIXINS = {
+    "Durable": "EngineDriver",
+    "Started": "Handle",
+    "SyncStarted": "SyncHandle",
+}
 _SECTION_TITLES = {"Args": "Parameters"}
 _SECTION = re.compile(r"^(Args|Attributes|Returns|Yields|Raises):\n((?:    .*\n?)+)", re.MULTILINE)
 _SEE = re.compile(r"\b[Ss]ee\s+``([\w.]+)``")
@@ -293,7 +297,8 @@ def _read_entries(name: str) -> list[Entry]:
         return [_read_function(name, module, definitions)]
     methods = _methods(found)
     if name in _MIXINS:
-        methods |= _methods(_find(module, _MIXINS[name])[1][-1])
+        for method, overloads in _methods(_find(module, _MIXINS[name])[1][-1]).items():
+            methods.setdefault(method, overloads)
     hidden = _INTERNAL.get(name, "").split()
 
     signature, required = "", list[str]()

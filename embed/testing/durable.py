@@ -1,12 +1,9 @@
 """The ``durable`` fixture, which runs handlers on the real engine in virtual time."""
 
-import asyncio
 import gc
-import inspect
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
-from datetime import UTC, datetime, timedelta
+from collections.abc import Callable, Coroutine, Iterable, Iterator
+from datetime import timedelta
 from functools import partial
-from http import HTTPStatus
 from itertools import count
 from os import PathLike, fspath
 from pathlib import Path
@@ -22,32 +19,22 @@ from typing import (
     cast,
     overload,
 )
-from urllib.parse import urlencode
 
 import msgspec
 
-from perdure.core.limits import FRAME_BYTES_MAX
 from perdure.embed.check.journals import load, load_file
-from perdure.embed.testing.engine_in_test import EngineInTest
+from perdure.embed.testing.engine_driver import EngineDriver, raise_differences
+from perdure.embed.testing.errors import ReplayDiffers
 from perdure.embed.testing.fixture_client import FixtureClient, run_here
-from perdure.embed.testing.fixture_hooks import FixtureHooks
 from perdure.embed.testing.hints import Hints
 from perdure.embed.testing.limit_rules import LimitOptions, encode_rule
-from perdure.embed.testing.outside_waits import RunId, Wait
 from perdure.embed.testing.patches import Patches
 from perdure.embed.testing.redirected_clients import redirect_clients
-from perdure.embed.testing.runs import ReplayDiffers, Run, Stuck
+from perdure.embed.testing.runs import Run
 from perdure.embed.testing.service_link import Interruption
-from perdure.embed.testing.services import ServicesInTest, call_by_name, send_signals
+from perdure.embed.testing.services import call_by_name
 from perdure.embed.testing.stubs import Replaceable, Stub
 from perdure.embed.testing.task_runner import TaskRunner
-from perdure.embed.testing.virtual_time import freezing_step_threads
-from perdure.embed.testing.watchdog import Watchdog
-from perdure.engine.tables.invocations import Success
-from perdure.node.ingress.invoke_request import QUERY_HEADER
-from perdure.proto.automatic_keys import PREFIX
-from perdure.proto.check import Finding, describe
-from perdure.proto.frames import FrameReader, is_command
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method
 from perdure.sdk.api.resources import (
     close_resources,
@@ -55,33 +42,21 @@ from perdure.sdk.api.resources import (
     find_prepared_stopper,
 )
 from perdure.sdk.client.sync_client import InlineRunner, SyncClient
-from perdure.sdk.errors import Failure, JournalMismatch, TerminalError, Unreachable
-from perdure.sdk.own_log import log as _log
-from perdure.sdk.protocol import wire
+from perdure.sdk.errors import JournalMismatch
 from perdure.sdk.runtime import guard
-from perdure.sdk.serialization.payloads import decode_text
-from perdure.sdk.serialization.untyped import encode_untyped
 from perdure.sdk.serving.check.checker import Checker
-from perdure.sdk.serving.replay import Recording
-from perdure.sdk.steps.current_step import running_step
-from perdure.sdk.steps.runners import run_async
 
 if TYPE_CHECKING:
     import pytest
 
 P = ParamSpec("P")
 R = TypeVar("R")
-T = TypeVar("T")
 Replay = Literal["once", "each", "never"]
 
 _GARBAGE_MAX = 50_000  # allocations between garbage collections, enough for several runs
-_COMMAND_FIELDS = (11, 12)  # the completion ID and the name
-_NOTIFICATION_FIELDS = (1, 2, 3)  # the completion ID, or a signal's index or name
-_JSON = {"content-type": "application/json"}
-_LOGGED_FINDINGS = ("arguments", "error class", "signal")  # these don't fail a test
 
 
-class Durable:
+class Durable(EngineDriver):
     """The ``durable`` pytest fixture, which runs handlers on an in-memory engine.
 
         def test_buy(durable: Durable) -> None:
@@ -109,26 +84,13 @@ class Durable:
             module: The test's module, whose service is preferred if two have the same name.
             terminal: The file descriptor that receives reports about a test that seems to hang.
         """
+        super().__init__(seed, module, terminal)
         self._own_patches = Patches()
         self.patch = patch = patch or cast("pytest.MonkeyPatch", self._own_patches)
         self._seed = seed
-        self._services = ServicesInTest(seed, module)
-        self._engine = EngineInTest(self._services.are_working)
-        self._open_runs: list[Run[Any]] = []
         self._stubs: list[Stub] = []
         self._hints = Hints()
-        self._replayed = set[RunId]()
-        self._limits: dict[str, bytes] = {}  # rules by pattern, for every engine of the test
-        self._calls = 0
-        self._called: asyncio.Future[str]  # the id of the invocation to interrupt
-        self._interruption: Interruption | None = None  # applies to the next engine
-        self._ways: set[Any] | None = None  # the shapes of journals already replayed
-        self._meanwhile: Callable[..., Any] | None = None  # passed to `crashes` or `cancels`
-        self._answered = set[Wait]()  # the waits for which `_meanwhile` has been called
-        self._hooks = self._services.hooks = FixtureHooks(self._engine, seed)
-        self.tries = self._hooks.tries
-        self._watchdog = Watchdog(self._engine, self._services, terminal)
-        self._tasks = TaskRunner(self)
+        self._tasks = TaskRunner(self, self._own_patches)
         guard.install()
         self._restore_clients = redirect_clients(self)
 
@@ -284,16 +246,6 @@ class Durable:
         """
         return SyncClient(client=FixtureClient(self, run_here), runner=InlineRunner())
 
-    @property
-    def now(self) -> datetime:
-        """The current time on the test's virtual clock.
-
-        Under freezegun or time-machine, the clock starts at the frozen time.
-        """
-        if not self.loop.is_running():
-            self._engine.clock.follow_test()
-        return datetime.fromtimestamp(self._engine.clock.now_ms() / 1000, UTC)
-
     def run_schedules(self) -> None:
         """Enables the handlers' schedules, so that ``advance`` triggers them.
 
@@ -383,7 +335,7 @@ class Durable:
                 await checker.add_recording(invocation, recording)
 
         self._do(compare())
-        _raise_differences(checker.findings)
+        raise_differences(checker.findings)
 
     def reproduce(
         self,
@@ -425,121 +377,10 @@ class Durable:
         if error is not None:
             raise error
 
-    # --- Used by Run and AsyncDurable -------------------------------------------------------------
-
-    @property
-    def loop(self) -> asyncio.AbstractEventLoop:
-        """The engine's event loop, which is stopped between calls to the fixture."""
-        return self._engine.loop
-
-    @property
-    def _is_called_back(self) -> bool:
-        """True if the caller must leave running the engine to the test.
-
-        A step's thread continues during the short stops of the loop, and must not take it over.
-        """
-        return self.loop.is_running() or running_step.get() is not None
-
-    async def send_value(self, awakeable_id: str, value: Any) -> None:
-        """Resolves an awakeable, retrying if the engine crashes. Runs on the engine's loop."""
-        while True:
-            try:
-                return await self._engine.ingress.resolve(awakeable_id, value)
-            except Unreachable:
-                await self._engine.wait_up()
-
-    def settle(self, run: Run[Any] | None = None, until_ms: int | None = None) -> None:
-        """Runs the engine until ``run`` completes or no work remains.
-
-        The clock skips ahead to each timer, but not past ``until_ms``. In the default
-        ``replay="once"`` mode, newly completed invocations are then replayed to check for
-        determinism.
-        """
-        if self._engine.is_open:
-            self._do(self._settle(run, until_ms))
-            if self._services.replay == "once":
-                self._do(self._replay_ended())
-
-    def read_journal(self, invocation_id: str) -> list[dict[str, Any]]:
-        """Returns the operations in an invocation's journal, as the admin API lists them.
-
-        Completions and the input and output entries are left out.
-        """
-        entries: list[dict[str, Any]] = []
-        page: dict[str, Any] = {"next_from": 0}
-        while "next_from" in page:
-            query = f"from={page['next_from']}&limit=1000"
-            page = self._query(self._read(f"/perdure/invocations/{invocation_id}?{query}"))
-            entries += page["journal"]
-        return [
-            entry
-            for entry in entries
-            if entry["is_command"] and entry["type"] not in ("Input", "Output")
-        ]
-
-    def read_stream(self, invocation_id: str) -> list[Any]:
-        """Returns the decoded messages that are currently in an invocation's main stream."""
-        path = f"/perdure/streams/{invocation_id}"
-        content = self._query(self._engine.ingress.request("GET", path, b"", {}))
-        messages: list[Any] = msgspec.json.decode(
-            self._services.app.payloads.decode_messages(content)
-        )
-        return messages
-
-    def find_reasons(self) -> list[str]:
-        """Explains why invocations aren't making progress, for use in a ``Stuck`` error."""
-        page = self._do(self._read("/perdure/invocations?limit=1000"))
-        failures = self._hooks.describe_endless_steps() + [
-            (f"{row['target']} is stuck: ")
-            + decode_text(row["last_failure"]["message"], self._services.app.payloads.codec)
-            for row in page["invocations"]
-            if row["status"] in ("backing-off", "paused") and "last_failure" in row
-        ]
-        failures += [
-            f"{row['target']} {row['reason']['sentence']}"
-            for row in page["invocations"]
-            if row["reason"]["code"] == "limited"
-        ]
-        return failures or [self._engine.describe_waits()]
-
-    def signal(self, invocation_id: str, name: str, value: Any = None, times: int = 1) -> None:
-        """Sends a signal to an invocation ``times`` times. It is safe to call this from a stub."""
-        self._act(self.send_signal(invocation_id, name, value, times))
-
-    async def send_signal(self, invocation_id: str, name: str, value: Any, times: int) -> None:
-        await self._send(send_signals, (invocation_id, name, encode_untyped(value), times), {})
-
-    def cancel(self, invocation_id: str) -> None:
-        self._act(self.send_cancel(invocation_id))
-
     def rerun(
         self, run: Run[R], from_step: str | None, interrupt: bool = False, force: bool = False
     ) -> Run[R]:
-        query = urlencode({"from_entry": 0} if from_step is None else {"from_step": from_step})
-        path = f"/invocations/{run.id}/restart-as-new?{query}"
-        if interrupt:
-            path += "&interrupt=true"
-        if force:
-            path += "&force=true"
-
-        async def call() -> Run[R]:
-            # The new run may have the same ID, and may start before the response arrives.
-            tries = self.tries.pop(run.id, None)
-            try:
-                response = await self._engine.admin.request("PATCH", path, b"", {})
-            except TerminalError:
-                if tries is not None:
-                    self.tries[run.id] = tries
-                raise
-            again = Run(self, _decode_json(response)["new_invocation_id"], run.decode)
-            self._open_runs.append(again)
-            return again
-
-        if self._ways is not None:  # in a loop over ``crashes`` or ``cancels``
-            return self._run_interrupted(call)
-        again = self._do(call())
-        self.settle(again)
-        return again
+        return run.rerun(from_step=from_step, interrupt=interrupt, force=force)
 
     restart = rerun  # the name used before 0.7.0
 
@@ -564,49 +405,6 @@ class Durable:
 
     # --- Internals --------------------------------------------------------------------------------
 
-    def _act(self, work: Coroutine[Any, Any, Any]) -> None:
-        """Performs an action for the test, such as sending a signal.
-
-        Handlers then run until they block. If a stub calls this method, the event loop is already
-        running, so ``work`` is only scheduled.
-        """
-        if self._is_called_back:  # from a stub
-            self._engine.start_task(work)
-            return
-        self._do(work)
-        self.settle(until_ms=self._engine.clock.now_ms())
-
-    def _request(self, send: Callable[[], Coroutine[Any, Any, T]], *, skips_time: bool) -> T:
-        """Sends a request for ``Durable.client`` and returns the response.
-
-        Handlers run until they block before this method returns. If ``skips_time`` is true, the
-        clock is fast-forwarded until the response arrives, and ``Stuck`` is raised if the engine
-        runs out of work first.
-        """
-        self._do(self._open(None))
-        self._services.use_context()
-        request = self.loop.create_task(send())
-        if skips_time:
-            self._do(self._engine.settle(request.done, None))
-            if not request.done():
-                request.cancel()
-                raise Stuck("; ".join(self.find_reasons()))
-        response = self._do(request)
-        self.settle(until_ms=self._engine.clock.now_ms())
-        return response
-
-    def _do(self, work: Awaitable[T]) -> T:
-        self._watchdog.start()
-        self._engine.clock.follow_test()
-        with freezing_step_threads():
-            return self._engine.loop.run_until_complete(work)
-
-    def _query(self, work: Coroutine[Any, Any, T]) -> T:
-        """Like ``_do``, but also works while another thread is running the engine."""
-        if self._is_called_back and asyncio._get_running_loop() is None:
-            return asyncio.run_coroutine_threadsafe(work, self.loop).result()
-        return self._do(work)
-
     async def _start(self, handler: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Run[Any]:
         await self._open(handler)
         self._services.use_context()
@@ -629,67 +427,6 @@ class Durable:
         self._hints.on_run(run)
         self._open_runs.append(run)
         return run
-
-    async def _send(self, handler: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str:
-        """Starts an invocation and returns its ID. The request is retried after a crash."""
-        self._calls += 1
-        while True:
-            key = f"{PREFIX}{self._calls}"
-            call = self._engine.ingress.using(idempotency_key=key, headers={QUERY_HEADER: "true"})
-            try:
-                return (await call.send(handler, *args, **kwargs)).id
-            except Unreachable:
-                await self._engine.wait_up()
-
-    async def _open(self, handler: Any) -> None:
-        if not self._engine.is_open:
-            link = self._services.connect(handler, self._engine.clock)
-            self._engine.payloads = self._services.app.payloads
-            await self._engine.open(link)
-            self._engine.link.interruption, self._interruption = self._interruption, None
-            for pattern in self._limits:
-                await self._send_limit(pattern)
-
-    async def _send_limit(self, pattern: str) -> None:
-        await self._engine.admin.request("PUT", "/perdure/limits", self._limits[pattern], _JSON)
-
-    async def _settle(
-        self,
-        run: Run[Any] | None,
-        until_ms: int | None,
-        is_done: Callable[[], bool] = lambda: False,
-    ) -> None:
-        while run is None or not run.has_ended:
-            await self._engine.settle(lambda: self._has_new_result() or is_done(), until_ms)
-            has_new_result = self._has_new_result()
-            for open_run in [*self._open_runs]:
-                if self._engine.has_completed(open_run.id):
-                    await self._end(open_run)
-            if not has_new_result:
-                return
-
-    def _has_new_result(self) -> bool:
-        return any(self._engine.has_completed(run.id) for run in self._open_runs)
-
-    async def _end(self, run: Run[Any]) -> None:
-        self._open_runs.remove(run)
-        self.tries.pop(run.id, None)  # a workflow's rerun has the same id, but its own counts
-        try:
-            content = await self._read_output(run.id)
-            run.end(run.decode(content and self._engine.ingress.payloads.decode(content)))
-        except TerminalError as error:
-            run.end(error)
-
-    async def _read_output(self, invocation_id: str) -> bytes:
-        ingress, result = self._engine.ingress, self._engine.unretained.get(invocation_id)
-        if result is None:
-            return await ingress.request(
-                "GET", f"/restate/invocation/{invocation_id}/output", b"", {}
-            )
-        if isinstance(result, Success):
-            return result.value
-        failure = Failure(result.code, result.message, dict(result.metadata))
-        raise ingress.payloads.decode_error(failure)
 
     def _interrupt(
         self,
@@ -734,36 +471,6 @@ class Durable:
         self._interruption = interruption
         return self._run_interrupted(call)
 
-    def _run_interrupted(self, call: Callable[[], Coroutine[Any, Any, Run[R]]]) -> Run[R]:
-        """Performs one run of ``crashes`` or ``cancels``.
-
-        The test's ``meanwhile`` callback is called whenever the handler waits for outside input.
-        """
-        called = self._called = self.loop.create_future()
-        run = self._do(call())
-        called.set_result(run.id)
-        self._deliver(run, self._meanwhile)
-        self.settle(run)
-        return run
-
-    def _deliver(self, run: Run[Any], meanwhile: Callable[..., Any] | None) -> None:
-        """Drives ``run``, calling ``meanwhile`` each time a handler waits for outside input."""
-        known = self._answered
-        while True:
-            self._do(self._settle(run, None, partial(self._engine.has_other_waits, known)))
-            waits = self._engine.find_waits() - known
-            if run.has_ended or not waits:
-                return
-            # The wait is itself a crash point. After an interruption, let the engine settle again.
-            if self._engine.link.reach_place():
-                continue
-            if meanwhile is None:
-                return
-            known |= waits
-            returned = meanwhile(run) if inspect.signature(meanwhile).parameters else meanwhile()
-            if inspect.iscoroutine(returned):
-                self._do((self._hooks.run_async or run_async)(returned))
-
     def _crash(self) -> None:
         restart = partial(self._services.restart, self._engine.link, self._engine.clock)
         self._engine.loop.call_soon(restart)
@@ -777,61 +484,6 @@ class Durable:
     async def _cancel_called(self) -> None:
         await self.send_cancel(await self._called)
         self._engine.link.is_held = False
-
-    async def send_cancel(self, invocation_id: str) -> None:
-        path = f"/invocations/{invocation_id}/cancel"
-        try:
-            await self._engine.admin.request("PATCH", path, b"", {})
-        except TerminalError as error:
-            if error.code != HTTPStatus.CONFLICT:  # it has already completed
-                raise
-
-    async def _replay_ended(self) -> None:
-        """Checks that newly completed invocations are deterministic by replaying them.
-
-        Raises ``ReplayDiffers`` on a mismatch. Journals without a result are skipped, and so are
-        handlers outside the test's ``App``. During ``crashes`` and ``cancels``, each code path is
-        replayed only once.
-        """
-        checker = Checker(self._services.app)
-        async for id, recording in self._engine.read_ended_journals(self._replayed):
-            if not recording.has_result or not self._services.has_handler(recording):
-                continue
-            if self._ways is not None:
-                if (way := _find_way(recording)) in self._ways:
-                    continue
-                self._ways.add(way)
-            with guard.paused():
-                await checker.add_recording(id, recording)
-        # The code hasn't been edited, so the remedies for edits don't apply.
-        _raise_differences([msgspec.structs.replace(each, remedy="") for each in checker.findings])
-
-    async def _read(self, path: str) -> dict[str, Any]:
-        document: dict[str, Any] = msgspec.json.decode(
-            await self._engine.admin.request("GET", path, b"", {})
-        )
-        return document
-
-
-def _raise_differences(findings: list[Finding]) -> None:
-    for finding in findings:
-        if finding.kind in _LOGGED_FINDINGS:
-            _log.warning("%s", describe(finding))
-    if failures := [each for each in findings if each.kind not in _LOGGED_FINDINGS]:
-        raise ReplayDiffers("\n\n".join(map(describe, failures)))
-
-
-def _find_way(recording: Recording) -> tuple[object, ...]:
-    """Returns a fingerprint of the code path that an invocation took.
-
-    It covers the type, name and ID of each journal entry, and ignores values and timestamps.
-    """
-    signature: list[object] = [recording.service, recording.handler]
-    for frame in FrameReader(FRAME_BYTES_MAX).feed(recording.frames)[1:]:
-        numbers = _COMMAND_FIELDS if is_command(frame.type) else _NOTIFICATION_FIELDS
-        fields = wire.fields(frame.payload)
-        signature.append((frame.type, *(value for number, value in fields if number in numbers)))
-    return tuple(signature)
 
 
 def _decode_json(content: bytes) -> Any:

@@ -14,8 +14,8 @@ from perdure.core.errors import NotFound
 from perdure.core.ids import InvocationId, format_invocation_id, parse_invocation_id
 from perdure.core.limits import MIB
 from perdure.embed.embedded_node import EmbeddedNode
+from perdure.embed.testing.errors import Stuck
 from perdure.embed.testing.outside_waits import RunId, Wait, describe_waits, find_outside_waits
-from perdure.embed.testing.runs import Stuck
 from perdure.embed.testing.service_link import ServiceLink
 from perdure.embed.testing.virtual_time import InlineExecutor, VirtualClock, VirtualLoop
 from perdure.engine.tables.invocations import Completed, Inboxed, Invoked, Queued, Result

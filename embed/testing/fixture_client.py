@@ -6,14 +6,12 @@ A test's engine doesn't run in the background. Instead, each request runs the en
 from collections.abc import Awaitable, Callable, Mapping
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from perdure.embed.embedded_node import URL
+from perdure.embed.testing.engine_driver import EngineDriver
 from perdure.sdk.client.async_client import Client
 from perdure.web.buffered_response import WholeResponse
-
-if TYPE_CHECKING:
-    from perdure.embed.testing.durable import Durable
 
 RunBlocking = Callable[[Callable[[], Any]], Awaitable[Any]]
 """Calls a blocking function on the thread of the test's engine."""
@@ -30,9 +28,9 @@ class FixtureClient(Client):
     Requests go to the ingress, or to the admin API if ``is_admin`` is True.
     """
 
-    def __init__(self, durable: "Durable", run: RunBlocking, *, is_admin: bool = False) -> None:
-        super().__init__(URL, codec=durable._services.payloads)
-        self._durable = durable
+    def __init__(self, driver: EngineDriver, run: RunBlocking, *, is_admin: bool = False) -> None:
+        super().__init__(URL, codec=driver._services.payloads)
+        self._driver = driver
         self._run = run
         self._is_admin = is_admin
 
@@ -48,7 +46,7 @@ class FixtureClient(Client):
         limit_s: float | None = None,
     ) -> WholeResponse:
         async def send() -> WholeResponse:
-            engine = self._durable._engine
+            engine = self._driver._engine
             client = engine.admin if self._is_admin else engine.ingress
             # The clock skips ahead only to the times that the engine knows about.
             alarm = None if limit_s is None else engine.loop.create_task(engine.pause(limit_s))
@@ -67,7 +65,7 @@ class FixtureClient(Client):
                     alarm.cancel()
 
         response: WholeResponse = await self._run(
-            partial(self._durable._request, send, skips_time=wait_s != 0)
+            partial(self._driver._request, send, skips_time=wait_s != 0)
         )
         return response
 
@@ -78,7 +76,7 @@ class FixtureClient(Client):
         """
 
     def _connect_admin(self, kind: type[Client] | None = None) -> Client:
-        return FixtureClient(self._durable, self._run, is_admin=True)
+        return FixtureClient(self._driver, self._run, is_admin=True)
 
     def _now(self) -> datetime:
-        return self._durable.now
+        return self._driver.now

@@ -5,16 +5,14 @@ import sys
 from collections.abc import Callable, Mapping
 from contextvars import Context, copy_context
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from perdure.embed.testing.engine_driver import EngineDriver
 from perdure.embed.testing.fixture_client import FixtureClient
 from perdure.sdk.client import redirection
 from perdure.sdk.client.async_client import Client
 from perdure.sdk.errors import Unreachable
 from perdure.web.buffered_response import WholeResponse
-
-if TYPE_CHECKING:
-    from perdure.embed.testing.durable import Durable
 
 _ASGIREF_VARIABLES = (
     "asgiref.local",
@@ -24,14 +22,14 @@ _ASGIREF_VARIABLES = (
 )
 
 
-def redirect_clients(durable: "Durable") -> Callable[[], None]:
+def redirect_clients(driver: EngineDriver) -> Callable[[], None]:
     """Routes requests from ``perdure.django.client`` and ``aclient`` to the test's engine.
 
     Returns a function that ends the redirection. This also clears ``client.sent``.
     """
     if delivery := sys.modules.get("perdure.django.delivery"):
         delivery.sent.clear()
-    previous, redirection.engine = redirection.engine, _Engine(durable)
+    previous, redirection.engine = redirection.engine, _Engine(driver)
 
     def restore() -> None:
         redirection.engine = previous
@@ -40,14 +38,14 @@ def redirect_clients(durable: "Durable") -> Callable[[], None]:
 
 
 class _Engine:
-    def __init__(self, durable: "Durable") -> None:
-        self._durable = durable
+    def __init__(self, driver: EngineDriver) -> None:
+        self._driver = driver
 
     def connect(self, *, is_admin: bool = False) -> Client:
-        return RedirectedClient(self._durable, _run_outside_view, is_admin=is_admin)
+        return RedirectedClient(self._driver, _run_outside_view, is_admin=is_admin)
 
     def now(self) -> datetime:
-        return self._durable.now
+        return self._driver.now
 
 
 class RedirectedClient(FixtureClient):
@@ -60,18 +58,18 @@ class RedirectedClient(FixtureClient):
     async def fetch(
         self, method: str, path: str, body: bytes, headers: Mapping[str, str], **options: Any
     ) -> WholeResponse:
-        durable = self._durable
-        if not durable._is_called_back:
+        driver = self._driver
+        if not driver._is_called_back:
             return await super().fetch(method, path, body, headers, **options)
 
         async def request() -> WholeResponse:
-            engine = durable._engine
+            engine = driver._engine
             if self._is_admin and not engine.is_up:  # a request would revive the admin API
                 raise Unreachable("the test's engine has crashed")
             client = engine.admin if self._is_admin else engine.ingress
             return await client.fetch(method, path, body, headers, **options)
 
-        return asyncio.run_coroutine_threadsafe(request(), durable.loop).result()
+        return asyncio.run_coroutine_threadsafe(request(), driver.loop).result()
 
 
 async def _run_outside_view(function: Callable[[], Any]) -> Any:

@@ -3,12 +3,14 @@
 import asyncio
 from collections.abc import Callable
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from functools import partial
+from typing import Any, TypeVar
 
+from perdure.embed.testing.engine_driver import EngineDriver
+from perdure.embed.testing.errors import ReplayDiffers as ReplayDiffers  # its former home
+from perdure.embed.testing.errors import Stuck as Stuck
+from perdure.embed.testing.run_state import RunState
 from perdure.proto.runs import SAGA_CANCELLED, SAGA_ERROR_HANDLED, SAGA_SCOPE
-
-if TYPE_CHECKING:
-    from perdure.embed.testing.durable import Durable
 
 R = TypeVar("R")
 _MARKERS = (SAGA_SCOPE, SAGA_CANCELLED, SAGA_ERROR_HANDLED)  # not operations of the handler
@@ -37,19 +39,7 @@ _STREAM = "perdure.Streams/append"
 _CANCEL_SIGNAL = 1
 
 
-class Stuck(AssertionError):
-    """Raised when a handler under test can't complete.
-
-    The handler is waiting for input that never arrives, failing repeatedly, or looping forever. The
-    message explains which.
-    """
-
-
-class ReplayDiffers(AssertionError):
-    """Raised when a handler under test behaves differently as its journal is replayed."""
-
-
-class Run(Generic[R]):
+class Run(RunState[R]):
     """An invocation in a test, as returned by ``Durable.run`` and ``Durable.start``.
 
     Attributes:
@@ -58,21 +48,15 @@ class Run(Generic[R]):
     """
 
     def __init__(
-        self, durable: "Durable", invocation_id: str, decode: Callable[[bytes], R]
+        self, durable: EngineDriver, invocation_id: str, decode: Callable[[bytes], R]
     ) -> None:
-        self.id = invocation_id
-        self.decode = decode
-        self.outcome: R | Exception
-        self.has_ended = self._is_read = False
-        self._durable = durable
+        super().__init__(invocation_id, decode)
+        self._is_read = False
+        self._driver = durable
         self._tries = durable.tries[invocation_id]
 
     def __repr__(self) -> str:
         return f"<Run with .result {self.outcome!r}>" if self.has_ended else "<Run without result>"
-
-    def end(self, outcome: R | Exception) -> None:
-        """Marks the run as completed, and stores the handler's result or error."""
-        self.outcome, self.has_ended = outcome, True
 
     @property
     def result(self) -> R:
@@ -87,9 +71,9 @@ class Run(Generic[R]):
         self._is_read = True
         if not self.has_ended:
             self._check_thread("the handler hasn't completed", "result(run)")
-            self._durable.settle(self)
+            self._driver.settle(self)
         if not self.has_ended:
-            reasons = "; ".join(self._durable.find_reasons())
+            reasons = "; ".join(self._driver.find_reasons())
             raise Stuck(f"{reasons}. Its journal: {self.journal}")
         if isinstance(self.outcome, Exception):
             raise self.outcome
@@ -99,14 +83,14 @@ class Run(Generic[R]):
     def journal(self) -> list[str]:
         """A summary of the journal so far, such as ``["step charge", "sleep 7d"]``."""
         self._check_thread("reading a journal", "journal(run)")
-        entries = self._durable.read_journal(self.id)
+        entries = self._driver.read_journal(self.id)
         return [describe_entry(entry) for entry in entries if entry.get("name") not in _MARKERS]
 
     @property
     def published(self) -> list[Any]:
         """The messages in the invocation's main stream, excluding any that were retracted."""
         self._check_thread("reading a stream", "published(run)")
-        return self._durable.read_stream(self.id)
+        return self._driver.read_stream(self.id)
 
     def tries(self, step: str) -> int:
         """Returns the number of times that a step has been attempted.
@@ -125,12 +109,12 @@ class Run(Generic[R]):
             times: How many times to send the signal. Defaults to 1.
         """
         self._check_thread("sending a signal", f"signal(run, {name!r}, ...)")
-        self._durable.signal(self.id, name, value, times)
+        self._driver.signal(self.id, name, value, times)
 
     def cancel(self) -> None:
         """Cancels the invocation, as an operator would."""
         self._check_thread("cancelling an invocation", "cancel(run)")
-        self._durable.cancel(self.id)
+        self._driver.cancel(self.id)
 
     def rerun(
         self, *, from_step: str | None = None, interrupt: bool = False, force: bool = False
@@ -146,12 +130,13 @@ class Run(Generic[R]):
                 undone or killed.
         """
         self._check_thread("rerunning an invocation", "rerun(run)")
-        return self._durable.rerun(self, from_step, interrupt, force)
+        make_run = partial(Run, self._driver, decode=self.decode)
+        return self._driver._rerun(self, make_run, from_step, interrupt, force)
 
     restart = rerun  # the name used before 0.7.0
 
     def _check_thread(self, what: str, call: str) -> None:
-        if asyncio._get_running_loop() not in (None, self._durable.loop):
+        if asyncio._get_running_loop() not in (None, self._driver.loop):
             raise RuntimeError(
                 f"{what} would block the event loop. In an async test, use `await "
                 f"durable_async.{call}`"

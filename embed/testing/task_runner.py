@@ -6,18 +6,17 @@ from concurrent.futures import ThreadPoolExecutor
 from contextvars import Context
 from functools import partial
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from perdure.embed.testing.django_tasks import is_set_up
+from perdure.embed.testing.engine_driver import EngineDriver
+from perdure.embed.testing.errors import Stuck
+from perdure.embed.testing.patches import Patches
 from perdure.embed.testing.redirected_clients import RedirectedClient, context_outside_view
-from perdure.embed.testing.runs import Stuck
 from perdure.sdk.client.async_client import Client
 from perdure.sdk.client.sync_client import InlineRunner, SyncClient
 from perdure.sdk.errors import Unreachable
 from perdure.sdk.steps.django_tests import refuse
-
-if TYPE_CHECKING:
-    from perdure.embed.testing.durable import Durable
 
 Requests = Mapping[str, Callable[[Client], Awaitable[object]]]
 
@@ -25,8 +24,9 @@ Requests = Mapping[str, Callable[[Client], Awaitable[object]]]
 class TaskRunner:
     """Implements ``perdure.django.held_tasks.Runner`` on the test's engine."""
 
-    def __init__(self, durable: "Durable") -> None:
-        self._durable, self._engine = durable, durable._engine
+    def __init__(self, driver: EngineDriver, patches: Patches) -> None:
+        self._driver, self._engine = driver, driver._engine
+        self._patches = patches
         self._is_started = False
         self._unfinished: list[str] = []  # may include tasks that have finished since
 
@@ -34,22 +34,22 @@ class TaskRunner:
         """Starts to accept tasks, and skips time until all of them have finished."""
         if not is_set_up():
             raise RuntimeError('run_tasks() needs "perdure.django" in INSTALLED_APPS')
-        durable = self._durable
+        driver = self._driver
         if not self._is_started:
             self._is_started = True
             held_tasks = import_module("perdure.django.held_tasks")
-            held_tasks.start_running(self, durable._own_patches.setattr)
+            held_tasks.start_running(self, self._patches.setattr)
         if not self._are_finished():
-            durable._do(durable._settle(None, None, self._are_finished))
+            driver._do(driver._settle(None, None, self._are_finished))
         if not self._are_finished():
-            raise Stuck("; ".join(durable.find_reasons()))
+            raise Stuck("; ".join(driver.find_reasons()))
 
     def send(self, requests: Requests) -> None:
         send = partial(self._send, requests)
-        if self._durable._is_called_back:  # the caller may be blocking the loop, so don't wait
+        if self._driver._is_called_back:  # the caller may be blocking the loop, so don't wait
             self._engine.loop.call_soon_threadsafe(self._engine.start_task, send())
         else:
-            self._block(partial(self._durable._request, send, skips_time=False))
+            self._block(partial(self._driver._request, send, skips_time=False))
 
     def connect(self, *, is_admin: bool = False) -> SyncClient:
         if asyncio._get_running_loop() is self._engine.loop:
@@ -58,7 +58,7 @@ class TaskRunner:
         async def run(function: Callable[[], Any]) -> Any:
             return self._block(function)
 
-        client = RedirectedClient(self._durable, run, is_admin=is_admin)
+        client = RedirectedClient(self._driver, run, is_admin=is_admin)
         return SyncClient(client=client, runner=InlineRunner())
 
     async def _send(self, requests: Requests) -> None:
@@ -80,7 +80,7 @@ class TaskRunner:
         In an async test, the caller is blocking either the test's event loop or the thread that
         runs its queries. Async steps therefore stay on the engine's loop in the meantime.
         """
-        hooks, context = self._durable._hooks, context_outside_view()
+        hooks, context = self._driver._hooks, context_outside_view()
         run_async, hooks.run_async = hooks.run_async, None
         try:
             if asyncio._get_running_loop() is None:

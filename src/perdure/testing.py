@@ -2,7 +2,8 @@
 
 from perdure.embed.testing.async_durable import AsyncDurable
 from perdure.embed.testing.durable import Durable
-from perdure.embed.testing.runs import ReplayDiffers, Run, Stuck
+from perdure.embed.testing.errors import ReplayDiffers, Stuck
+from perdure.embed.testing.runs import Run
 from perdure.embed.testing.stubs import Stub
 
 __all__ = ["AsyncDurable", "Durable", "ReplayDiffers", "Run", "Stub", "Stuck"]

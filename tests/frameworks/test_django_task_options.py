@@ -100,7 +100,9 @@ def test_later_tasks_start_immediately_and_keep_their_delays(durable):
 def test_step_that_enqueues_while_the_engine_is_stopped_leaves_it_to_the_test(durable):
     durable.run_tasks()
     count_down.enqueue(0)
-    with patch("perdure.embed.testing.durable.running_step", ContextVar("step", default="step")):
+    with patch(
+        "perdure.embed.testing.engine_driver.running_step", ContextVar("step", default="step")
+    ):
         count_down.enqueue(0)
     assert calls == ["0"]
     durable.advance(seconds=1)
