@@ -219,8 +219,9 @@ class OsDisk:
             if hasattr(os, "posix_fallocate"):
                 os.posix_fallocate(fd, 0, size)
             else:  # On macOS, blocks have to be written in order to be reserved.
-                for offset in range(0, size, len(_ZEROS)):
-                    os.pwrite(fd, _ZEROS[: min(len(_ZEROS), size - offset)], offset)
+                offset = 0
+                while offset < size:
+                    offset += os.pwrite(fd, _ZEROS[: min(len(_ZEROS), size - offset)], offset)
         except OSError as error:
             path.unlink()
             _raise_if_full(error, path)

@@ -4,6 +4,7 @@ import errno
 import fcntl
 import os
 import random
+import resource
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -116,12 +117,20 @@ def test_simulated_full_disk_leaves_no_partial_file(tmp_path: Path) -> None:
     assert disk.read_file("kept") == b"x" * 600
 
 
-def test_real_full_disk_leaves_no_partial_file(tmp_path: Path) -> None:
-    """The size exceeds every file system, so the disk is not really filled."""
+@pytest.mark.parametrize("may_use_fallocate", [True, False])
+def test_failed_allocation_leaves_no_partial_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, may_use_fallocate: bool
+) -> None:
+    if not may_use_fallocate:
+        monkeypatch.delattr(os, "posix_fallocate", raising=False)
     disk = OsDisk(tmp_path)
-    with pytest.raises(OSError, match=r"(?i)space|large|invalid") as failure:
-        disk.allocate("file", 1 << 60)
-    assert isinstance(failure.value, DiskFullError) or failure.value.errno
+    soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (4096, hard))
+    try:
+        with pytest.raises(OSError, match=os.strerror(errno.EFBIG)):
+            disk.allocate("file", 8192)
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
     assert disk.list_folder("") == []
 
 
