@@ -43,10 +43,22 @@ install: $(GROUP)-dev  ## Install the server and all development tools in .venv.
 hooks:  ## Configure Git to check your commit messages in this checkout.
 	git config core.hooksPath .ci/hooks
 
+identify = $(shell $(1) -c 'import os, sys; print(os.path.realpath(sys.base_prefix), sys.version)' 2>/dev/null)
+# A virtual environment keeps its first interpreter, even if creating it failed, so it has to be
+# cleared for another one. The default PYTHON never replaces an environment that has pip.
+ifneq ($(wildcard $(VENV)/pyvenv.cfg),)
+ifneq ($(origin PYTHON) $(wildcard $(BIN)/pip),file $(BIN)/pip)
+ifneq ($(call identify,$(PYTHON)),$(call identify,$(BIN)/python))
+VENV_OPTIONS := --clear
+.PHONY: $(BIN)/pip $(SERVER)
+endif
+endif
+endif
+
 $(BIN)/pip:
 	@$(PYTHON) -c 'import sys; sys.version_info >= (3, 11) or sys.exit("perdure needs Python 3.11 or newer. Choose an interpreter with PYTHON=python3.13.")'
 	@echo "Creating $(VENV) with $$($(PYTHON) --version)"
-	@$(PYTHON) -m venv $(VENV)
+	@$(PYTHON) -m venv $(VENV_OPTIONS) $(VENV)
 
 $(SERVER): pyproject.toml setup.py constraints.txt | $(BIN)/pip
 	@test -d src/perdure/core || $(MAKE) --no-print-directory links

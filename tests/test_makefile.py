@@ -1,0 +1,65 @@
+"""``make`` uses the interpreter in ``PYTHON``, whatever an earlier attempt left in .venv."""
+
+import os
+import shutil
+import subprocess
+import sys
+import venv
+from pathlib import Path
+
+import pytest
+from tools.repository import ROOT
+
+
+@pytest.fixture
+def checkout(tmp_path: Path) -> Path:
+    """A checkout in which the server has been installed with this interpreter."""
+    for name in ("Makefile", "pyproject.toml", "setup.py", "constraints.txt"):
+        shutil.copy(ROOT / name, tmp_path)
+    (tmp_path / "src/perdure/core").mkdir(parents=True)
+    venv.create(tmp_path / ".venv", symlinks=True)
+    for name in ("bin/pip", ".server", ".group-test"):
+        (tmp_path / ".venv" / name).touch()
+    return tmp_path
+
+
+def _change_interpreter(checkout: Path) -> None:
+    python = checkout / ".venv/bin/python"
+    python.unlink()
+    python.write_text("#!/bin/sh\necho another version\n")
+    python.chmod(0o755)
+
+
+def _make(checkout: Path, *arguments: str) -> str:
+    environment = {"PATH": os.environ["PATH"]}  # without the variables of the enclosing make
+    return subprocess.check_output(["make", *arguments], cwd=checkout, env=environment, text=True)
+
+
+@pytest.mark.parametrize("missing", [(), (".server",), (".server", "bin/pip")])
+def test_another_interpreter_replaces_the_environment(
+    checkout: Path, missing: tuple[str, ...]
+) -> None:
+    _change_interpreter(checkout)
+    for name in missing:
+        (checkout / ".venv" / name).unlink()
+
+    commands = _make(checkout, "--dry-run", "test", f"PYTHON={sys.executable}")
+
+    _, _, afterwards = commands.partition(f"{sys.executable} -m venv --clear .venv")
+    assert ".[server]" in afterwards
+    assert "--group test" in afterwards
+
+
+def test_same_interpreter_keeps_the_environment(checkout: Path) -> None:
+    assert "install" not in _make(checkout, "--dry-run", "test", f"PYTHON={sys.executable}")
+
+
+def test_default_interpreter_keeps_an_earlier_choice(checkout: Path) -> None:
+    _change_interpreter(checkout)
+    assert "install" not in _make(checkout, "--dry-run", "test")
+
+
+def test_missing_interpreter_fails_and_keeps_the_environment(checkout: Path) -> None:
+    with pytest.raises(subprocess.CalledProcessError):
+        _make(checkout, "test", "PYTHON=no-such-python")
+    assert (checkout / ".venv/.server").exists()
