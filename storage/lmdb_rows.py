@@ -72,7 +72,7 @@ class RowReader:
             return bytes(value) if last == key != LAYOUT_KEY else None
         keys, values = unpack(bytes(value))
         index = bisect_left(keys, key)
-        return values[index] if keys[index : index + 1] == (key,) else None
+        return values[index] if index < len(keys) and keys[index] == key else None
 
     def peek(self, key: bytes, read: Callable[[memoryview], T]) -> T | None:
         """Calls ``read`` on a row's value and returns the result, or None if the row is missing.

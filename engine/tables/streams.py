@@ -249,7 +249,7 @@ def stream_group(number: int) -> bytes:
 
 def position_suffix(position: int) -> bytes:
     """Returns the key suffix for the item ending at ``position``."""
-    return (position if position < _POSITION_MAX else _POSITION_MAX).to_bytes(8)
+    return min(position, _POSITION_MAX).to_bytes(8)
 
 
 @lru_cache(maxsize=4096)

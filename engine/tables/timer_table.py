@@ -77,16 +77,16 @@ class TimerTable:
         return self.key_of(spec.execute_at_ms, TimerKind.START, id, spec)
 
     def get(self, key: bytes) -> int | None:
-        return self._queued.get(_encode(key)) if key[TIMER_KEY_BYTES:] else self.shared.get(key)
+        return self._queued.get(_encode(key)) if is_queued(key) else self.shared.get(key)
 
     def put(self, key: bytes, accepted_lsn: int) -> None:
-        if key[TIMER_KEY_BYTES:]:
+        if is_queued(key):
             self._queued.put(_encode(key), accepted_lsn)
         else:
             self.shared.put(key, accepted_lsn)
 
     def delete(self, key: bytes) -> None:
-        if key[TIMER_KEY_BYTES:]:
+        if is_queued(key):
             self._queued.delete(_encode(key))
         else:
             self.shared.delete(key)
@@ -108,6 +108,11 @@ class TimerTable:
         """Returns the keys of the ``limit`` earliest timers across all queues."""
         shared = [key for key, _ in self.shared.scan(b"", limit)]
         return list(islice(merge(shared, *(self.read(key, limit) for key in self.heads())), limit))
+
+
+def is_queued(key: bytes) -> bool:
+    """Returns whether a timer key ends with the id of a handler's queue."""
+    return len(key) > TIMER_KEY_BYTES
 
 
 def deadline_queue(queue: bytes) -> bytes:

@@ -39,7 +39,7 @@ def offer_delay_ms(
     if ports.has_waiting_client(id) or has_waiting_handler(ports.store, id, spec, progress):
         return 0
     # The worker recognizes its own declaration, so only earlier ones have to be looked up.
-    if route.inputs[1:] and _has_older_sender(ports.store, id, route, spec.created_at_ms):
+    if len(route.inputs) > 1 and _has_older_sender(ports.store, id, route, spec.created_at_ms):
         return 0
     if waited_ms <= RETRY_DELAY_KEEPS_SLOTS_MS:
         return RETRY_DELAY_KEEPS_SLOTS_MS
@@ -52,7 +52,7 @@ def offer_delay_ms(
 def _deployed_at_ms(registry: Registry, route: Route) -> int:
     """Returns when the handler last got a new version, or returned to another input declaration."""
     latest = registry.deployments.get(registry.latest.get(route.service.name, ""))
-    changed_at_ms = route.inputs[-2].until_ms if route.inputs[1:] else 0
+    changed_at_ms = route.inputs[-2].until_ms if len(route.inputs) > 1 else 0
     return max(changed_at_ms, latest.created_at_ms if latest is not None else 0)
 
 

@@ -257,9 +257,7 @@ class Leader:
             ReadOnly: The node is in read-only mode.
         """
         processor = self._processor
-        # Testing the fields here saves a method call on every request.
-        if processor.halted is not None or processor.flush_error is not None:
-            processor.check_available()
+        processor.check_available()
         if not self._is_leading or not self._is_accepting:
             if self._is_leading and self.is_read_only:
                 raise ReadOnly("the server is in read-only mode for maintenance: retry later")

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping
 from perdure.core.clock import Clock
 from perdure.core.ids import InvocationId
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.engine.tables.timer_table import TIMER_KEY_BYTES
+from perdure.engine.tables.timer_table import is_queued
 from perdure.node.invoker.invoker import Invoker
 from perdure.node.partition.timer_queues import Overdue, TimerQueues
 from perdure.node.partition.timers import Fire, TimerService, TimerWindow
@@ -48,7 +48,7 @@ class LeaderTimers:
 
     def add(self, key: bytes) -> None:
         """Schedules a newly stored timer."""
-        (self._queued if key[TIMER_KEY_BYTES:] else self._shared).add(key)
+        (self._queued if is_queued(key) else self._shared).add(key)
 
     @property
     def next_at_ms(self) -> int | None:

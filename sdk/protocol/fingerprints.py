@@ -54,7 +54,7 @@ def take_fingerprint(values: tuple[Any, ...], keywords: dict[str, Any]) -> bytes
             else:
                 is_small = -_NUMBER_MAX < value < _NUMBER_MAX if kind is int else kind in _SHORT
             if not is_small:
-                outline = _outline([*values])
+                outline = _outline(list(values))
                 break
     # Unlike `repr`, `ascii` doesn't depend on the version of Python's Unicode database.
     a, b, c, d = blake2b(b"%a" % (outline[:_VALUES_MAX],), digest_size=4).digest()
@@ -111,7 +111,7 @@ def _outline(queue: list[Any], *, is_key: bool = False) -> tuple[Any, ...]:
     for value in islice(queue, _KEY_VALUES_MAX if is_key else _VALUES_MAX):
         kind: Any = type(value)
         if kind is str or kind is bytes:
-            part = _sample(value) if value[_TEXT_MAX : _TEXT_MAX + 1] else value
+            part = _sample(value) if len(value) > _TEXT_MAX else value
         elif kind is int:
             part = value if -_NUMBER_MAX < value < _NUMBER_MAX else value & (_NUMBER_MAX - 1)
         elif kind in _SHORT:
@@ -121,7 +121,7 @@ def _outline(queue: list[Any], *, is_key: bool = False) -> tuple[Any, ...]:
         else:
             part, contents = read(value)
             queue += contents
-        outline += (part,)
+        outline.append(part)
     return tuple(outline)
 
 
@@ -174,9 +174,9 @@ def _make_record_reader(kind: Any, names: tuple[str, ...]) -> Reader:
         fields: list[Any] = []
         for name in names:
             try:
-                fields += (slots[name].__get__(record) if name in slots else attributes[name],)
+                fields.append(slots[name].__get__(record) if name in slots else attributes[name])
             except (AttributeError, KeyError):  # the field isn't set
-                fields += (None,)
+                fields.append(None)
         return label, fields
 
     return read
@@ -187,7 +187,7 @@ def _read_scalar(convert: Callable[[Any, Any], Any], base: Any, value: Any) -> t
 
 
 def _read_sequence(base: Any, sequence: Any) -> tuple[Any, list[Any]]:
-    return (base.__len__(sequence),), [*islice(base.__iter__(sequence), _ITEMS_MAX)]
+    return (base.__len__(sequence),), list(islice(base.__iter__(sequence), _ITEMS_MAX))
 
 
 def _read_set(members: Any) -> tuple[Any, list[Any]]:

@@ -44,11 +44,6 @@ _PROPOSAL = int(MessageType.PROPOSE_RUN_COMPLETION)
 _PROPOSAL_ACK = int(MessageType.PROPOSE_RUN_COMPLETION_ACK)
 _NOTIFICATION_FIRST = 0x8000
 _PROPOSED_VALUE, _PROPOSED_FAILURE = 14, 15  # field numbers
-# The fields of the Start message that protobuf omits if they are empty or zero.
-_START_DEFAULTS: dict[int, Any] = {
-    **dict.fromkeys((1, 2, 6, 10, 1030, 1071, 1110), b""),
-    **dict.fromkeys((3, 5, 7, 9, 1021, 1070, 1090, 1111), 0),
-}
 _FIRST_SIGNAL = 17  # lower ones are reserved
 # The name of a step that no code calls, so that every replay stops at it, even in older releases.
 _MIX_UP_MARKER = "results were mixed up"
@@ -202,7 +197,7 @@ class Journal:
                 self._entries += 1
                 self._read_input(payload)
             elif is_command(kind):
-                self._indexes += (self._entries,)
+                self._indexes.append(self._entries)
                 self._entries += 1
                 self.entries_at_last_command = self._entries
                 self._recorded.append(Command(kind, payload))
@@ -329,9 +324,9 @@ class Journal:
         if recorded != (command.kind, payload) and recorded != command:
             self._compare(recorded, command, fingerprint, (self._commands, location, origin))
         else:
-            self._unchanged += (recorded,)
+            self._unchanged.append(recorded)
         if not self._recorded:
-            del self._unchanged[:]
+            self._unchanged.clear()
             if self.arguments is not None:
                 self._stop_mix_up(self.arguments.conclude())
         self.last_place = location
@@ -569,7 +564,7 @@ def _ignore_stored(_: bytes) -> None:
 def _read_start(payload: bytes) -> Start:
     state: dict[str, bytes | None] = {}
     changed_keys: list[str] = []
-    found = dict(_START_DEFAULTS)
+    found: dict[int, Any] = {}
     for field, content in wire.fields(payload):
         if field == 4:
             entry = dict(wire.fields(content))
@@ -582,33 +577,33 @@ def _read_start(payload: bytes) -> Start:
             found[field] = content
     run = decode_run(found[1010]) if found.get(1010) else None
     return Start(
-        id=found[1],
-        name=found[2].decode(),
-        known_entries=found[3],
+        id=found.get(1, b""),
+        name=found.get(2, b"").decode(),
+        known_entries=found.get(3, 0),
         state=state,
-        is_state_complete=not found[5],
-        key=found[6].decode(),
-        retries=found[7],
-        seed=found[9] if run is None else run.seed,
+        is_state_complete=not found.get(5, 0),
+        key=found.get(6, b"").decode(),
+        retries=found.get(7, 0),
+        seed=found.get(9, 0) if run is None else run.seed,
         capabilities=read_capabilities(found),
-        scope=found[10].decode(),
+        scope=found.get(10, b"").decode(),
         declared_input=found[1000].decode() if 1000 in found else None,
         step_report=found.get(1001),
         run=run,
-        labels=found[1020].decode() if 1020 in found else "",
-        deadline_ms=found[1021],
-        holdable_pools=found[1030],
+        labels=found.get(1020, b"").decode(),
+        deadline_ms=found.get(1021, 0),
+        holdable_pools=found.get(1030, b""),
         marked_steps=found.get(1050, b""),
         needs_retry_permit=1040 in found,
         is_unique=1031 in found,
         new_code_delay_ms=found.get(1097, 0),
-        last_accepted=found[1090],
+        last_accepted=found.get(1090, 0),
         attempts_report=found.get(1032),
         changed_keys=tuple(changed_keys),
-        entries_at_suspension=found[1070],
-        awaited_at_suspension=found[1071],
-        installation=found[1110],
-        derived_at_ms=found[1111],
+        entries_at_suspension=found.get(1070, 0),
+        awaited_at_suspension=found.get(1071, b""),
+        installation=found.get(1110, b""),
+        derived_at_ms=found.get(1111, 0),
     )
 
 

@@ -73,6 +73,8 @@ if TYPE_CHECKING:
 
 # A synchronous handler suspends after waiting this long, to free its thread.
 THREAD_WAIT_MS = 1_000
+# A longer history is replaced by its hash. Hashing a shorter one would cost more than keeping it.
+_HISTORY_BYTES_MAX = 128
 
 P = ParamSpec("P")
 _Event = Callable[Concatenate["HandlerAttempt", P], None]
@@ -222,7 +224,7 @@ class HandlerAttempt:
 
         The handler doesn't start until all recorded journal entries have arrived.
         """
-        if self.journal.is_ended:
+        if self.is_over:
             return
         try:
             self.journal.feed(data)
@@ -416,7 +418,7 @@ class HandlerAttempt:
 
     def check_open(self) -> None:
         """Raises ``AttemptOver`` if the attempt has ended. Every durable operation checks this."""
-        if self.journal.is_ended:
+        if self.is_over:
             raise AttemptOver
 
     def abort(self, error: Exception) -> NoReturn:
@@ -463,8 +465,9 @@ class HandlerAttempt:
             self.volatile_digest = sha256(self.volatile_digest + content).digest()
         else:
             history = b"%b\0%a\0%b" % (self.history, source, content)
-            # Hashing costs more than keeping a short history as it is.
-            self.history = sha256(history).digest() if history[128:129] else history
+            if len(history) > _HISTORY_BYTES_MAX:
+                history = sha256(history).digest()
+            self.history = history
 
     def add_to_signals(self, source: int | str, notification: Notification) -> None:
         """Mixes a value that came from outside into the ``signals_digest`` attribute."""
@@ -569,7 +572,7 @@ class HandlerAttempt:
         or suspend as a result. While a cancelled step is stopping, the handler may only finish the
         turn that it has begun.
         """
-        if self._is_driving or self._is_writing_paused or self.journal.is_ended:
+        if self._is_driving or self._is_writing_paused or self.is_over:
             return
         if self._task is None and self.runs_steps:
             inherit_steps(self, self._registry)
@@ -594,7 +597,7 @@ class HandlerAttempt:
                 log_fault(self.description, self.fault, context=self.context)
                 hold_pool(self.journal, self.fault)
             self._fail(encode_error(self.fault, self.payloads))
-        if self.journal.is_ended:
+        if self.is_over:
             self.flush()
         elif self.loop.is_paused:
             return  # ``resume`` continues once the handler's thread is waiting
@@ -841,7 +844,7 @@ class HandlerAttempt:
             self.steps.delays.update_soon()
         if data := self.journal.take_output():
             self.output.write(data)
-        if self.journal.is_ended:
+        if self.is_over:
             self.output.close()
             self.output = ClosedOutput()  # breaks the reference cycle with the output
             self._detach()
@@ -872,7 +875,7 @@ def current_if_any() -> HandlerAttempt | None:
     if not isinstance(loop, DurableLoop):
         return None
     invocation = loop.invocation
-    if invocation is None or invocation.journal.is_ended:
+    if invocation is None or invocation.is_over:
         raise AttemptOver
     return invocation
 

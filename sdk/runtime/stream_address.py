@@ -50,9 +50,8 @@ class StepPieces:
         return self.streams.open_channel()
 
     def begin_try(self) -> None:
-        if self._attempts:
-            self._used.clear()
-            self.writers.clear()
+        self._used.clear()
+        self.writers.clear()
         self._attempts += 1
 
     def name(self, piece: str) -> tuple[str, int]:

@@ -442,14 +442,11 @@ class _Attempt:
 
     def on_streamed_data(self, data: bytes) -> None:
         self._exchange.consumed(len(data))
-        self.invocation.feed(data)
-        if not self._is_watched:
-            self._watch()
+        self.on_data(data)
 
     def on_data(self, data: bytes) -> None:
         self.invocation.feed(data)
-        if not self._is_watched:
-            self._watch()
+        self._watch()
 
     def on_end(self) -> None:
         self._is_input_ended = True
@@ -487,12 +484,11 @@ class _Attempt:
         self._exchange.write(data)
         if not self._exchange.is_writable:
             self.invocation.pause_writing()
-        if not self._is_watched:
-            self._watch()
+        self._watch()
 
     def _watch(self) -> None:
         """Restarts the periodic ``check_progress`` calls when an idle attempt becomes active."""
-        if not self.invocation.is_over:
+        if not self._is_watched and not self.invocation.is_over:
             self._is_watched = True
             self._endpoint.watch(self)
 
