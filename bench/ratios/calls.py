@@ -6,7 +6,6 @@ import subprocess
 import sys
 import threading
 import time
-import tomllib
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -22,8 +21,6 @@ from bench.shapes.node import Node
 _PROCESS_PROGRAM = "bench.apps.process_app"
 _EXPORT_SECONDS = 2.5
 """Long enough for the last batch of spans to be exported."""
-_FUNCTION_CALLS_IN_0_5 = 1_783 + 870
-"""Of the server and the worker, for three steps on Python 3.11."""
 
 
 def measure_process(run: Run) -> Iterator[Row]:
@@ -119,10 +116,6 @@ def measure_plain(run: Run) -> Iterator[Row]:
             partial(cpu_ms, *bare, run.size(20_000)),
         )
     yield Row("CPU per plain three-step call / in a bare engine", *pair, "ms", 10)
-    budget = tomllib.loads((ROOT / "tests/budgets/budgets.toml").read_text())["three_steps"]
-    calls = budget["server_calls"] + budget["worker_calls"]
-    what = "Function calls of that call in `tests/budgets` / in release 0.5.0"
-    yield Row(what, calls, _FUNCTION_CALLS_IN_0_5, "calls", 1)
 
 
 def _drive(run: Run, load: Load) -> None:

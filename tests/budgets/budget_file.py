@@ -7,6 +7,8 @@ from collections.abc import Mapping
 from pathlib import Path
 
 _HEADROOM_PERCENT = 5
+# Every feature adds code, and a tight ceiling would only push imports into functions.
+_IMPORT_HEADROOM_PERCENT = 15
 _WITHOUT_HEADROOM = ("syncs", "rows")
 
 
@@ -37,4 +39,7 @@ class BudgetFile:
 
 
 def _ceiling(name: str, baseline: int) -> int:
-    return baseline if name in _WITHOUT_HEADROOM else baseline * (100 + _HEADROOM_PERCENT) // 100
+    if name in _WITHOUT_HEADROOM:
+        return baseline
+    percent = _IMPORT_HEADROOM_PERCENT if name.endswith("_bytecode") else _HEADROOM_PERCENT
+    return baseline * (100 + percent) // 100

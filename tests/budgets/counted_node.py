@@ -27,8 +27,8 @@ _POLL_SECONDS = 0.001
 class Sample(NamedTuple):
     """What the server and the worker did for one request."""
 
-    server_calls: int
-    worker_calls: int
+    server_instructions: int
+    worker_instructions: int
     syncs: int
     log_bytes: int
 
@@ -106,7 +106,10 @@ class CountedNode:
     def _read_counters(self) -> Sample:
         server, worker = self._counters["server"], self._counters["worker"]
         return Sample(
-            server[probe.CALLS], worker[probe.CALLS], server[probe.SYNCS], server[probe.LOG_BYTES]
+            server[probe.INSTRUCTIONS],
+            worker[probe.INSTRUCTIONS],
+            server[probe.SYNCS],
+            server[probe.LOG_BYTES],
         )
 
     def _signal_all(self, number: int) -> None:
@@ -156,8 +159,7 @@ def counted_node(python: Path, workload: Workload, folder: Path) -> Iterator[Cou
     variables = {"INGRESS_URL": f"http://127.0.0.1:{server.ingress_port}", "PYTHONPATH": ""}
     variables |= workload.variables
     server.environment |= {**variables, "PROBE_FOLDER": str(folder)}
-    # With more partitions, the cost of a request would depend on its random id.
-    server.environment["PERDURE_WORKER__PARTITION_COUNT"] = "1"
+    server.environment["PERDURE_WORKER__PARTITION_COUNT"] = str(workload.partition_count)
     with ExitStack() as stack:
         stack.callback(server.close)
         server.start()

@@ -1,7 +1,7 @@
 """Instrumentation that runs inside the server and the worker.
 
 A ``.pth`` file calls ``install`` when the interpreter starts. Counting starts on a signal, because
-profiling the imports would make the start several times slower. The counters live in a
+tracing the imports would make the start several times slower. The counters live in a
 memory-mapped file, so that the test can read them without running code in the process.
 
 Import only native modules and those that perdure needs anyway: anything else would be counted as
@@ -20,7 +20,7 @@ from importlib.machinery import (
 )
 
 # The 64-bit slots of the shared file. The test writes the last one, and reads the others.
-CALLS, SYNCS, LOG_BYTES, IS_SAMPLING = range(4)
+INSTRUCTIONS, SYNCS, LOG_BYTES, IS_SAMPLING = range(4)
 COUNTERS_BYTES = 4 * 8
 # Timers up to this length are part of a request. Longer ones are background work.
 SHORT_TIMER_SECONDS = 0.002
@@ -87,16 +87,16 @@ def _on_tables_signal(*_: object) -> None:
 
 
 def _measure_tables() -> dict[int, tuple[int, int]]:
-    """Flushes the tables, and returns the number of rows and bytes in each."""
-    (store,) = _stores
-    if store.is_dirty():
-        flush = store.freeze()
-        flush.run()
-        store.finish(flush)
+    """Flushes the tables, and returns the rows and bytes in each, summed over all partitions."""
     sizes = {}
-    for key, value in store.kv_store.scan(b"\x01", b"\xff"):
-        rows, size = sizes.get(key[0], (0, 0))
-        sizes[key[0]] = rows + 1, size + len(key) + len(value)
+    for store in _stores:
+        if store.is_dirty():
+            flush = store.freeze()
+            flush.run()
+            store.finish(flush)
+        for key, value in store.kv_store.scan(b"\x01", b"\xff"):
+            rows, size = sizes.get(key[0], (0, 0))
+            sizes[key[0]] = rows + 1, size + len(key) + len(value)
     return sizes
 
 
@@ -124,13 +124,21 @@ def _start_counting() -> None:
     elif "django" in sys.modules:
         _pin_django_worker_id()
     _hold_background_timers()
-    threading.setprofile(_count_call)
-    sys.setprofile(_count_call)
+    threading.settrace(_trace_frame)
+    sys.settrace(_trace_frame)
 
 
-def _count_call(frame, event, _argument) -> None:
-    if (event == "call" or event == "c_call") and frame.f_globals is not _GLOBALS:
-        _counters[CALLS] += 1
+def _trace_frame(frame, _event, _argument):
+    """Requests an event for each instruction of a frame that is starting or resuming."""
+    if frame.f_globals is _GLOBALS or not _counters[IS_SAMPLING]:
+        return None
+    frame.f_trace_lines, frame.f_trace_opcodes = False, True
+    return _count_instruction
+
+
+def _count_instruction(_frame, event, _argument) -> None:
+    if event == "opcode":
+        _counters[INSTRUCTIONS] += 1
 
 
 def _hold_background_timers() -> None:

@@ -11,7 +11,8 @@ python = "2.7"
 system = "linux-x86_64"
 
 [call]
-server_calls = 1000
+server_instructions = 1000
+worker_perdure_bytecode = 2000
 log_bytes = 510
 syncs = 40
 rows = 100
@@ -26,7 +27,14 @@ def budgets(tmp_path: Path) -> BudgetFile:
 
 
 @pytest.mark.parametrize(
-    ("name", "ceiling"), [("server_calls", 1050), ("log_bytes", 535), ("syncs", 40), ("rows", 100)]
+    ("name", "ceiling"),
+    [
+        ("server_instructions", 1050),
+        ("worker_perdure_bytecode", 2300),
+        ("log_bytes", 535),
+        ("syncs", 40),
+        ("rows", 100),
+    ],
 )
 def test_only_values_above_the_ceiling_fail(budgets: BudgetFile, name: str, ceiling: int) -> None:
     assert not budgets.violations("call", {name: 1})

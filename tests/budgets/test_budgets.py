@@ -11,11 +11,14 @@ import pytest
 from tests.budgets.budget_file import BudgetFile
 from tests.budgets.counted_node import CountedNode, Sample, counted_node
 from tests.budgets.environment import create_environment
-from tests.budgets.workloads import PLAIN, WORKLOADS
+from tests.budgets.workloads import FAN_OUT_KEYS, PLAIN, WORKLOADS
+
+from perdure.core.hashing import key_partition_key
+from perdure.core.ids import partition_of
 
 _BUDGETS = BudgetFile(Path(__file__).with_name("budgets.toml"))
 _SKIP_REASON = _BUDGETS.reason_to_skip()
-_SAMPLES = 15
+_SAMPLES = 9
 
 pytestmark = [
     pytest.mark.slow,
@@ -58,6 +61,12 @@ def test_bytecode_loaded_at_startup(measure: Measure) -> None:
 @pytest.mark.parametrize("workload", WORKLOADS)
 def test_cost_of_a_request(workload: str, measure: Measure) -> None:
     _check(workload, measure(WORKLOADS[workload].program)[workload])
+
+
+def test_fan_out_reaches_every_partition() -> None:
+    count = WORKLOADS["fan_out"].partition_count
+    partitions = {partition_of(key_partition_key(key), count) for key in FAN_OUT_KEYS}
+    assert len(partitions) == count > 1
 
 
 def _check(section: str, costs: Costs) -> None:

@@ -26,6 +26,8 @@ class Workload(NamedTuple):
     """Takes the ingress URL, and returns a function that sends one request."""
     variables: Mapping[str, str] = {}
     """Environment variables for the node and the client, the same for all uses of a program."""
+    partition_count: int = 1
+    """With more than one, call only objects: a service's partition depends on a random id."""
 
 
 def _http(path: str, document: object, url: str) -> Send:
@@ -59,6 +61,7 @@ def _django(_url: str) -> Send:
 
 
 PLAIN = "tests.budgets.programs.plain"
+FAN_OUT_KEYS = list("abcdkn")  # two in each partition
 _ORDER = {"lines": [{"sku": "SKU-000001", "count": 1}] * 10}
 _MONTH_SECONDS = 30 * 86_400
 
@@ -69,6 +72,11 @@ WORKLOADS = {
     "object_call": Workload(PLAIN, partial(_http, "/Counter/a/add", 1)),
     "client_send": Workload(PLAIN, _client),
     "sleeper": Workload(PLAIN, partial(_http, "/Work/nap/send", _MONTH_SECONDS)),
+    "fan_out": Workload(
+        "tests.budgets.programs.fan_out",
+        partial(_http, "/Parent/a/fan_out", FAN_OUT_KEYS),
+        partition_count=4,
+    ),
     "model_with_defaults": Workload(
         "tests.budgets.programs.models", partial(_http, "/Work/place", _ORDER)
     ),
