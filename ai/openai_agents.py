@@ -39,7 +39,7 @@ from perdure.ai.model_requests import request_model
 from perdure.ai.refusals import is_final_code, is_refused
 from perdure.sdk import errors
 from perdure.sdk.retries import UNTIL_IT_WORKS, Retry
-from perdure.sdk.runtime.handler_attempt import is_in_handler, running_invocation
+from perdure.sdk.runtime.handler_attempt import is_in_handler, running_handler_attempt
 
 errors.results += (
     InputGuardrailTripwireTriggered,
@@ -212,7 +212,7 @@ def _check_tools() -> None:
 
     The Agents SDK catches this error, and would otherwise pass it to the model.
     """
-    refusal = running_invocation().loop.refusal
+    refusal = running_handler_attempt().loop.refusal
     if refusal is not None:
         raise refusal
 

@@ -44,7 +44,7 @@ class _DiscardingWriter(StreamWriter):
     async def flush(self) -> None: ...
 
 
-def run_locally(invocation: HandlerAttempt, command: ReplayedCommand, context: Context) -> Any:
+def run_locally(attempt: HandlerAttempt, command: ReplayedCommand, context: Context) -> Any:
     """Runs a step in this process with its replayed arguments.
 
     Returns the step's result, or raises its exception. ``context`` holds the handler's context
@@ -54,7 +54,7 @@ def run_locally(invocation: HandlerAttempt, command: ReplayedCommand, context: C
     A ``once`` step's transaction is rolled back. Otherwise the writes would be applied twice,
     because production will still run the step.
     """
-    start, current = invocation.start, CurrentStep()
+    start, current = attempt.start, CurrentStep()
     current.invocation_id, current.name = start.name, command.name
     current._key = start.step_key(command.completion, command.digest)
     results: list[Any] = []
@@ -64,9 +64,9 @@ def run_locally(invocation: HandlerAttempt, command: ReplayedCommand, context: C
     def run() -> None:
         stand_in.set(current)
         stand_in_writer.set(_DiscardingWriter)
-        middleware, error = MiddlewareStack(Attempt(invocation, command.name)), None
+        middleware, error = MiddlewareStack(Attempt(attempt, command.name)), None
         try:
-            middleware.enter(around_steps if invocation.runs_middleware else [])
+            middleware.enter(around_steps if attempt.runs_middleware else [])
             results.append(_call(command))
         except BaseException as raised:  # bulkhead: re-raised in the calling thread
             error = raised

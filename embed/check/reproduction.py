@@ -39,7 +39,7 @@ class Replay:
     """
 
     halted: Halted
-    _invocation: HandlerAttempt
+    _attempt: HandlerAttempt
 
     def __init__(
         self,
@@ -145,7 +145,7 @@ class Replay:
         if command.index is not None:
             return command.index
         first = next(each for each in self.halted.commands if each.index is None)
-        return self._invocation.start.known_entries + command.number - first.number
+        return self._attempt.start.known_entries + command.number - first.number
 
     def read_traceback(self, step: ReplayedCommand) -> str:
         """Returns a failed step's recorded traceback, or an empty string."""
@@ -161,21 +161,21 @@ class Replay:
 
     def run_step(self, step: ReplayedCommand) -> Any:
         """Runs a step locally, and returns its result or raises its exception."""
-        return run_locally(self._invocation, step, self._contexts[step.number])
+        return run_locally(self._attempt, step, self._contexts[step.number])
 
-    def _on_start(self, invocation: HandlerAttempt) -> None:
-        self._invocation = invocation
-        invocation.runs_middleware = self.runs_middleware
-        if invocation.loop.watch is None:  # in a test, the fixture's guard is stricter
-            guard.protect(invocation.loop, self.nondeterminism.setdefault)
+    def _on_start(self, attempt: HandlerAttempt) -> None:
+        self._attempt = attempt
+        attempt.runs_middleware = self.runs_middleware
+        if attempt.loop.watch is None:  # in a test, the fixture's guard is stricter
+            guard.protect(attempt.loop, self.nondeterminism.setdefault)
             # Report I/O without blocking it. Debuggers need it, and the handler should behave as it
             # does in production.
-            invocation.loop.is_guarded = False
+            attempt.loop.is_guarded = False
 
     def _on_command(self, command: ReplayedCommand) -> None:
         if command.kind == "step" and command.status != "succeeded":
             self._contexts[command.number] = copy_context()
-        if self._invocation.cancellation.shields:
+        if self._attempt.cancellation.shields:
             self._handling[command.number] = None
         elif (error := sys.exception()) is not None:
             self._handling[command.number] = error
@@ -239,7 +239,7 @@ def _is_failure(
     if isinstance(error, asyncio.CancelledError):
         return False
     # The handler raised a terminal error, which may be the intended fix.
-    if replay.halted.invocation.has_ended:
+    if replay.halted.attempt.has_ended:
         return recording.has_failed and run_step is None
     return True
 

@@ -14,7 +14,7 @@ from perdure.embed.testing.django_tasks import find_replaceable_task
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method, Object
 from perdure.sdk.api.resources import Resource, SyncResource
 from perdure.sdk.api.steps import Step
-from perdure.sdk.runtime.handler_attempt import is_in_handler, running_invocation
+from perdure.sdk.runtime.handler_attempt import is_in_handler, running_handler_attempt
 from perdure.sdk.runtime.threads import wait
 from perdure.sdk.steps import process_context
 from perdure.sdk.steps.current_step import qualified_name
@@ -114,7 +114,7 @@ class Stub:
     def _make_stand_in(self, function: Any, *, has_self: bool) -> Callable[..., Any]:
         @wraps(function, updated=())
         async def stand_in(*args: Any, **kwargs: Any) -> Any:
-            is_replayed = is_in_handler() and not running_invocation().runs_steps
+            is_replayed = is_in_handler() and not running_handler_attempt().runs_steps
             answer = self.repeat if is_replayed else self.answer
             return await answer(*args[has_self:], **kwargs)
 

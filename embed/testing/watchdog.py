@@ -77,7 +77,7 @@ class Watchdog:
         for step in [*executing]:
             yield (
                 f"step {step.name} ({describe_function(step.call.step.function)}) of "
-                f"{step.invocation.description} is in attempt {step.failed_attempts + 1}"
+                f"{step.handler_attempt.description} is in attempt {step.failed_attempts + 1}"
             )
         for name, count in self._engine.calls.most_common(_HANDLERS_MAX):
             service, _, handler_name = name.partition("/")

@@ -61,11 +61,11 @@ class Call(_Awaited[R]):
 
     is_call = True
 
-    def __init__(self, invocation: HandlerAttempt, id_completion: int, completion: int) -> None:
-        super().__init__(invocation.loop, completion)
-        self._invocation = invocation
+    def __init__(self, attempt: HandlerAttempt, id_completion: int, completion: int) -> None:
+        super().__init__(attempt.loop, completion)
+        self._attempt = attempt
         self._is_cancelled = False
-        invocation.listen(id_completion, self._learn_id)
+        attempt.listen(id_completion, self._learn_id)
 
     def cancel(self, msg: Any = None) -> bool:
         """Cancels the called invocation.
@@ -78,14 +78,14 @@ class Call(_Awaited[R]):
         """
         if self.done():
             return False
-        if self._invocation.is_over:
+        if self._attempt.is_over:
             return super().cancel(msg)
         self._is_cancelled = True
         if self.callee is not None:
-            _record(self._invocation, commands.cancel(self.callee, is_propagated=True))
+            _record(self._attempt, commands.cancel(self.callee, is_propagated=True))
         else:
             # The callee's ID hasn't arrived yet, so ``_learn_id`` will send the cancellation.
-            self._invocation.unsent_cancels += 1
+            self._attempt.unsent_cancels += 1
         return super().cancel(msg)
 
     def _learn_id(self, notification: Notification) -> None:
@@ -93,8 +93,8 @@ class Call(_Awaited[R]):
         if (sagas := self.durable_loop.sagas) is not None:
             sagas.tree.add_callee(self)
         if self._is_cancelled:
-            self._invocation.unsent_cancels -= 1
-            _record(self._invocation, commands.cancel(self.callee, is_propagated=True))
+            self._attempt.unsent_cancels -= 1
+            _record(self._attempt, commands.cancel(self.callee, is_propagated=True))
 
 
 class Sent(Generic[R]):
@@ -109,12 +109,12 @@ class Sent(Generic[R]):
 
     def __init__(
         self,
-        invocation: HandlerAttempt,
+        attempt: HandlerAttempt,
         target: "DurableFuture[str] | str",
         codec: Codec,
         payloads: Payloads | None = None,
     ) -> None:
-        self._invocation = invocation
+        self._attempt = attempt
         self._target = target
         self._codec = codec
         self._payloads = payloads
@@ -140,9 +140,9 @@ class Sent(Generic[R]):
             TerminalError: The invocation failed or was cancelled.
         """
         target = await self.id()
-        journal = self._invocation.journal
+        journal = self._attempt.journal
         completion = journal.next_completion()
-        future = self._invocation.expect(
+        future = self._attempt.expect(
             completion, partial(read_result, self._codec, payloads=self._payloads)
         )
         journal.add(commands.attach(completion, target))
@@ -151,7 +151,7 @@ class Sent(Generic[R]):
 
     async def cancel(self) -> None:
         """Cancels the invocation, unless it has already completed."""
-        _record(self._invocation, commands.cancel(await self.id()))
+        _record(self._attempt, commands.cancel(await self.id()))
 
     async def signal(self, name: str, value: Any = None) -> None:
         """Sends a signal, which the invocation receives with ``signal(name, kind)``.
@@ -160,7 +160,7 @@ class Sent(Generic[R]):
             name: The name of the signal.
             value: The value to deliver. Defaults to None.
         """
-        content = self._invocation.payloads.encode(encode_untyped(value))
+        content = self._attempt.payloads.encode(encode_untyped(value))
         self._signal(await self.id(), name, content, {"value": value})
 
     async def reject_signal(self, name: str, error: str | TerminalError) -> None:
@@ -173,19 +173,19 @@ class Sent(Generic[R]):
             error: A ``TerminalError``, or the message for one.
         """
         failed = error if isinstance(error, TerminalError) else TerminalError(error)
-        failure = self._invocation.payloads.encode_error(failed)
+        failure = self._attempt.payloads.encode_error(failed)
         self._signal(await self.id(), name, failure, {"error": error})
 
     def _signal(self, target: str, name: str, result: Any, arguments: dict[str, Any]) -> None:
-        self._invocation.check_open()
-        if (observer := self._invocation.observer) is not None:
+        self._attempt.check_open()
+        if (observer := self._attempt.observer) is not None:
             observer.on_message("signal", name, {"to": target, **arguments})
-        self._invocation.journal.add(commands.signal(target, name, result))
+        self._attempt.journal.add(commands.signal(target, name, result))
 
 
-def _record(invocation: HandlerAttempt, command: commands.Command) -> None:
-    invocation.check_open()
-    invocation.journal.add(command)
+def _record(attempt: HandlerAttempt, command: commands.Command) -> None:
+    attempt.check_open()
+    attempt.journal.add(command)
 
 
 class CallOptions(Generic[P, R]):
@@ -222,52 +222,52 @@ class CallOptions(Generic[P, R]):
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
         """Calls the handler. Await the returned ``Call`` to get the result."""
-        invocation, request = self._request(args, kwargs)
+        attempt, request = self._request(args, kwargs)
         if self._delay:
             raise TypeError(
                 "only `send` can be delayed. To delay a call, use `await asyncio.sleep` first"
             )
-        self._check_other(invocation)
-        if invocation.observer is not None:
-            invocation.observer.on_call("call", self._handler, self._key, args, kwargs)
-        journal = invocation.journal
+        self._check_other(attempt)
+        if attempt.observer is not None:
+            attempt.observer.on_call("call", self._handler, self._key, args, kwargs)
+        journal = attempt.journal
         id_completion, completion = journal.next_completion(), journal.next_completion()
-        made: Call[R] = Call(invocation, id_completion, completion)
+        made: Call[R] = Call(attempt, id_completion, completion)
         read = partial(read_declared, made, self._handler, self._handler.signature.result)
-        if invocation.payloads.codec is not None:
-            read = partial(read, payloads=payloads_of(self._handler, invocation.payloads))
-        invocation.expect_into(made, read)
+        if attempt.payloads.codec is not None:
+            read = partial(read, payloads=payloads_of(self._handler, attempt.payloads))
+        attempt.expect_into(made, read)
         command = commands.call(request, id_completion=id_completion, completion=completion)
-        if (sagas := invocation.loop.sagas) is not None:
+        if (sagas := attempt.loop.sagas) is not None:
             command = sagas.mark(command)
-        journal.add(commands.with_digest(command, invocation.signals_digest))
+        journal.add(commands.with_digest(command, attempt.signals_digest))
         if sagas is not None:
             sagas.tree.add_command(made)
         made.place = journal.last_place
-        if strict_mode.is_enabled or invocation.loop.is_paused:
+        if strict_mode.is_enabled or attempt.loop.is_paused:
             watch_future(made, self._format_reference(), can_be_sent=True)
         return made
 
     def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent[R]:
         """Starts the handler without waiting for its result. See ``Handler.send``."""
-        invocation, request = self._request(args, kwargs)
-        if invocation.observer is not None:
-            invocation.observer.on_call("send", self._handler, self._key, args, kwargs)
-        with invocation.loop.hidden():  # building a schema for the first time may run user code
+        attempt, request = self._request(args, kwargs)
+        if attempt.observer is not None:
+            attempt.observer.on_call("send", self._handler, self._key, args, kwargs)
+        with attempt.loop.hidden():  # building a schema for the first time may run user code
             request = request._replace(headers={**request.headers, **sender_headers(self._handler)})
         due_ms = 0
         if isinstance(self._delay, datetime):
-            due_ms = max(round(self._delay.timestamp() * 1000), invocation.clock.now_ms())
+            due_ms = max(round(self._delay.timestamp() * 1000), attempt.clock.now_ms())
         elif self._delay:
-            due_ms = invocation.clock.now_ms() + round(self._delay * 1000)
-        completion = invocation.journal.next_completion()
-        identity = invocation.expect(completion, lambda found: found.content.decode())
-        payloads = payloads_of(self._handler, invocation.payloads)
-        sent: Sent[R] = Sent(invocation, identity, self._handler.signature.result, payloads)
+            due_ms = attempt.clock.now_ms() + round(self._delay * 1000)
+        completion = attempt.journal.next_completion()
+        identity = attempt.expect(completion, lambda found: found.content.decode())
+        payloads = payloads_of(self._handler, attempt.payloads)
+        sent: Sent[R] = Sent(attempt, identity, self._handler.signature.result, payloads)
         command = commands.send(request, id_completion=completion, due_ms=due_ms)
-        if (sagas := invocation.loop.sagas) is not None:
+        if (sagas := attempt.loop.sagas) is not None:
             command = sagas.mark(command)
-        invocation.journal.add(commands.with_digest(command, invocation.signals_digest))
+        attempt.journal.add(commands.with_digest(command, attempt.signals_digest))
         return sent
 
     def _format_reference(self) -> str:
@@ -289,42 +289,38 @@ class CallOptions(Generic[P, R]):
                 f"`await client.call({code}, ...)`. To run the undecorated function, use "
                 f"`{handler.name}.function`"
             )
-        invocation = current()
-        if HOST_HEADER in self._headers and not invocation.start.capabilities.supports_hosts:
-            _refuse_host(invocation)
-        if (
-            self._headers
-            and not invocation.start.capabilities.supports_labels
-            and invocation.runs_steps
-        ):
+        attempt = current()
+        if HOST_HEADER in self._headers and not attempt.start.capabilities.supports_hosts:
+            _refuse_host(attempt)
+        if self._headers and not attempt.start.capabilities.supports_labels and attempt.runs_steps:
             warn_of_call_options(handler, self._headers)
         argument, headers = handler.signature.encode(args, kwargs), self._headers
-        if invocation.payloads.codec is not None:
-            argument, headers = encode_input(handler, invocation.payloads, argument, headers)
+        if attempt.payloads.codec is not None:
+            argument, headers = encode_input(handler, attempt.payloads, argument, headers)
         request = commands.Request(
             handler.service_name,
             handler.name,
             self._key,
             argument,
-            add_handler_context(invocation, headers) if propagated else headers,
+            add_handler_context(attempt, headers) if propagated else headers,
             self._idempotency_key,
             *self._limits,
         )
-        return invocation, request
+        return attempt, request
 
-    def _check_other(self, invocation: HandlerAttempt) -> None:
+    def _check_other(self, attempt: HandlerAttempt) -> None:
         """Raises ``RuntimeError`` on a call between exclusive handlers of the same object.
 
         The call would deadlock, because it can't start until the caller releases the object's lock.
         """
-        handler, caller = self._handler, invocation.handler
+        handler, caller = self._handler, attempt.handler
         if (
             self._key
             and caller is not None
             and handler.kind == caller.kind != "SHARED"
-            and self._key == invocation.start.key
+            and self._key == attempt.start.key
             and handler.service_name == caller.service_name
-            and (self._limits[0] or "") == invocation.start.scope
+            and (self._limits[0] or "") == attempt.start.scope
         ):
             raise RuntimeError(
                 f"{find_user_code()} calls {handler.service_name}/{self._key}/{handler.name}, "
@@ -333,15 +329,15 @@ class CallOptions(Generic[P, R]):
             )
 
 
-def _refuse_host(invocation: HandlerAttempt) -> None:
+def _refuse_host(attempt: HandlerAttempt) -> None:
     """Fails the attempt because the server doesn't support a call's ``host=`` option.
 
     Such a server would ignore the option and run the call on any host. This does nothing if the
     call is being replayed.
     """
-    if invocation.runs_steps and invocation.journal.peek() is None:
+    if attempt.runs_steps and attempt.journal.peek() is None:
         # A replay after the upgrade wouldn't raise this, so the handler must not catch it.
-        invocation.abort(RuntimeError(f"{find_user_code()} uses host=, but {HOSTS_NEED_UPGRADE}"))
+        attempt.abort(RuntimeError(f"{find_user_code()} uses host=, but {HOSTS_NEED_UPGRADE}"))
 
 
 def target_of(called: Any) -> "tuple[Handler[..., Any], str | None]":

@@ -117,13 +117,13 @@ def awakeable(kind: "TypeForm[T]") -> Awakeable[T]:
     Args:
         kind: The type of the expected value.
     """
-    invocation = current()
-    number = invocation.journal.next_signal()
-    made: Awakeable[T] = Awakeable(invocation.loop, None, number)
-    raw = (invocation.run.part_id or invocation.start.id) + number.to_bytes(4)
+    attempt = current()
+    number = attempt.journal.next_signal()
+    made: Awakeable[T] = Awakeable(attempt.loop, None, number)
+    raw = (attempt.run.part_id or attempt.start.id) + number.to_bytes(4)
     made.id = f"sign_1{urlsafe_b64encode(raw).decode().rstrip('=')}"
     read = partial(read_signal, codec_for(kind, Use.SIGNAL), f"awakeable {made.id}")
-    invocation.signals.expect(made, read)
+    attempt.signals.expect(made, read)
     guard_future(made, "an awakeable")
     return made
 
@@ -138,12 +138,12 @@ def resolve(awakeable_id: str, value: Any = None) -> None:
     Raises:
         TerminalError: The ID is malformed (``code`` 400).
     """
-    invocation = current()
+    attempt = current()
     _check_id(awakeable_id)
-    content = invocation.payloads.encode(encode_untyped(value))
-    if invocation.observer is not None:
-        invocation.observer.on_message("resolve", f"awakeable {awakeable_id}", {"value": value})
-    invocation.journal.add(commands.complete_awakeable(awakeable_id, content))
+    content = attempt.payloads.encode(encode_untyped(value))
+    if attempt.observer is not None:
+        attempt.observer.on_message("resolve", f"awakeable {awakeable_id}", {"value": value})
+    attempt.journal.add(commands.complete_awakeable(awakeable_id, content))
 
 
 def reject(awakeable_id: str, error: str | Exception) -> None:
@@ -161,11 +161,11 @@ def reject(awakeable_id: str, error: str | Exception) -> None:
     """
     _check_id(awakeable_id)
     failed = error if isinstance(error, TerminalError) else TerminalError(str(error))
-    invocation = current()
-    failure = invocation.payloads.encode_error(failed)
-    if invocation.observer is not None:
-        invocation.observer.on_message("reject", f"awakeable {awakeable_id}", {"error": error})
-    invocation.journal.add(commands.complete_awakeable(awakeable_id, failure))
+    attempt = current()
+    failure = attempt.payloads.encode_error(failed)
+    if attempt.observer is not None:
+        attempt.observer.on_message("reject", f"awakeable {awakeable_id}", {"error": error})
+    attempt.journal.add(commands.complete_awakeable(awakeable_id, failure))
 
 
 def _check_id(awakeable_id: str) -> None:
@@ -192,11 +192,11 @@ def signal(name: str, kind: "TypeForm[T]") -> "DurableFuture[T]":
         name: The name of the signal.
         kind: The type of the signal's value.
     """
-    invocation = current()
-    made: DurableFuture[T] = DurableFuture(invocation.loop, None, name)
+    attempt = current()
+    made: DurableFuture[T] = DurableFuture(attempt.loop, None, name)
     made.place = find_user_code()
     read = partial(read_signal, codec_for(kind, Use.SIGNAL), f"signal {name}")
-    invocation.signals.expect(made, read)
+    attempt.signals.expect(made, read)
     watch_value(made, f"signal {name}")
     return made
 
@@ -214,17 +214,17 @@ async def stream(*messages: Any, name: str = "") -> None:
         messages: The JSON-serializable values to publish.
         name: The name of an additional stream. Defaults to the main stream.
     """
-    invocation = current()
-    journal = invocation.journal
-    items = b",".join(invocation.payloads.encode_message(encode_message(each)) for each in messages)
+    attempt = current()
+    journal = attempt.journal
+    items = b",".join(attempt.payloads.encode_message(encode_message(each)) for each in messages)
     place = b',"stream":%b' % encode_message(f"/{name}") if name else b""
     content = b'{"messages":[%b]%b}' % (items, place)  # the server reads this envelope
     request = commands.Request("perdure.Streams", "append", "", content, {}, None)
     id_completion, completion = journal.next_completion(), journal.next_completion()
-    made: Call[None] = Call(invocation, id_completion, completion)
-    invocation.expect_into(made, _read_nothing)
+    made: Call[None] = Call(attempt, id_completion, completion)
+    attempt.expect_into(made, _read_nothing)
     journal.add(commands.call(request, id_completion=id_completion, completion=completion))
-    appends = invocation.run.appends
+    appends = attempt.run.appends
     appends.add(completion)
     try:
         await made
@@ -244,9 +244,9 @@ def now() -> datetime:
     The time is recorded in the journal, so a replay sees the same value. Use this instead of
     ``datetime.now()`` in a handler.
     """
-    invocation = current()
-    completion = invocation.journal.next_completion()
-    recorded = invocation.record_now(completion, "now", lambda: b"%d" % invocation.clock.now_ms())
+    attempt = current()
+    completion = attempt.journal.next_completion()
+    recorded = attempt.record_now(completion, "now", lambda: b"%d" % attempt.clock.now_ms())
     return datetime.fromtimestamp(int(recorded) / 1000, UTC)
 
 
@@ -283,17 +283,17 @@ def uuid4() -> uuid.UUID:
     return uuid.UUID(int=get_rng(current(), "uuid").getrandbits(128), version=4)
 
 
-def get_rng(invocation: HandlerAttempt, purpose: str) -> Random:
+def get_rng(attempt: HandlerAttempt, purpose: str) -> Random:
     """Returns one of the invocation's deterministic random number generators.
 
     There is a separate generator for each ``purpose``, so drawing from one doesn't affect the
     others.
     """
-    found = invocation.run.rngs.get(purpose)
+    found = attempt.run.rngs.get(purpose)
     if found is None:
-        part_seed = invocation.run.part_seed
-        seed = invocation.start.seed if part_seed is None else part_seed
-        found = invocation.run.rngs[purpose] = Random(f"{seed} {purpose}")
+        part_seed = attempt.run.part_seed
+        seed = attempt.start.seed if part_seed is None else part_seed
+        found = attempt.run.rngs[purpose] = Random(f"{seed} {purpose}")
     return found
 
 
@@ -318,9 +318,9 @@ def changed(name: str, *, retired: bool = False) -> bool:
             nothing, but still accepts journals that contain the name. ``perdure check`` reports
             when you can retire the call, and later when you can delete it.
     """
-    invocation = current()
-    if invocation.guards is None:
+    attempt = current()
+    if attempt.guards is None:
         from perdure.sdk.runtime.change_guards import ChangeGuards  # few programs need it
 
-        invocation.guards = ChangeGuards()
-    return invocation.guards.evaluate(invocation, name, sys._getframe(1), is_retired=retired)
+        attempt.guards = ChangeGuards()
+    return attempt.guards.evaluate(attempt, name, sys._getframe(1), is_retired=retired)

@@ -29,17 +29,17 @@ def continue_as_new(*args: Any, **kwargs: Any) -> NoReturn:
     Raises:
         RuntimeError: A node is older than perdure 0.6.0. The attempt is retried.
     """
-    invocation = current()
-    handler = invocation.handler
-    if invocation.definition is not None:
-        handler = handler._definitions.choose_for_arguments(invocation.definition, args, kwargs)
+    attempt = current()
+    handler = attempt.handler
+    if attempt.definition is not None:
+        handler = handler._definitions.choose_for_arguments(attempt.definition, args, kwargs)
     content = handler.signature.encode(args, kwargs)
-    if not invocation.start.capabilities.knows_runs and invocation.runs_steps:
+    if not attempt.start.capabilities.knows_runs and attempt.runs_steps:
         raise RuntimeError(
             f"{find_user_code()} calls continue_as_new, which needs perdure 0.6.0 or later on "
             "every node of the server: upgrade the nodes"
         )
-    raise ContinueAsNew(content and invocation.payloads.encode(content), declared_by(handler))
+    raise ContinueAsNew(content and attempt.payloads.encode(content), declared_by(handler))
 
 
 def check_is_running(handler: object, key: str | None) -> None:
@@ -48,8 +48,8 @@ def check_is_running(handler: object, key: str | None) -> None:
     Raises ``TypeError`` if ``handler`` or ``key`` doesn't match the current invocation. A ``key``
     of None isn't checked.
     """
-    invocation = current()
-    if handler is not invocation.handler or (key is not None and key != invocation.start.key):
+    attempt = current()
+    if handler is not attempt.handler or (key is not None and key != attempt.start.key):
         raise TypeError(
             f"{find_user_code()} calls continue_as_new on {handler!r}, but an invocation can only "
             "continue with its own handler and key. Use `send` to start another one"

@@ -51,16 +51,16 @@ def encode_input(
     return encoded, headers
 
 
-def decode_input(invocation: "HandlerAttempt") -> bytes:
+def decode_input(attempt: "HandlerAttempt") -> bytes:
     """Decodes an invocation's input with the program's payload codec."""
-    content, payloads = invocation.journal.input, invocation.payloads
+    content, payloads = attempt.journal.input, attempt.payloads
     if not content or content == b"[]":
         return content
     if (found := payloads.decode_json(content)) is not None:  # from a table's JSON column
         return found
     if b'"[encoded item: ' in content and (items := split_items(content)) is not None:
         return join_items([payloads.decode_json(each) or payloads.decode(each) for each in items])
-    if SCHEDULE_HEADER in invocation.journal.headers and is_json(content):
+    if SCHEDULE_HEADER in attempt.journal.headers and is_json(content):
         # A schedule's input is usually plain JSON, but may have been encoded by a JSON-based codec.
         assert payloads.codec is not None
         with suppress(Exception):  # bulkhead: codecs have many ways to reject plaintext

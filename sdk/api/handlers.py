@@ -218,49 +218,49 @@ class Handler(Generic[P, R]):
 
     _read_input = read_input
 
-    def run(self, invocation: HandlerAttempt) -> Coroutine[Any, Any, bytes]:
+    def run(self, attempt: HandlerAttempt) -> Coroutine[Any, Any, bytes]:
         """Returns a coroutine that runs one attempt of the invocation.
 
         The coroutine decodes the input, calls the handler's function and returns the encoded
         result.
         """
         if propagated or around_handlers:
-            invocation.context = make_context(invocation.journal.headers, invocation.context)
+            attempt.context = make_context(attempt.journal.headers, attempt.context)
         if tracing.is_used():
             name = f"{self.service_name}/{self.name}"
-            return tracing.trace_attempt(invocation, name, partial(self._run, invocation))
-        return self._run(invocation)
+            return tracing.trace_attempt(attempt, name, partial(self._run, attempt))
+        return self._run(attempt)
 
-    async def _run(self, invocation: HandlerAttempt) -> bytes:
-        invocation.handler = self
-        start = invocation.start
+    async def _run(self, attempt: HandlerAttempt) -> bytes:
+        attempt.handler = self
+        start = attempt.start
         invocation_id.set(start.name)
         if start.labels:
-            invocation.labels = LabelState(start.labels)
-            current_labels.set(invocation.labels)
+            attempt.labels = LabelState(start.labels)
+            current_labels.set(attempt.labels)
         if not start.capabilities.supports_labels:
-            if invocation.runs_steps and not self._has_checked_options:
+            if attempt.runs_steps and not self._has_checked_options:
                 self._has_checked_options = True
-                warn_of_declared_options(self, has_codec=invocation.payloads.codec is not None)
-        elif self.options.unique is not None and not start.is_unique and invocation.runs_steps:
+                warn_of_declared_options(self, has_codec=attempt.payloads.codec is not None)
+        elif self.options.unique is not None and not start.is_unique and attempt.runs_steps:
             warn_unsupported(repr(self), "unique")  # an older node has accepted this call
-        if invocation.definition is None:  # otherwise, this is a trial within another attempt
-            if around_handlers and self.has_middleware and invocation.runs_middleware:
-                enter_handler(invocation)
+        if attempt.definition is None:  # otherwise, this is a trial within another attempt
+            if around_handlers and self.has_middleware and attempt.runs_middleware:
+                enter_handler(attempt)
             if self._definitions is not None:
-                invocation.definition = await self._definitions.choose(invocation)
-        definition: Handler[..., Any] = invocation.definition or self
-        arguments = definition._read_input(invocation)
-        target = await self.service.instance_for(invocation, self)
+                attempt.definition = await self._definitions.choose(attempt)
+        definition: Handler[..., Any] = attempt.definition or self
+        arguments = definition._read_input(attempt)
+        target = await self.service.instance_for(attempt, self)
         try:
-            result = await definition.run_plainly(invocation, *target, **arguments)
-            if invocation.loop.unawaited:
-                await check_unawaited(invocation)
-            await check_completed(invocation.completed_promises)
+            result = await definition.run_plainly(attempt, *target, **arguments)
+            if attempt.loop.unawaited:
+                await check_unawaited(attempt)
+            await check_completed(attempt.completed_promises)
         except BaseException as error:  # bulkhead: it may be a terminal error
             if (continuation := find_continuation(error)) is not None:
-                await check_completed(invocation.completed_promises)
-                invocation.run.next_declaration = continuation.declaration
+                await check_completed(attempt.completed_promises)
+                attempt.run.next_declaration = continuation.declaration
                 return continuation.content
             failure = find_result(error, self.final, is_replayed=True)
             if failure is None and isinstance(error, SystemExit):
@@ -272,18 +272,18 @@ class Handler(Generic[P, R]):
                 BaseException.with_traceback(error, None)
         else:
             content = encode_result(definition.signature.result, definition.function, result)
-            return invocation.payloads.encode(content)
+            return attempt.payloads.encode(content)
         # Raising outside the ``except`` block keeps the original error out of ``__context__``.
         raise found
 
-    async def run_plainly(self, invocation: HandlerAttempt, /, *args: Any, **kwargs: Any) -> Any:
+    async def run_plainly(self, attempt: HandlerAttempt, /, *args: Any, **kwargs: Any) -> Any:
         """Calls the undecorated function with arguments that have already been decoded.
 
         A synchronous function runs in a thread. Unlike ``run``, this doesn't apply middleware,
         translate errors or encode the result.
         """
         call = partial(self.function, *args, **kwargs)
-        result = call() if self.is_async else await HandlerThread(invocation, call).run()
+        result = call() if self.is_async else await HandlerThread(attempt, call).run()
         return await result if inspect.isawaitable(result) else result
 
 
@@ -297,7 +297,7 @@ class ServiceLike(Protocol):
     documentation: str
 
     async def instance_for(
-        self, invocation: HandlerAttempt, handler: Handler[..., Any]
+        self, attempt: HandlerAttempt, handler: Handler[..., Any]
     ) -> tuple[Any, ...]:
         """Returns ``(instance,)`` if the handler is a method, or ``()`` if it is a function.
 
@@ -410,7 +410,7 @@ class Service:
         self.handlers[handler.name] = handler
 
     async def instance_for(
-        self, invocation: HandlerAttempt, handler: Handler[..., Any]
+        self, attempt: HandlerAttempt, handler: Handler[..., Any]
     ) -> tuple[Any, ...]:
         return ()
 
@@ -718,18 +718,16 @@ class Object:
         return made
 
     @classmethod
-    async def instance_for(
-        cls, invocation: HandlerAttempt, handler: Handler[..., Any]
-    ) -> tuple[Self]:
+    async def instance_for(cls, attempt: HandlerAttempt, handler: Handler[..., Any]) -> tuple[Self]:
         instance = cls.__new__(cls)
-        start, is_writable = invocation.start, handler.kind != "SHARED"
-        invocation.holds_lock = handler.kind == "EXCLUSIVE"
+        start, is_writable = attempt.start, handler.kind != "SHARED"
+        attempt.holds_lock = handler.kind == "EXCLUSIVE"
         if is_writable and start.run is not None and start.run.retained:
             from perdure.sdk.api.rerun_states import RerunStates  # rarely needed
 
-            states: States = RerunStates(invocation, start.run)
+            states: States = RerunStates(attempt, start.run)
         else:
-            states = States(invocation, is_writable=is_writable)
+            states = States(attempt, is_writable=is_writable)
         instance._set_up(start.key, states)
         await states.load(cls.state_fields.values())
         return (instance,)

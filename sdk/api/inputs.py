@@ -81,19 +81,19 @@ def sender_headers(handler: "Handler[..., Any]") -> Mapping[str, str]:
         return {}
 
 
-def read_input(handler: "Handler[..., Any]", invocation: "HandlerAttempt") -> dict[str, Any]:
+def read_input(handler: "Handler[..., Any]", attempt: "HandlerAttempt") -> dict[str, Any]:
     """Deserializes an invocation's input into the handler's arguments, keyed by name.
 
     Raises:
         TerminalError: The caller's input doesn't match the handler's signature.
         UnreadableInput: The input was accepted before the signature changed, or may need new code.
     """
-    signature, content = handler.signature, invocation.journal.input
-    payload = content if invocation.payloads.codec is None else decode_input(invocation)
-    declared = invocation.start.declared_input
+    signature, content = handler.signature, attempt.journal.input
+    payload = content if attempt.payloads.codec is None else decode_input(attempt)
+    declared = attempt.start.declared_input
     try:
         if declared and not is_same(declared, declared_by(handler)):
-            declared = _choose_declaration(handler, invocation, declared)
+            declared = _choose_declaration(handler, attempt, declared)
             if not is_same(declared, declared_by(handler)):
                 from perdure.sdk.api.former_inputs import read_former  # rarely needed
 
@@ -102,14 +102,14 @@ def read_input(handler: "Handler[..., Any]", invocation: "HandlerAttempt") -> di
     except TerminalError as failure:
         if payload.startswith(_ENCODED):
             refuse(UndecodablePayload(_NO_CODEC))
-        sent = invocation.journal.read_all_headers().get(SENDER_HEADER)
+        sent = attempt.journal.read_all_headers().get(SENDER_HEADER)
         is_foreign = sent and not is_same(sent, declared_by(handler))
-        if is_foreign and handler.kind is None and invocation.journal.peek() is None:
+        if is_foreign and handler.kind is None and attempt.journal.peek() is None:
             name = f"{handler.service_name}/{handler.name}"
-            wait_for_new_code(invocation, f"{name} rejects the input: {failure}", failure)
+            wait_for_new_code(attempt, f"{name} rejects the input: {failure}", failure)
         is_present = declared is None or is_same(declared, declared_by(handler))
-        if _has_begun(invocation) or not is_present:
-            raise _unreadable(handler, invocation, failure) from failure
+        if _has_begun(attempt) or not is_present:
+            raise _unreadable(handler, attempt, failure) from failure
         from perdure.sdk.serialization.signature_advice import explain_input  # rarely needed
 
         raise explain_input(signature, payload, failure) from failure.__cause__
@@ -134,11 +134,11 @@ def wait_for_new_code(attempt: "HandlerAttempt", problem: str, cause: Exception)
 
 
 def _choose_declaration(
-    handler: "Handler[..., Any]", invocation: "HandlerAttempt", accepted: str
+    handler: "Handler[..., Any]", attempt: "HandlerAttempt", accepted: str
 ) -> str:
     """Returns the sender's declaration if this code has caught up with it, or else ``accepted``."""
-    sent = invocation.journal.read_all_headers().get(SENDER_HEADER)
-    run, gather = invocation.start.run, handler.options.gather
+    sent = attempt.journal.read_all_headers().get(SENDER_HEADER)
+    run, gather = attempt.start.run, handler.options.gather
     if not sent or (run and run.number) or (gather and (gather.within or gather.count)):
         return accepted  # the input doesn't come from that sender alone
     # The checksum also depends on library versions, so added parameters are recognized by name.
@@ -148,16 +148,16 @@ def _choose_declaration(
     return sent if is_caught_up or is_same(sent, declared_by(handler)) else accepted
 
 
-def _has_begun(invocation: "HandlerAttempt") -> bool:
+def _has_begun(attempt: "HandlerAttempt") -> bool:
     """Returns whether an earlier attempt got past decoding the input, judging by the journal."""
-    recorded = invocation.journal.peek()
+    recorded = attempt.journal.peek()
     return recorded is not None and recorded.kind != MessageType.OUTPUT_COMMAND
 
 
 def _unreadable(
-    handler: "Handler[..., Any]", invocation: "HandlerAttempt", failure: TerminalError
+    handler: "Handler[..., Any]", attempt: "HandlerAttempt", failure: TerminalError
 ) -> UnreadableInput:
-    pause_s = min(2**invocation.start.retries, _PAUSE_S_MAX)
+    pause_s = min(2**attempt.start.retries, _PAUSE_S_MAX)
     place = describe_function(handler.function)
     return UnreadableInput(
         pause_s,

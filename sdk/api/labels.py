@@ -37,17 +37,17 @@ def label(labels: LabelValues | None = None, /, **named: str | int | UUID | None
         ValueError: A name is invalid or a value is too long.
         OutsideHandler: This function was called in a step or outside a handler.
     """
-    invocation, changes = current(), to_labels({**(labels or {}), **named})
-    journal = invocation.journal
-    if not invocation.runs_steps:
+    attempt, changes = current(), to_labels({**(labels or {}), **named})
+    journal = attempt.journal
+    if not attempt.runs_steps:
         return
-    if not invocation.start.capabilities.supports_labels:
-        warn_unsupported(repr(invocation.handler), "label()")
+    if not attempt.start.capabilities.supports_labels:
+        warn_unsupported(repr(attempt.handler), "label()")
         return
-    state = invocation.labels = invocation.labels or LabelState("")
+    state = attempt.labels = attempt.labels or LabelState("")
     if journal.before_new_command is None:
         journal.before_new_command = state.send
-        invocation.on_idle.append(partial(state.send_unless_replaying, journal))
+        attempt.on_idle.append(partial(state.send_unless_replaying, journal))
     state.change(changes)
     current_labels.set(state)
 

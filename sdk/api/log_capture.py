@@ -41,15 +41,15 @@ def _capture(record: logging.LogRecord, text: str) -> None:
         return  # the SDK's own records would only repeat the failure
     loop = asyncio._get_running_loop()
     if isinstance(loop, DurableLoop):
-        if loop.invocation is not None:
-            _add(text, loop.invocation, None)
+        if loop.attempt is not None:
+            _add(text, loop.attempt, None)
     elif isinstance(attempt := running_step.get() or find_starter(), StepAttempt):
-        _add(text, attempt.invocation, attempt)
+        _add(text, attempt.handler_attempt, attempt)
 
 
-def _add(text: str, invocation: HandlerAttempt, attempt: StepAttempt | None) -> None:
-    line = LogLine(_encode(text), attempt is None, invocation.journal.last_completion)
-    for owner in (invocation, attempt):
+def _add(text: str, handler_attempt: HandlerAttempt, attempt: StepAttempt | None) -> None:
+    line = LogLine(_encode(text), attempt is None, handler_attempt.journal.last_completion)
+    for owner in (handler_attempt, attempt):
         if owner is not None:
             # ``setdefault`` is atomic, so two threads can't create separate buffers.
             (owner.logs or vars(owner).setdefault("logs", LogTail(_lines_max))).add(line)

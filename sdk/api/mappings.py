@@ -39,7 +39,7 @@ class Entries(Generic[T]):
 
     def __init__(
         self,
-        invocation: HandlerAttempt,
+        attempt: HandlerAttempt,
         owner: type[Any],
         prefix: str,
         codec: Codec,
@@ -47,7 +47,7 @@ class Entries(Generic[T]):
         states: States | StatesOfStep | None = None,
     ) -> None:
         self._states = states if isinstance(states, States) else None
-        self._invocation = invocation
+        self._attempt = attempt
         self._owner = owner
         self._prefix = prefix
         self._codec = codec
@@ -60,10 +60,10 @@ class Entries(Generic[T]):
         Args:
             key: The key of the entry.
         """
-        journal = self._invocation.journal
-        self._invocation.check_open()
+        journal = self._attempt.journal
+        self._attempt.check_open()
         completion = journal.next_completion()
-        future = self._invocation.expect(completion, read_state)
+        future = self._attempt.expect(completion, read_state)
         journal.add(commands.lazy_get(completion, self._prefix + key))
         command = journal.last_command
         content = await future
@@ -71,17 +71,17 @@ class Entries(Generic[T]):
             self._states.after_fetch(self._prefix + key, command)
         if content is None:
             return None
-        stored = self._invocation.payloads.decode(content)
+        stored = self._attempt.payloads.decode(content)
         found: T = decode_state(self._codec, self._prefix + key, stored)
         return found
 
     @guarded
     async def keys(self) -> list[str]:
         """Returns the keys of all entries."""
-        journal = self._invocation.journal
-        self._invocation.check_open()
+        journal = self._attempt.journal
+        self._attempt.check_open()
         completion = journal.next_completion()
-        future = self._invocation.expect(completion, partial(_read_keys, self._prefix))
+        future = self._attempt.expect(completion, partial(_read_keys, self._prefix))
         journal.add(commands.list_keys(completion))
         found: list[str] = await future
         return found
@@ -89,12 +89,12 @@ class Entries(Generic[T]):
     def __setitem__(self, key: str, value: T) -> None:
         self._before_write(self._prefix + key)
         content, _ = encode_state(self._codec, self._prefix + key, value)
-        stored = self._invocation.payloads.encode(content)
-        self._invocation.journal.add(commands.set_state(self._prefix + key, stored))
+        stored = self._attempt.payloads.encode(content)
+        self._attempt.journal.add(commands.set_state(self._prefix + key, stored))
 
     def __delitem__(self, key: str) -> None:
         self._before_write(self._prefix + key)
-        self._invocation.journal.add(commands.clear_state(self._prefix + key))
+        self._attempt.journal.add(commands.clear_state(self._prefix + key))
 
     @guarded
     async def delete_entries(self) -> None:
@@ -112,7 +112,7 @@ class Entries(Generic[T]):
     def delete_object_state(self) -> None:
         """Deletes all of the object's state: every mapping is emptied, and every field is reset."""
         self._before_write(None)
-        self._invocation.journal.add(commands.clear_all())
+        self._attempt.journal.add(commands.clear_all())
         if self._states is not None:
             self._states.reset(self._owner.state_fields.values())
 
@@ -136,7 +136,7 @@ class Entries(Generic[T]):
             stacklevel=3,
         )
         # Fields keep their values until the handler ends, which existing journals may rely on.
-        self._invocation.journal.add(commands.clear_all())
+        self._attempt.journal.add(commands.clear_all())
 
     def _before_write(self, key: str | None) -> None:
         self._check_writable()
@@ -144,9 +144,9 @@ class Entries(Generic[T]):
             self._states.before_write(key)
 
     def _check_writable(self) -> None:
-        self._invocation.check_open()
+        self._attempt.check_open()
         if not self._is_writable:
-            advice = advise_on_writing(self._invocation)
+            advice = advise_on_writing(self._attempt)
             raise TypeError(f"a shared handler can't modify state: {advice}")
 
 
@@ -170,7 +170,7 @@ class MappingField(Generic[T]):
             return self
         states = states_of(instance, f"{owner.__name__}.{self.prefix}")
         return Entries(
-            states.invocation, owner, self.prefix or "", self.codec, states.is_writable, states
+            states.attempt, owner, self.prefix or "", self.codec, states.is_writable, states
         )
 
 

@@ -45,14 +45,14 @@ class Attempt:
     outcome: Outcome | None = None
     is_final = False
 
-    def __init__(self, invocation: HandlerAttempt, step: str = "") -> None:
-        self.invocation_id = invocation.start.name
-        self.service: str = invocation.handler.service_name
-        self.handler: str = invocation.handler.name
-        self.key = invocation.start.key
+    def __init__(self, attempt: HandlerAttempt, step: str = "") -> None:
+        self.invocation_id = attempt.start.name
+        self.service: str = attempt.handler.service_name
+        self.handler: str = attempt.handler.name
+        self.key = attempt.start.key
         self.step = step
-        self.headers = invocation.journal.headers
-        self.is_replay = not step and _has_started(invocation)
+        self.headers = attempt.journal.headers
+        self.is_replay = not step and _has_started(attempt)
 
 
 def handler_middleware(function: M) -> M:
@@ -93,17 +93,17 @@ def step_middleware(function: M) -> M:
     return function
 
 
-def enter_handler(invocation: HandlerAttempt) -> None:
+def enter_handler(attempt: HandlerAttempt) -> None:
     """Runs the handler middleware up to its ``yield``. The rest runs when the attempt ends."""
-    stack = MiddlewareStack(Attempt(invocation))
-    context = invocation.context
+    stack = MiddlewareStack(Attempt(attempt))
+    context = attempt.context
     assert context is not None, "the middleware has to finish in the same context"
-    invocation.on_end = lambda task: context.run(_exit_handler, stack, invocation, task)
+    attempt.on_end = lambda task: context.run(_exit_handler, stack, attempt, task)
     try:
-        with invocation.loop.hidden():
+        with attempt.loop.hidden():
             stack.enter(around_handlers)
     except TerminalError as error:
-        if not _has_started(invocation):
+        if not _has_started(attempt):
             raise
         raise RuntimeError(
             f"middleware can't reject an invocation that has already started: {error}. Skip the "
@@ -112,10 +112,10 @@ def enter_handler(invocation: HandlerAttempt) -> None:
 
 
 def wrap_step(
-    invocation: HandlerAttempt, step: "StepAttempt", function: Callable[[], Any], *, is_async: bool
+    attempt: HandlerAttempt, step: "StepAttempt", function: Callable[[], Any], *, is_async: bool
 ) -> Callable[[], Any]:
     """Returns a step's function, wrapped in the step middleware."""
-    stack = MiddlewareStack(Attempt(invocation, step.name))
+    stack = MiddlewareStack(Attempt(attempt, step.name))
     if is_async:
         return partial(_run_async, stack, step, function)
     context = copy_context()
@@ -171,14 +171,14 @@ def _declare(function: Middleware, declared: list[Middleware]) -> None:
     declared.append(function)
 
 
-def _has_started(invocation: HandlerAttempt) -> bool:
+def _has_started(attempt: HandlerAttempt) -> bool:
     """Returns whether the invocation has recorded any work, or has continued as new.
 
     Signals don't count, because they can arrive before the first attempt.
     """
-    if (run := invocation.start.run) is not None and run.continued_lsn:
+    if (run := attempt.start.run) is not None and run.continued_lsn:
         return True
-    first = invocation.journal.peek()
+    first = attempt.journal.peek()
     return first is not None and first.kind != MessageType.OUTPUT_COMMAND
 
 
@@ -206,19 +206,19 @@ def _outcome_of(error: BaseException | None) -> Outcome:
 
 
 def _exit_handler(
-    stack: MiddlewareStack, invocation: HandlerAttempt, task: "asyncio.Task[bytes]"
+    stack: MiddlewareStack, handler_attempt: HandlerAttempt, task: "asyncio.Task[bytes]"
 ) -> None:
-    attempt, error = stack.attempt, invocation.journal.mismatch or invocation.fault
-    if not invocation.runs_steps:
+    attempt, error = stack.attempt, handler_attempt.journal.mismatch or handler_attempt.fault
+    if not handler_attempt.runs_steps:
         attempt.outcome, error = "checked", None
-    elif invocation.has_ended and invocation.run.next_declaration is not None:
+    elif handler_attempt.has_ended and handler_attempt.run.next_declaration is not None:
         attempt.outcome = "continued"
-    elif invocation.has_ended:
+    elif handler_attempt.has_ended:
         error = asyncio.CancelledError() if task.cancelled() else task.exception()
         attempt.outcome, attempt.is_final = _outcome_of(error), True
     else:
         attempt.outcome = "suspended" if error is None else "failed"
-    with invocation.loop.hidden():
+    with handler_attempt.loop.hidden():
         stack.exit(error, is_settled=True)
 
 

@@ -96,10 +96,10 @@ class Promise(PendingResult, Generic[T]):
         return self._complete(current().payloads.encode_error(failed))
 
     def _ask(self, make: Any, codec: Codec) -> "DurableFuture[Any]":
-        invocation = current()
-        completion = invocation.journal.next_completion()
-        future = invocation.expect(completion, partial(_read, invocation, self._name, codec))
-        invocation.journal.add(make(completion, self._name))
+        attempt = current()
+        completion = attempt.journal.next_completion()
+        future = attempt.expect(completion, partial(_read, attempt, self._name, codec))
+        attempt.journal.add(make(completion, self._name))
         return future
 
     def _complete(self, result: Any) -> "DurableFuture[None]":
@@ -123,8 +123,8 @@ async def check_completed(completed: list[DurableFuture[None]]) -> None:
             future.result()
 
 
-def _read(invocation: HandlerAttempt, name: str, codec: Codec, notification: Notification) -> Any:
-    invocation.add_to_signals(name, notification)
+def _read(attempt: HandlerAttempt, name: str, codec: Codec, notification: Notification) -> Any:
+    attempt.add_to_signals(name, notification)
     return read_result(codec, notification)
 
 

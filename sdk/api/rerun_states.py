@@ -30,8 +30,8 @@ T = TypeVar("T")
 class RerunStates(States):
     """The writable state of an invocation that replays commands from earlier runs."""
 
-    def __init__(self, invocation: HandlerAttempt, run: Run) -> None:
-        super().__init__(invocation, is_writable=True)
+    def __init__(self, attempt: HandlerAttempt, run: Run) -> None:
+        super().__init__(attempt, is_writable=True)
         # The last command retained from each earlier invocation. A rerun under the same id does
         # store the changes: it has either held the lock throughout, or rolled its workflow back.
         self._cuts = [part.last_command for part in run.retained if part.invocation]
@@ -39,19 +39,19 @@ class RerunStates(States):
         self._already_stored: set[str] = set()
         self._last_inherited = max(self._cuts, default=0)
         self._last_retained = run.retained[-1].last_command
-        self._outdated = set(invocation.start.changed_keys)
+        self._outdated = set(attempt.start.changed_keys)
         self._seen: set[str] = set()  # the keys whose values the handler has read
 
     def read(self, field: StateField[T]) -> T:
         name = field.name
         if name in self._loaded and name not in self._values and self._should_read_again(name):
             del self._loaded[name]
-            self._note_current(name, self.invocation.journal.last_command + 1)
+            self._note_current(name, self.attempt.journal.last_command + 1)
         self._seen.add(name)
         return super().read(field)
 
     def look(self, field: StateField[Any]) -> Any:
-        current = self.invocation.start.state
+        current = self.attempt.start.state
         if field.name in current and field.name not in self._values:
             return self._decode(field, current[field.name])
         return super().look(field)
@@ -62,7 +62,7 @@ class RerunStates(States):
 
     def before_write(self, key: str | None) -> None:
         """Pauses the invocation if the write could be based on an outdated value."""
-        if self.invocation.journal.peek() is not None:
+        if self.attempt.journal.peek() is not None:
             return
         keys = self._outdated & {key} if key is not None else set(self._outdated)
         if conflicts := keys & self._seen:
@@ -74,15 +74,15 @@ class RerunStates(States):
                 "finish its work manually, or interrupt it with a rerun from the start, which "
                 "repeats every step. If you kill or cancel it, no compensations will run"
             )
-            self.invocation.abort(error)
+            self.attempt.abort(error)
         self._outdated -= keys
 
     def _should_read_again(self, name: str) -> bool:
         """Returns whether to discard a prefetched value, which ``_reload`` may replace too late."""
-        journal, loaded = self.invocation.journal, self._loaded[name]
+        journal, loaded = self.attempt.journal, self._loaded[name]
         if (recorded := journal.peek()) is not None:
             return commands.fits(recorded, commands.eager_get(name, None), is_strict=False)
-        is_outdated = self.invocation.start.state.get(name, loaded) != loaded
+        is_outdated = self.attempt.start.state.get(name, loaded) != loaded
         is_after_step = journal.last_command > self._last_retained
         return is_outdated and is_after_step and self._last_inherited > 0
 
@@ -92,31 +92,31 @@ class RerunStates(States):
 
     def _keep(self, field: StateField[Any], value: Any, content: bytes | None = None) -> None:
         super()._keep(field, value, content)
-        self._kept_at[field.name] = self.invocation.journal.last_command
+        self._kept_at[field.name] = self.attempt.journal.last_command
 
     def _find_changes(self) -> None:
         cut = 0
-        while self._cuts and self._cuts[0] < self.invocation.journal.last_command:
+        while self._cuts and self._cuts[0] < self.attempt.journal.last_command:
             cut = self._cuts.pop(0)
             self._already_stored = {name for name, at in self._kept_at.items() if at <= cut}
         super()._find_changes()
         self._already_stored.clear()
         # No new command may be recorded before the step that the latest rerun starts from.
-        if cut and (not self._cuts or self.invocation.journal.peek() is not None):
+        if cut and (not self._cuts or self.attempt.journal.peek() is not None):
             self._reload()
 
     def _reload(self) -> None:
         """Fetches the unused lazy fields again. Their values arrive before the step's result."""
-        invocation = self.invocation
+        attempt = self.attempt
         names = [name for name in self._loaded if name not in self._values]
-        if not names or invocation.is_failing:
+        if not names or attempt.is_failing:
             return
-        if invocation.record_if_new(RELOAD_STATE, lambda: b"true"):
+        if attempt.record_if_new(RELOAD_STATE, lambda: b"true"):
             for name in names:
-                completion = invocation.journal.next_completion()
-                invocation.journal.add(commands.lazy_get(completion, name))
-                command = invocation.journal.last_command
-                invocation.listen(completion, partial(self._on_reloaded, name, command))
+                completion = attempt.journal.next_completion()
+                attempt.journal.add(commands.lazy_get(completion, name))
+                command = attempt.journal.last_command
+                attempt.listen(completion, partial(self._on_reloaded, name, command))
 
     def _on_reloaded(self, name: str, command: int, notification: Notification) -> None:
         self._loaded[name] = read_state(notification)
@@ -126,5 +126,5 @@ class RerunStates(States):
     def _send(self, field: StateField[Any], content: bytes) -> None:
         # Earlier releases stored the value again, so the journal records the decision.
         is_stored = field.name in self._already_stored
-        if not (is_stored and self.invocation.record_if_new(KEEP_STATE, lambda: b"true")):
+        if not (is_stored and self.attempt.record_if_new(KEEP_STATE, lambda: b"true")):
             super()._send(field, content)

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, ParamSpec, Self, TypeGuard
 from perdure.proto.runs import SAGA_FAILED
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.runtime.causes import find_result
-from perdure.sdk.runtime.handler_attempt import current, is_in_handler, running_invocation
+from perdure.sdk.runtime.handler_attempt import current, is_in_handler, running_handler_attempt
 from perdure.sdk.runtime.runs import find_continuation
 from perdure.sdk.runtime.saga_reports import FailedCompensation
 from perdure.sdk.runtime.saga_scopes import SagaScopes
@@ -97,7 +97,7 @@ class Saga:
 
     def _take_block(self) -> "_Block | None":
         """Returns the block that the running task is leaving, or None outside a handler."""
-        task = running_invocation().loop.running_task if is_in_handler() else None
+        task = running_handler_attempt().loop.running_task if is_in_handler() else None
         for block in reversed(self._blocks):
             if block.scope.task is task:
                 self._blocks.remove(block)
@@ -118,7 +118,9 @@ class Saga:
         after the rollback.
         """
         # The garbage collector may close an abandoned handler while another invocation is running.
-        if isinstance(error, GeneratorExit) or (is_in_handler() and running_invocation().is_over):
+        if isinstance(error, GeneratorExit) or (
+            is_in_handler() and running_handler_attempt().is_over
+        ):
             self._drop_block()
             yield None
             return
@@ -184,7 +186,7 @@ class _Rollback:
         self._saga = saga
         self._block = block
         self._cause = cause
-        self._attempt = running_invocation() if block is not None else None
+        self._attempt = running_handler_attempt() if block is not None else None
         self._failures: list[FailedCompensation] = []
 
     def provide(self) -> Iterator[Self]:
@@ -245,7 +247,7 @@ class _Rollback:
 def _open_block() -> _Block | None:
     if not is_in_handler():
         return None
-    attempt = running_invocation()
+    attempt = running_handler_attempt()
     if attempt.is_over or (task := attempt.loop.running_task) is None:
         return None
     sagas = attempt.loop.sagas = attempt.loop.sagas or SagaScopes(attempt)
@@ -253,7 +255,7 @@ def _open_block() -> _Block | None:
 
 
 def _next_command() -> int:
-    return running_invocation().journal.last_command + 1 if is_in_handler() else 0
+    return running_handler_attempt().journal.last_command + 1 if is_in_handler() else 0
 
 
 def _name_of(undo: partial[Any]) -> str:
@@ -271,7 +273,7 @@ def _is_blocking(function: Callable[..., Any]) -> bool:
 
 def _is_permanent(error: BaseException) -> bool:
     """Returns whether an error is a cancellation or is terminal."""
-    handler = running_invocation().handler if is_in_handler() else None
+    handler = running_handler_attempt().handler if is_in_handler() else None
     result = find_result(error, handler.final if handler else (), is_replayed=is_in_handler())
     return result is not None or isinstance(error, asyncio.CancelledError)
 

@@ -145,8 +145,8 @@ class States:
     for in-place changes, which are stored like assignments.
     """
 
-    def __init__(self, invocation: HandlerAttempt, *, is_writable: bool) -> None:
-        self.invocation = invocation
+    def __init__(self, attempt: HandlerAttempt, *, is_writable: bool) -> None:
+        self.attempt = attempt
         self.is_writable = is_writable
         self._values: dict[str, Any] = {}
         self._encoded: dict[str, bytes] = {}  # snapshots of mutable values, to detect changes
@@ -154,14 +154,14 @@ class States:
         self._loaded: dict[str, bytes | None] = {}
         # In development and tests, also detect the changes that a shared handler would lose.
         self._looks_for_changes = is_writable or strict_mode.is_enabled
-        invocation.on_idle.append(self._find_changes)
+        attempt.on_idle.append(self._find_changes)
 
     async def load(self, fields: Iterable[StateField[Any]]) -> None:
         """Prefetches any of ``fields`` that the server hasn't already sent.
 
         This has to happen in advance, because reading an attribute can't wait for the server.
         """
-        start, journal = self.invocation.start, self.invocation.journal
+        start, journal = self.attempt.start, self.attempt.journal
         if start.is_state_complete and not journal.is_replaying:
             return
         for field in fields:
@@ -176,7 +176,7 @@ class States:
                 )
             if is_missing:
                 completion = journal.next_completion()
-                future = self.invocation.expect(completion, read_state)
+                future = self.attempt.expect(completion, read_state)
                 journal.add(commands.lazy_get(completion, field.name))
                 self._loaded[field.name] = await future
 
@@ -184,14 +184,14 @@ class States:
         """Returns a field's value. The first read is recorded in the journal."""
         name = field.name
         if name not in self._values:
-            self.invocation.check_open()
+            self.attempt.check_open()
             if name in self._loaded:
                 content = self._loaded[name]
             else:
-                sent = self.invocation.start.state.get(name)
-                recorded = self.invocation.journal.add(commands.eager_get(name, sent))
+                sent = self.attempt.start.state.get(name)
+                recorded = self.attempt.journal.add(commands.eager_get(name, sent))
                 content = commands.read_eager_get(recorded)
-                self.invocation.add_to_history(name, content or b"", not self.is_writable)
+                self.attempt.add_to_history(name, content or b"", not self.is_writable)
             if content is not None and len(content) > STATE_WARNING_BYTES:
                 self._warn_of_size(field, len(content))
             self._keep(field, self._decode(field, content))
@@ -204,17 +204,17 @@ class States:
         """
         if field.name in self._values:
             return self._values[field.name]
-        sent = self.invocation.start.state.get(field.name)
+        sent = self.attempt.start.state.get(field.name)
         return self._decode(field, self._loaded.get(field.name, sent))
 
     def _decode(self, field: StateField[Any], content: bytes | None) -> Any:
         if content is None:
             return field.make_default()
-        stored = self.invocation.payloads.decode(content)
+        stored = self.attempt.payloads.decode(content)
         return decode_state(field.codec, f"{field.owner}.{field.name}", stored)
 
     def write(self, field: StateField[T], value: T) -> None:
-        self.invocation.check_open()
+        self.attempt.check_open()
         self._check_writable(field)
         content, found = encode_state(field.codec, f"{field.owner}.{field.name}", value)
         self._send(field, content)
@@ -223,10 +223,10 @@ class States:
 
     def remove(self, field: StateField[Any]) -> None:
         """Removes a stored value, so that the next read returns the default."""
-        self.invocation.check_open()
+        self.attempt.check_open()
         self._check_writable(field)
         self.before_write(field.name)
-        self.invocation.journal.add(commands.clear_state(field.name))
+        self.attempt.journal.add(commands.clear_state(field.name))
         self._keep(field, field.make_default())
 
     def reset(self, fields: Iterable[StateField[Any]]) -> None:
@@ -242,14 +242,14 @@ class States:
 
     def _send(self, field: StateField[Any], content: bytes) -> None:
         self.before_write(field.name)
-        stored = self.invocation.payloads.encode(content)
-        self.invocation.journal.add(commands.set_state(field.name, stored))
+        stored = self.attempt.payloads.encode(content)
+        self.attempt.journal.add(commands.set_state(field.name, stored))
         if len(stored) > STATE_WARNING_BYTES:
             self._warn_of_size(field, len(stored))
 
     def _warn_of_size(self, field: StateField[Any], size: int) -> None:
-        invocation, now = self.invocation, self.invocation.clock.monotonic()
-        is_new = invocation.runs_steps and not invocation.journal.is_replaying
+        attempt, now = self.attempt, self.attempt.clock.monotonic()
+        is_new = attempt.runs_steps and not attempt.journal.is_replaying
         if is_new and now - field.warned_at >= STATE_WARNING_INTERVAL_MS / 1000:
             field.warned_at = now
             _log.warning(
@@ -273,7 +273,7 @@ class States:
             field, value = self._fields[name], self._values[name]
             if _has_content(field.codec, value, known):
                 continue
-            if self.invocation.is_failing:
+            if self.attempt.is_failing:
                 return  # a retry that gets past the error wouldn't record the change at this point
             content, _ = encode_state(field.codec, f"{field.owner}.{field.name}", value)
             if content == known:
@@ -281,19 +281,19 @@ class States:
             self._encoded[name] = content
             if self.is_writable:
                 self._send(field, content)
-            elif not self.invocation.journal.is_replaying:
+            elif not self.attempt.journal.is_replaying:
                 _log.warning(
                     "the shared handler %s modified %s.%s, but the change won't be stored: %s, "
                     "or modify a copy",
-                    *(self.invocation.handler.name, field.owner, field.name),
-                    advise_on_writing(self.invocation),
+                    *(self.attempt.handler.name, field.owner, field.name),
+                    advise_on_writing(self.attempt),
                 )
 
     def _check_writable(self, field: StateField[Any]) -> None:
         if not self.is_writable:
             raise TypeError(
                 f"{field.owner}.{field.name} can't be written by a shared handler "
-                f"({find_user_code()}): {advise_on_writing(self.invocation)}"
+                f"({find_user_code()}): {advise_on_writing(self.attempt)}"
             )
 
 
@@ -328,7 +328,7 @@ class StatesOfStep:
         self._refuse(f"removes {field.owner}.{field.name}")
 
     @property
-    def invocation(self) -> NoReturn:
+    def attempt(self) -> NoReturn:
         """Raises ``OutsideHandler``, because a step can't use a ``mapping`` field.
 
         A mapping accesses this property to fetch entries, which only a handler may do.
@@ -409,8 +409,8 @@ def states_of(instance: "Object", name: str) -> States | StatesOfStep:
     return instance._states
 
 
-def advise_on_writing(invocation: HandlerAttempt) -> str:
+def advise_on_writing(attempt: HandlerAttempt) -> str:
     """Returns the fix to suggest in the error message when a shared handler writes state."""
-    if invocation.handler.service.service_kind == "WORKFLOW":
+    if attempt.handler.service.service_kind == "WORKFLOW":
         return "pass the value to the workflow's `run` with a promise"
     return "remove shared=True"

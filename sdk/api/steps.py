@@ -37,7 +37,7 @@ from perdure.sdk.runtime.handler_attempt import (
     HandlerAttempt,
     current_if_any,
     is_in_handler,
-    running_invocation,
+    running_handler_attempt,
 )
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.results import read_declared
@@ -166,11 +166,11 @@ class Step(Generic[P, R]):
         return f"<step {self.name}>"
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> "Coroutine[object, None, R]":
-        invocation = current_if_any()
-        if invocation is None:
+        attempt = current_if_any()
+        if attempt is None:
             self._check_direct_call()
             return _run_plainly(self.function, args, kwargs)
-        return self._record(invocation, args, kwargs)  # type: ignore[return-value]
+        return self._record(attempt, args, kwargs)  # type: ignore[return-value]
 
     @overload
     def __get__(self, instance: None, owner: type[Any]) -> "Step[P, R]": ...
@@ -198,64 +198,64 @@ class Step(Generic[P, R]):
             check_not_repeatable(self.name)
 
     def _record(
-        self, invocation: HandlerAttempt, args: tuple[Any, ...], kwargs: dict[str, Any]
+        self, attempt: HandlerAttempt, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> DurableFuture[R]:
         if self._original is not None and self._original.function is not self._followed:
             self._follow(self._original)
         has_copies = self.has_values or bool(kwargs) or not ATOMS.issuperset(map(type, args))
         if has_copies:
             args = read_iterators(args, kwargs)
-            if invocation.loop.is_paused:
+            if attempt.loop.is_paused:
                 copy_value((args, kwargs))  # raises if an argument is a pending result
         if self._codec is None:  # the return type was a forward reference
             self._codec = _find_codec(self.function) or codec_for(Any, Use.STEP_RESULT)
-        journal, values = invocation.journal, args
+        journal, values = attempt.journal, args
         if self._carrier is not None:
             values += find_bound_values(self._carrier, self.scope)
         fingerprint = take_fingerprint(values, kwargs) if values or kwargs else b""
-        if invocation.observer is not None:
-            invocation.observer.on_step(self, args, kwargs)
+        if attempt.observer is not None:
+            attempt.observer.on_step(self, args, kwargs)
         if self.is_once:
-            invocation.steps.announce(self.name)
+            attempt.steps.announce(self.name)
         completion = journal.next_completion()
         total, give_up_at_ms = self.options.retry.total, 0
         if total is None:
             command = commands.run(completion, self.name)
         else:
-            command = commands.timed_run(completion, self.name, invocation.clock.now_ms())
+            command = commands.timed_run(completion, self.name, attempt.clock.now_ms())
         if self.options.at_most_once:
             command = commands.at_most_once(command)
-        if (sagas := invocation.loop.sagas) is not None:
+        if (sagas := attempt.loop.sagas) is not None:
             command = sagas.mark(command)
         is_derived = journal.start is not None and journal.start.derived_at_ms
         if is_derived:
-            command = self._add_digest(invocation, command)
+            command = self._add_digest(attempt, command)
         recorded = journal.add(command, "", fingerprint, self._origin)
         if total is not None:
             # Count from the recorded call time, so that a replay doesn't restart the time limit.
             called_at_ms = commands.called_at_ms(recorded) or commands.called_at_ms(command)
             give_up_at_ms = called_at_ms + round(to_seconds("total", total) * 1000)
-        result: StepResult[R] = StepResult(invocation.loop, completion)
+        result: StepResult[R] = StepResult(attempt.loop, completion)
         result.place, result.read_recorded = journal.last_place, self._read
-        if len(invocation.loop.tasks) > 1:
-            result._creator = hash(invocation.loop.running_task)
-        if strict_mode.is_enabled or invocation.loop.is_paused:
+        if len(attempt.loop.tasks) > 1:
+            result._creator = hash(attempt.loop.running_task)
+        if strict_mode.is_enabled or attempt.loop.is_paused:
             watch_future(result, self.name)
-        invocation.listen(completion, result.receive)
+        attempt.listen(completion, result.receive)
         if sagas is not None:
             sagas.tree.add_command(result)
         bound = partial(self._function, *args, **kwargs)
         call = StepCall(self, bound, self._codec, has_copies, wrap_step if around_steps else None)
         guard = None
         if self.options.at_most_once or recorded is not command:
-            guard = _find_guard(invocation, completion, recorded, self.options.at_most_once)
-        work = StepExecution(invocation, result, call, give_up_at_ms, guard)
+            guard = _find_guard(attempt, completion, recorded, self.options.at_most_once)
+        work = StepExecution(attempt, result, call, give_up_at_ms, guard)
         if is_derived:
             work.digest = commands.read_digest(recorded)
         if self.is_once:
             self._hold(work, (values, kwargs, fingerprint))  # the fingerprint covers class names
         else:
-            invocation.steps.add(work)
+            attempt.steps.add(work)
         return result
 
     def _add_digest(self, attempt: HandlerAttempt, command: commands.Command) -> commands.Command:
@@ -266,15 +266,17 @@ class Step(Generic[P, R]):
     def _hold(self, work: StepExecution, arguments: object) -> None:
         from perdure.sdk.steps.work_digests import digest_transaction  # not needed at startup
 
-        digest = partial(digest_transaction, work.invocation, self.name, self._function, arguments)
-        work.invocation.steps.hold(work, work.invocation, digest)
+        digest = partial(
+            digest_transaction, work.handler_attempt, self.name, self._function, arguments
+        )
+        work.handler_attempt.steps.hold(work, work.handler_attempt, digest)
 
     def _read(self, result: StepResult[R], notification: Notification) -> Any:
         assert self._codec is not None, "the step was called"
         try:
             return read_declared(result, self, self._codec, notification)
         except TerminalError as error:
-            raise restore_step_error(error, running_invocation().payloads) from error.__cause__
+            raise restore_step_error(error, running_handler_attempt().payloads) from error.__cause__
 
 
 class _Decorator(Protocol):
@@ -436,14 +438,14 @@ async def _run_plainly(
 
 
 def _find_guard(
-    invocation: HandlerAttempt, completion: int, recorded: commands.Command, has_option: bool
+    attempt: HandlerAttempt, completion: int, recorded: commands.Command, has_option: bool
 ) -> "StartGuard | None":
     """Returns a guard if the step has ``at_most_once=True``, or had it when the call was recorded.
 
     The latter prevents a worker with older code from repeating the step during a rolling deploy.
     """
     is_flagged = commands.is_at_most_once(recorded)
-    if has_option or (is_flagged and invocation.start.capabilities.stores_step_marks):
+    if has_option or (is_flagged and attempt.start.capabilities.stores_step_marks):
         from perdure.sdk.steps.start_guard import StartGuard  # few programs need it
 
         return StartGuard(completion, is_flagged=is_flagged)

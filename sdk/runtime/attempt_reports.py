@@ -20,7 +20,7 @@ _MESSAGE_CHARACTERS_MAX = 1_000
 _STACKTRACE_BYTES_MAX = 10_000  # so that the server needn't truncate it, even if it is encrypted
 
 
-def send_handler_report(invocation: "HandlerAttempt", error: BaseException | None = None) -> None:
+def send_handler_report(attempt: "HandlerAttempt", error: BaseException | None = None) -> None:
     """Sends the log lines from a failed handler attempt to the server.
 
     Call this before reporting the failure. Pass ``error`` only for a terminal error. The lines are
@@ -28,15 +28,15 @@ def send_handler_report(invocation: "HandlerAttempt", error: BaseException | Non
 
     Does nothing if no logs were captured, or if the server keeps no attempt history.
     """
-    if invocation.logs is not None and invocation.start.capabilities.has_attempt_history:
-        with invocation.loop.hidden():
-            logs = invocation.logs.text()
-            report = complete_report(AttemptReport(HANDLER), invocation, error, logs)
-        invocation.journal.send(MessageType.ATTEMPT_REPORT, encode_report(report))
+    if attempt.logs is not None and attempt.start.capabilities.has_attempt_history:
+        with attempt.loop.hidden():
+            logs = attempt.logs.text()
+            report = complete_report(AttemptReport(HANDLER), attempt, error, logs)
+        attempt.journal.send(MessageType.ATTEMPT_REPORT, encode_report(report))
 
 
 def complete_report(
-    report: AttemptReport, invocation: "HandlerAttempt", error: BaseException | None, logs: str
+    report: AttemptReport, attempt: "HandlerAttempt", error: BaseException | None, logs: str
 ) -> AttemptReport:
     """Returns a copy of ``report`` with the error and log lines filled in.
 
@@ -44,11 +44,11 @@ def complete_report(
     instead. The current host name and PID are added too, unless the server already knows them.
     """
     if (
-        not invocation.start.capabilities.is_worker_connection
+        not attempt.start.capabilities.is_worker_connection
     ):  # the server only knows the host and PID of workers
         host = os.environ.get("PERDURE_HOSTNAME") or socket.gethostname()
         report = replace(report, host=host, pid=os.getpid())
-    payloads = invocation.payloads
+    payloads = attempt.payloads
     try:
         report = replace(report, logs=logs and payloads.encode_text(logs, "log lines", None))
         if error is None:

@@ -198,7 +198,7 @@ def watch_handle(future: object) -> None:
         note_waiting(future)
 
 
-async def check_unawaited(invocation: "HandlerAttempt") -> None:
+async def check_unawaited(attempt: "HandlerAttempt") -> None:
     """Waits for the steps and calls whose results a synchronous handler has discarded.
 
     The wait is limited to ``UNAWAITED_WAIT_MS``.
@@ -206,7 +206,7 @@ async def check_unawaited(invocation: "HandlerAttempt") -> None:
     Raises:
         TerminalError: One of these steps or calls has failed.
     """
-    loop = invocation.loop
+    loop = attempt.loop
     discarded = {
         future: text
         for future, text in loop.unawaited.values()
@@ -214,9 +214,9 @@ async def check_unawaited(invocation: "HandlerAttempt") -> None:
     }
     unfinished = [future for future in discarded if not future.done()]
     # Earlier releases detected fewer discarded results, so a journal may end without this wait.
-    recorded = invocation.journal.peek()
+    recorded = attempt.journal.peek()
     if unfinished and (recorded is None or recorded.kind != MessageType.OUTPUT_COMMAND):
-        invocation.steps.check_awaited(invocation.completions_before)
+        attempt.steps.check_awaited(attempt.completions_before)
         await asyncio.wait(unfinished, timeout=UNAWAITED_WAIT_MS / 1000)
     # asyncio keeps ``_log_traceback`` set until a future's exception has been retrieved.
     failed = [future for future in discarded if future._log_traceback]

@@ -851,22 +851,22 @@ class HandlerAttempt:
 
 
 def current() -> HandlerAttempt:
-    """Returns the invocation of the calling handler.
+    """Returns the attempt of the calling handler.
 
     Raises:
         OutsideHandler: The caller isn't a handler.
         AttemptOver: The handler's attempt has ended.
     """
-    invocation = current_if_any()
-    if invocation is None:
+    attempt = current_if_any()
+    if attempt is None:
         raise OutsideHandler(
             "this function can only be called in a running handler, and not in a step"
         )
-    return invocation
+    return attempt
 
 
 def current_if_any() -> HandlerAttempt | None:
-    """Returns the invocation of the calling handler, or None outside of a handler.
+    """Returns the attempt of the calling handler, or None outside of a handler.
 
     Raises:
         AttemptOver: The handler's attempt has ended.
@@ -874,20 +874,20 @@ def current_if_any() -> HandlerAttempt | None:
     loop = asyncio._get_running_loop()
     if not isinstance(loop, DurableLoop):
         return None
-    invocation = loop.invocation
-    if invocation is None or invocation.is_over:
+    attempt = loop.attempt
+    if attempt is None or attempt.is_over:
         raise AttemptOver
-    return invocation
+    return attempt
 
 
-def running_invocation() -> HandlerAttempt:
-    """Returns the invocation that owns the running event loop.
+def running_handler_attempt() -> HandlerAttempt:
+    """Returns the attempt that owns the running event loop.
 
     Unlike ``current``, this still works after the attempt has ended.
     """
     loop = asyncio._get_running_loop()
-    assert isinstance(loop, DurableLoop) and loop.invocation is not None
-    return loop.invocation
+    assert isinstance(loop, DurableLoop) and loop.attempt is not None
+    return loop.attempt
 
 
 def is_in_handler() -> bool:

@@ -23,12 +23,12 @@ def is_repeated(record: logging.LogRecord) -> bool:
     """Returns whether a record is being logged by a handler that is replaying its journal."""
     loop = asyncio._get_running_loop()
     # There is no invocation while an async generator that outlived its handler is closing.
-    if not isinstance(loop, DurableLoop) or (invocation := loop.invocation) is None:
+    if not isinstance(loop, DurableLoop) or (attempt := loop.attempt) is None:
         return False
-    if not invocation.runs_steps:
+    if not attempt.runs_steps:
         return True
     # The SDK has to report problems with the replay itself, and avoids its own repeats.
-    return invocation.journal.is_replaying and record.name != own_log.name
+    return attempt.journal.is_replaying and record.name != own_log.name
 
 
 class InvocationFilter(logging.Filter):

@@ -169,9 +169,9 @@ class DurableFuture(NumberedFuture[T]):
     def cancel(self, msg: Any = None) -> bool:
         if not super().cancel(msg):
             return False
-        invocation = self.durable_loop.invocation
-        if invocation is not None and self.completion is not None:
-            invocation.forget_result(self.completion)
+        attempt = self.durable_loop.attempt
+        if attempt is not None and self.completion is not None:
+            attempt.forget_result(self.completion)
         return True
 
     def close(self) -> None:
@@ -234,8 +234,8 @@ class DurableLoop(asyncio.AbstractEventLoop):
     sagas: "SagaScopes | None" = None  # created by the first saga
     thread_task: DurableTask[Any] | None = None  # the task whose thread has paused the loop
 
-    def __init__(self, invocation: "HandlerAttempt") -> None:
-        self.invocation: HandlerAttempt | None = invocation  # None after ``release``
+    def __init__(self, attempt: "HandlerAttempt") -> None:
+        self.attempt: HandlerAttempt | None = attempt  # None after ``release``
         self._ready: deque[asyncio.Handle] = deque()
         self._time = 0.0
         # The wall-clock time at loop time 0, once the handler has read it.
@@ -338,7 +338,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
 
     def _fails_attempt(self, error: BaseException) -> bool:
         """Returns whether a handler's error is retryable, and nothing can take its place."""
-        attempt = self.invocation
+        attempt = self.attempt
         if attempt is None or attempt.is_over or attempt.journal.mismatch is not None:
             return False
         is_retryable = isinstance(error, Exception) and not isinstance(error, TerminalError)
@@ -406,7 +406,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
             future.exception()
         self.unseen_failures.clear()
         self.unawaited.clear()
-        self.invocation = self.sagas = self.thread_task = None
+        self.attempt = self.sagas = self.thread_task = None
 
     def fire(self, timer: asyncio.TimerHandle) -> None:
         """Schedules a timer's callback, and advances the loop's clock to the timer's due time."""
@@ -420,7 +420,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
         loop.
         """
         self.create_task(generator.aclose())
-        if self.invocation is None:
+        if self.attempt is None:
             with self:
                 self.run_until_idle()
 
@@ -434,7 +434,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
         records the value in the journal.
         """
         if self._epoch is not None or is_in_user_folder(sys._getframe(1).f_code.co_filename):
-            seconds = self.invocation.read_clock() if self.invocation is not None else None
+            seconds = self.attempt.read_clock() if self.attempt is not None else None
             if seconds is not None:
                 if self._epoch is None:
                     self._epoch = seconds - self._time
@@ -467,14 +467,14 @@ class DurableLoop(asyncio.AbstractEventLoop):
         timer = asyncio.TimerHandle(when, callback, args, self, context)
         if when <= self._time:
             self._ready.append(timer)
-        elif self.invocation is not None and when != inf:  # ``anyio.sleep_forever`` passes inf
-            self.invocation.timers.start(self.invocation, timer, when - self._time)
+        elif self.attempt is not None and when != inf:  # ``anyio.sleep_forever`` passes inf
+            self.attempt.timers.start(self.attempt, timer, when - self._time)
         return timer
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
         """Stops waiting for a durable timer. asyncio calls this when the handle is cancelled."""
-        if self.invocation is not None:
-            self.invocation.timers.forget(self.invocation, handle)
+        if self.attempt is not None:
+            self.attempt.timers.forget(self.attempt, handle)
 
     def create_future(self) -> "asyncio.Future[Any]":
         future: NumberedFuture[Any] = NumberedFuture(self)
@@ -588,20 +588,20 @@ class DurableLoop(asyncio.AbstractEventLoop):
             _refusal("call_soon_threadsafe")(self)
         except OutsideStep as error:
             if self.outer is not None:
-                self.outer.call_soon_threadsafe(self._end_attempt, self.invocation, error)
+                self.outer.call_soon_threadsafe(self._end_attempt, self.attempt, error)
             raise
 
-    def _end_attempt(self, invocation: "HandlerAttempt | None", error: OutsideStep) -> None:
-        if invocation is not None and invocation is self.invocation and not invocation.is_over:
-            invocation.fault = error
-            invocation.drive()
+    def _end_attempt(self, attempt: "HandlerAttempt | None", error: OutsideStep) -> None:
+        if attempt is not None and attempt is self.attempt and not attempt.is_over:
+            attempt.fault = error
+            attempt.drive()
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         """Logs the failure of a task that was never awaited, except during a replay."""
-        text, error, invocation = context["message"], context.get("exception"), self.invocation
-        if invocation and invocation.is_over and "handle" in context:
+        text, error, attempt = context["message"], context.get("exception"), self.attempt
+        if attempt and attempt.is_over and "handle" in context:
             return  # asyncio's callbacks don't expect futures to end with the attempt
-        is_new = invocation and invocation.runs_steps and not invocation.journal.is_replaying
+        is_new = attempt and attempt.runs_steps and not attempt.journal.is_replaying
         if isinstance(error, BaseExceptionGroup) and error.subgroup(AttemptOver) is not None:
             return  # this is how anyio's task groups end with the attempt
         if is_new and not isinstance(error, AttemptOver | None):

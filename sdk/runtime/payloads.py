@@ -199,8 +199,8 @@ def refuse(error: Exception) -> NoReturn:
     no longer match the journal.
     """
     loop = asyncio._get_running_loop()
-    if isinstance(loop, DurableLoop) and loop.invocation is not None:
-        loop.invocation.abort(error)
+    if isinstance(loop, DurableLoop) and loop.attempt is not None:
+        loop.attempt.abort(error)
     raise error
 
 

@@ -77,11 +77,11 @@ class PendingResult(PendingHandle):
         package = sys._getframe(2).f_globals.get("__name__", "").partition(".")[0]
         if not is_in_sync_handler() or package in _EXEMPT_PACKAGES:
             return
-        invocation = cast("Any", asyncio._get_running_loop()).invocation
-        if invocation.journal.peek() is None:
+        attempt = cast("Any", asyncio._get_running_loop()).attempt
+        if attempt.journal.peek() is None:
             error = TypeError(self._explain())
             with suppress(AttemptOver):
-                invocation.abort(error)
+                attempt.abort(error)
             raise error
 
     def _is_unawaited(self) -> bool:

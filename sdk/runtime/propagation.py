@@ -74,7 +74,7 @@ def add_context(headers: Mapping[str, str], *, is_limited: bool = False) -> dict
     return {**found, **headers}
 
 
-def add_handler_context(invocation: "HandlerAttempt", headers: Mapping[str, str]) -> dict[str, str]:
+def add_handler_context(attempt: "HandlerAttempt", headers: Mapping[str, str]) -> dict[str, str]:
     """Returns the headers for a handler's outgoing call, including propagated context variables.
 
     If a value exceeds the size limit, the invocation is paused. No catchable exception is raised,
@@ -83,15 +83,15 @@ def add_handler_context(invocation: "HandlerAttempt", headers: Mapping[str, str]
     The limit doesn't apply to replayed calls or to values that arrived with the invocation, because
     the server has already accepted both.
     """
-    extended, journal = add_context(headers), invocation.journal
+    extended, journal = add_context(headers), attempt.journal
     for variable, header in propagated.items():
         encoded = extended.get(header, "")
         if len(encoded) <= CONTEXT_VALUE_BYTES_MAX or header in headers:
             continue
         inherited = {name.lower(): value for name, value in journal.headers.items()}.get(header, "")
-        is_new_call = invocation.runs_steps and journal.peek() is None
+        is_new_call = attempt.runs_steps and journal.peek() is None
         if is_new_call and unquote(inherited) != variable.get():
-            invocation.abort(NeedsCorrection(_describe_excess(variable, encoded)))
+            attempt.abort(NeedsCorrection(_describe_excess(variable, encoded)))
     return extended
 
 

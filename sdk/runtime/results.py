@@ -7,7 +7,7 @@ from perdure.sdk.errors import JournalMismatch
 from perdure.sdk.protocol import wire
 from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.protocol.wire import FAILURE, INVOCATION_ID, VALUE
-from perdure.sdk.runtime.handler_attempt import running_invocation
+from perdure.sdk.runtime.handler_attempt import running_handler_attempt
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.serialization.codec_interface import Codec
@@ -34,9 +34,11 @@ def read_result(codec: Codec, notification: Notification, payloads: Payloads | N
     """
     if notification.kind == VALUE:
         content = wire.read_value(notification.content)
-        return codec.decode((payloads or running_invocation().payloads).decode(content))
+        return codec.decode((payloads or running_handler_attempt().payloads).decode(content))
     if notification.kind == FAILURE:
-        raise running_invocation().payloads.decode_error(wire.read_failure(notification.content))
+        raise running_handler_attempt().payloads.decode_error(
+            wire.read_failure(notification.content)
+        )
     return notification.content.decode() if notification.kind == INVOCATION_ID else None
 
 

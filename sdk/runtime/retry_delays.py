@@ -56,8 +56,8 @@ class RetryDelays:
     retry.
     """
 
-    def __init__(self, invocation: "HandlerAttempt") -> None:
-        self._invocation = invocation
+    def __init__(self, attempt: "HandlerAttempt") -> None:
+        self._attempt = attempt
         self._loop = asyncio.get_running_loop()
         self._errors: dict[WaitingStep, BaseException] = {}  # in the order of the failures
         self._pausing: dict[WaitingStep, None] = {}  # a subset of those steps
@@ -101,22 +101,22 @@ class RetryDelays:
         If ``error`` is None, the step failed in an earlier attempt, and its stored retry time
         applies instead of ``wait_s``.
         """
-        invocation = self._invocation
+        attempt = self._attempt
         if (reason := error) is None:
-            wait_s = (step.retry_at_ms - invocation.clock.now_ms()) / 1000
+            wait_s = (step.retry_at_ms - attempt.clock.now_ms()) / 1000
             reason = NotDue(0, f"step {step.name} is waiting for its next attempt")
         with self._waiting(step, reason):
             if error is not None or wait_s > 0:
-                await invocation.steps.hooks.back_off(wait_s, step.retry, step.failed_attempts)
+                await attempt.steps.hooks.back_off(wait_s, step.retry, step.failed_attempts)
             while self._pausing or self._deferred:
                 await self._may_retry.wait()
-            if invocation.journal.is_pooled:
+            if attempt.journal.is_pooled:
                 await self._wait_for_permit(step, error)
-            while invocation.expects_cancel:  # the deadline has passed
-                if invocation.journal.is_input_closed:  # only a new attempt can be cancelled
+            while attempt.expects_cancel:  # the deadline has passed
+                if attempt.journal.is_input_closed:  # only a new attempt can be cancelled
                     step.fail_attempt(reason, 0)
                 await asyncio.sleep(STEP_PROGRESS_MS / 1000)
-            if invocation.is_draining:
+            if attempt.is_draining:
                 await asyncio.Event().wait()  # blocks until the attempt ends and cancels this task
 
     async def _wait_for_permit(self, step: WaitingStep, error: BaseException | None) -> None:
@@ -124,8 +124,8 @@ class RetryDelays:
 
         reason = error or NotDue(0, f"step {step.name} is waiting for a pool's rate limit")
         end_attempt = partial(step.fail_attempt, reason, 0)
-        steps = self._invocation.steps
-        steps.permits = steps.permits or RetryPermits(self._invocation)
+        steps = self._attempt.steps
+        steps.permits = steps.permits or RetryPermits(self._attempt)
         await steps.permits.wait(step.name, step.failed_attempts, error is None, end_attempt)
 
     @contextmanager
@@ -164,14 +164,14 @@ class RetryDelays:
 
     def _update(self) -> None:
         self._is_update_due = False
-        invocation = self._invocation
-        are_all_waiting = 0 < len(self._errors) == invocation.steps.running_count
-        if not are_all_waiting or not invocation.can_be_recalled:
+        attempt = self._attempt
+        are_all_waiting = 0 < len(self._errors) == attempt.steps.running_count
+        if not are_all_waiting or not attempt.can_be_recalled:
             return
         last = next(reversed(self._errors))
         if self._pausing:
             for step in self._pausing:  # a corrected step starts over
-                invocation.steps.failed_attempts.pop(step.completion, None)
+                attempt.steps.failed_attempts.pop(step.completion, None)
             self._hand_over(next(iter(self._pausing)), None)
         elif self._deferred:
             for on_hand_over in self._deferred.values():
@@ -182,22 +182,22 @@ class RetryDelays:
 
     def _find_server_delay_ms(self, last: WaitingStep) -> int | None:
         """Returns the delay to leave to the server, or None if the steps should wait here."""
-        invocation = self._invocation
-        server, is_closed = invocation.start.capabilities, invocation.journal.is_input_closed
+        attempt = self._attempt
+        server, is_closed = attempt.start.capabilities, attempt.journal.is_input_closed
         due_ms = min(step.retry_at_ms for step in self._errors)
-        delay_ms = max(due_ms - invocation.clock.now_ms(), 0)
+        delay_ms = max(due_ms - attempt.clock.now_ms(), 0)
         is_long = delay_ms > STEP_WAIT_MS
-        awaits_more = not invocation.awaits_only_running_steps
-        is_recording = invocation.steps.are_being_recorded
+        awaits_more = not attempt.awaits_only_running_steps
+        is_recording = attempt.steps.are_being_recorded
 
-        if _asks_for_wake_up(invocation):
+        if _asks_for_wake_up(attempt):
             # Once the request has ended, only a new attempt can receive what the handler awaits.
             # Steps that were due from the start get their turn first.
             has_failed = not isinstance(self._errors[last], NotDue)
-            if is_closed and (delay_ms or has_failed or invocation.is_draining):
+            if is_closed and (delay_ms or has_failed or attempt.is_draining):
                 return delay_ms
             return delay_ms if is_long and not is_recording else None
-        if invocation.is_draining:
+        if attempt.is_draining:
             # If the handler may have more to do, the next worker waits out the delay instead.
             return 0 if awaits_more and server.keeps_retry_times else delay_ms
         if not is_long or not (server.keeps_retry_times or self._is_tracked_by_server(last)):
@@ -206,11 +206,11 @@ class RetryDelays:
             return delay_ms  # waiting here wouldn't deliver anything sooner
         # This server wouldn't wake the handler. It also ends a cancelled invocation that repeats a
         # failure, even during cleanup.
-        return None if awaits_more or invocation.cancellation.is_requested else delay_ms
+        return None if awaits_more or attempt.cancellation.is_requested else delay_ms
 
     def _is_tracked_by_server(self, step: WaitingStep) -> bool:
         """Returns whether the invocation's own backoff and retry count can stand for a step's."""
-        start = self._invocation.start
+        start = self._attempt.start
         is_counted = start.capabilities.stores_failed_attempts or step.retry.tries is None
         return len(self._errors) == 1 and (is_counted or step.failed_attempts == start.retries + 1)
 
@@ -223,33 +223,33 @@ class RetryDelays:
         reported.fail_attempt(errors[reported], delay_s)
 
 
-def encode_wake_up(invocation: "HandlerAttempt") -> bytes:
+def encode_wake_up(attempt: "HandlerAttempt") -> bytes:
     """Returns the field of an Error message that makes any new notification end the backoff."""
-    return encode_seen_notifications(invocation) if _asks_for_wake_up(invocation) else b""
+    return encode_seen_notifications(attempt) if _asks_for_wake_up(attempt) else b""
 
 
-def encode_seen_notifications(invocation: "HandlerAttempt") -> bytes:
+def encode_seen_notifications(attempt: "HandlerAttempt") -> bytes:
     """Returns the field of an Error or Suspension message that counts processed notifications."""
-    journal = invocation.journal
+    journal = attempt.journal
     seen = journal.received_notifications - len(journal.notifications)
     return wire.number(_SEEN_NOTIFICATIONS, seen)
 
 
-def delays_of(invocation: "HandlerAttempt") -> RetryDelays:
+def delays_of(attempt: "HandlerAttempt") -> RetryDelays:
     """Returns an attempt's ``RetryDelays``, which is created when a step first has to wait."""
-    steps = invocation.steps
-    steps.delays = steps.delays or RetryDelays(invocation)
+    steps = attempt.steps
+    steps.delays = steps.delays or RetryDelays(attempt)
     return steps.delays
 
 
-def find_wait_s_max(invocation: "HandlerAttempt", retry: Retry, failures: int) -> float:
+def find_wait_s_max(attempt: "HandlerAttempt", retry: Retry, failures: int) -> float:
     """Returns the longest delay for which a step's failure doesn't end the attempt immediately."""
-    steps, journal = invocation.steps, invocation.journal
-    if invocation.is_over or not steps.is_single:
+    steps, journal = attempt.steps, attempt.journal
+    if attempt.is_over or not steps.is_single:
         return inf
-    server = invocation.start.capabilities
+    server = attempt.start.capabilities
     is_cut_off = journal.is_input_closed and not server.is_worker_connection
-    awaits_more = invocation.loop.is_paused or not invocation.awaits_only_running_steps
+    awaits_more = attempt.loop.is_paused or not attempt.awaits_only_running_steps
     if awaits_more and not (server.wakes_on_notifications or is_cut_off):
         return inf  # timers, signals and results would be late
     longest_s = inf if journal.is_rate_limited else 0  # a retry may queue for any length of time
@@ -264,8 +264,8 @@ def find_wait_s_max(invocation: "HandlerAttempt", retry: Retry, failures: int) -
     return -inf if longest_s * 1000 > STEP_WAIT_MS else STEP_WAIT_MS / 1000
 
 
-def _asks_for_wake_up(invocation: "HandlerAttempt") -> bool:
+def _asks_for_wake_up(attempt: "HandlerAttempt") -> bool:
     # The request also tells the server that a cancelled handler is cleaning up, rather than failing
     # before it can see the cancellation.
-    is_needed = invocation.cancellation.is_requested or not invocation.awaits_only_running_steps
-    return is_needed and invocation.start.capabilities.wakes_on_notifications
+    is_needed = attempt.cancellation.is_requested or not attempt.awaits_only_running_steps
+    return is_needed and attempt.start.capabilities.wakes_on_notifications

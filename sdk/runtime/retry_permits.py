@@ -34,14 +34,14 @@ class RetryPermits:
     running steps need a permit, and later attempts retry those steps.
     """
 
-    def __init__(self, invocation: "HandlerAttempt") -> None:
-        self._invocation = invocation
+    def __init__(self, attempt: "HandlerAttempt") -> None:
+        self._attempt = attempt
         self._loop = asyncio.get_running_loop()
         self._waiters: list[_Waiter] = []
-        is_counted = not invocation.start.needs_retry_permit
-        self._has_start = invocation.journal.is_rate_limited and is_counted
+        is_counted = not attempt.start.needs_retry_permit
+        self._has_start = attempt.journal.is_rate_limited and is_counted
         self._requested = ""  # the name of the step in the pending permit request
-        invocation.journal.on_permit = self._on_permit
+        attempt.journal.on_permit = self._on_permit
 
     async def wait(
         self, step: str, failed_attempts: int, is_resumed: bool, end_attempt: Callable[[], None]
@@ -74,7 +74,7 @@ class RetryPermits:
 
     def close(self) -> None:
         """Makes all pending ``wait`` calls return False, because the attempt has ended."""
-        self._invocation.journal.on_permit = None
+        self._attempt.journal.on_permit = None
         self._release_all(is_permitted=False)
 
     def _on_permit(self) -> None:
@@ -84,22 +84,22 @@ class RetryPermits:
         self.update_soon()
 
     def _update(self) -> None:
-        invocation = self._invocation
-        if invocation.is_over:
+        attempt = self._attempt
+        if attempt.is_over:
             return
         self._waiters = [each for each in self._waiters if not each.is_permitted.cancelled()]
         if self._has_start and (resumed := [each for each in self._waiters if each.is_resumed]):
             self._has_start = False
             # Prefer the fewest failures, so that a step that always fails can't starve the others.
             self._release(min(resumed, key=lambda each: each.failed_attempts), is_permitted=True)
-        if not invocation.journal.is_input_closed:
+        if not attempt.journal.is_input_closed:
             step = self._waiters[0].step if self._waiters else ""
             if step != self._requested:
                 self._requested = step
-                invocation.send_frame(MessageType.PERMIT_REQUEST, step.encode())
-        elif not invocation.journal.is_rate_limited:
+                attempt.send_frame(MessageType.PERMIT_REQUEST, step.encode())
+        elif not attempt.journal.is_rate_limited:
             self._release_all(is_permitted=True)
-        elif self._waiters and len(self._waiters) >= invocation.steps.running_count:
+        elif self._waiters and len(self._waiters) >= attempt.steps.running_count:
             self._waiters[0].end_attempt()
 
     def _release(self, waiter: _Waiter, *, is_permitted: bool) -> None:

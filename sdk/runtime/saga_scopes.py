@@ -20,7 +20,11 @@ from perdure.sdk.protocol.commands import Command, as_compensation
 from perdure.sdk.runtime.cancel_origins import CancelOrigin
 from perdure.sdk.runtime.cancelled_faults import CancelledFaults
 from perdure.sdk.runtime.group_faults import GroupFaults
-from perdure.sdk.runtime.handler_attempt import HandlerAttempt, is_in_handler, running_invocation
+from perdure.sdk.runtime.handler_attempt import (
+    HandlerAttempt,
+    is_in_handler,
+    running_handler_attempt,
+)
 from perdure.sdk.runtime.saga_reports import SagaReports
 from perdure.sdk.runtime.scopes import Scope, ScopeTree, Task
 
@@ -271,5 +275,5 @@ class SagaScopes:
 
 def _before_mismatch(recorded: Command) -> None:
     # A bound method would keep the journal in a reference cycle.
-    if is_in_handler() and (sagas := running_invocation().loop.sagas) is not None:
+    if is_in_handler() and (sagas := running_handler_attempt().loop.sagas) is not None:
         sagas.cancelled_faults.on_mismatch(recorded)

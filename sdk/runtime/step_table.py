@@ -41,7 +41,7 @@ class Step(Protocol):
     @property
     def result(self) -> DurableFuture[Any]: ...
 
-    def start(self, invocation: "HandlerAttempt") -> None: ...
+    def start(self, attempt: "HandlerAttempt") -> None: ...
 
     def keep(self) -> None:
         """Retains the step's unacknowledged result for the invocation's next attempt."""
@@ -151,17 +151,17 @@ class StepTable:
         self.announced.add(completion)
         self._journal.add(commands.run(completion, name + ANNOUNCEMENT_SUFFIX))
 
-    def hold(self, step: Step, invocation: "HandlerAttempt", digest: Callable[[], bytes]) -> None:
+    def hold(self, step: Step, attempt: "HandlerAttempt", digest: Callable[[], bytes]) -> None:
         """Holds back a ``once`` step until its announcement is stored (see ``announce``).
 
         Unless the announcement already has a result, the digest of the step's work is recorded.
         """
         announcement = step.completion - 1
         self._held[announcement] = step
-        invocation.listen(announcement, self._release)
+        attempt.listen(announcement, self._release)
         if not self._journal.has_completion(announcement):
             content = b'"%b"' % digest().hex().encode()
-            step.announcement = invocation.payloads.encode_fingerprint(content)
+            step.announcement = attempt.payloads.encode_fingerprint(content)
             self._journal.propose(announcement, step.announcement)
 
     def _release(self, notification: Notification) -> None:
@@ -172,7 +172,7 @@ class StepTable:
                 step.announcement = wire.read_value(notification.content)
             self.add(step)
 
-    def begin(self, invocation: "HandlerAttempt") -> bool:
+    def begin(self, attempt: "HandlerAttempt") -> bool:
         """Starts new steps in journal order, and returns whether any were started.
 
         At most ``STEPS_AT_ONCE_MAX`` steps run at a time. The rest wait for a later call.
@@ -187,7 +187,7 @@ class StepTable:
                     del self._new[completion]
             self._running.update(steps)
             for step in steps.values():
-                step.start(invocation)
+                step.start(attempt)
             has_begun = True
         return has_begun
 

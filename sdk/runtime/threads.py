@@ -41,11 +41,11 @@ class HandlerThread:
 
     waiting_frame: FrameType | None = None  # the caller of ``wait``, while the thread is blocked
 
-    def __init__(self, invocation: HandlerAttempt, function: Callable[[], Any]) -> None:
-        outer = invocation.loop.outer
+    def __init__(self, attempt: HandlerAttempt, function: Callable[[], Any]) -> None:
+        outer = attempt.loop.outer
         assert outer is not None, "threads need an event loop that they can call"
         self.outer = outer
-        self._invocation = invocation
+        self._attempt = attempt
         self._function = function
         self._inbox: SimpleQueue[_Outcome] = SimpleQueue()
         self._turn: asyncio.Future[Awaitable[Any] | _Outcome]
@@ -55,8 +55,8 @@ class HandlerThread:
 
         This coroutine awaits whatever the thread passes to the ``wait`` method.
         """
-        self._invocation.check_open()
-        self._invocation.threads += 1
+        self._attempt.check_open()
+        self._attempt.threads += 1
         try:
             self._hand_over(self._start, copy_context())
             while True:
@@ -73,7 +73,7 @@ class HandlerThread:
                     outcome = _Outcome(error=error)
                 self._hand_over(self._inbox.put, outcome)
         finally:
-            self._invocation.threads -= 1
+            self._attempt.threads -= 1
 
     def _hand_over(self, wake: Callable[[T], object], argument: T) -> None:
         """Pauses the invocation's event loop, so that the handler's thread can run.
@@ -81,7 +81,7 @@ class HandlerThread:
         ``wake(argument)`` is called soon after this method returns, and must start or resume the
         thread.
         """
-        loop = self._invocation.loop
+        loop = self._attempt.loop
         self._turn = loop.create_future()
         loop.thread_task = loop.running_task
         loop.is_paused = True
@@ -100,11 +100,11 @@ class HandlerThread:
         self._turn.set_result(request)
         if isinstance(request, _Outcome) and self._is_retryable(request.error):
             # As in an async handler, the error must end the attempt before other tasks can run.
-            self._invocation.loop.run_latest_first()
-        self._invocation.resume()
+            self._attempt.loop.run_latest_first()
+        self._attempt.resume()
 
     def _is_retryable(self, error: BaseException | None) -> bool:
-        handler = self._invocation.handler
+        handler = self._attempt.handler
         final = handler.final if handler is not None else ()
         return isinstance(error, Exception) and find_result(error, final, is_replayed=True) is None
 
@@ -139,13 +139,13 @@ class HandlerThread:
                     raise AttemptOver from None
 
     def _main(self) -> None:
-        events._set_running_loop(self._invocation.loop)
+        events._set_running_loop(self._attempt.loop)
         _current.thread = self
-        is_watched = self._invocation.loop.watch is not None and sys.getprofile() is None
+        is_watched = self._attempt.loop.watch is not None and sys.getprofile() is None
         if is_watched:  # profile functions are per thread
-            set_profile(self._invocation.loop.watch)
+            set_profile(self._attempt.loop.watch)
         try:
-            self._invocation.check_open()
+            self._attempt.check_open()
             outcome = _Outcome(self._function())
         except BaseException as error:  # bulkhead: re-raised in the handler's task
             outcome = _Outcome(error=error)

@@ -75,9 +75,7 @@ def export_spans() -> None:
 # exception that passes through, which fails if the exception is a frozen dataclass.
 
 
-async def trace_attempt(
-    invocation: "HandlerAttempt", name: str, run: Callable[[], Awaitable[T]]
-) -> T:
+async def trace_attempt(attempt: "HandlerAttempt", name: str, run: Callable[[], Awaitable[T]]) -> T:
     """Runs the handler in a span that covers one attempt.
 
     The span ends when the handler finishes or the attempt is over. Nothing is traced during a
@@ -86,16 +84,16 @@ async def trace_attempt(
     from opentelemetry import context, trace
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-    if not invocation.runs_steps:  # in a replay check, an unsampled parent suppresses all spans
+    if not attempt.runs_steps:  # in a replay check, an unsampled parent suppresses all spans
         unsampled = trace.SpanContext(1, 1, is_remote=True, trace_flags=trace.TraceFlags(0))
         context.attach(trace.set_span_in_context(trace.NonRecordingSpan(unsampled)))
         return await run()
-    parent = TraceContextTextMapPropagator().extract({"traceparent": invocation.traceparent})
-    labels = {"perdure.invocation": invocation.start.name}
+    parent = TraceContextTextMapPropagator().extract({"traceparent": attempt.traceparent})
+    labels = {"perdure.invocation": attempt.start.name}
     span = trace.get_tracer(_NAME).start_span(name, parent, attributes=labels)
-    if invocation.journal.is_replaying:
+    if attempt.journal.is_replaying:
         parent = context.set_value(_RESUMED_SPAN, span, parent)
-    context.attach(trace.set_span_in_context(_parent_class()(span, invocation), parent))
+    context.attach(trace.set_span_in_context(_parent_class()(span, attempt), parent))
     try:
         return await run()
     except AttemptOver:
@@ -105,7 +103,7 @@ async def trace_attempt(
         span.set_status(trace.StatusCode.ERROR, text_of(error))
         raise
     finally:
-        for label, value in parse_labels(str(invocation.labels or "")):
+        for label, value in parse_labels(str(attempt.labels or "")):
             span.set_attribute(LABEL_METADATA + label, value)
         span.end()
 
@@ -141,11 +139,11 @@ def _parent_class() -> Any:
     from opentelemetry.trace import NonRecordingSpan, SpanContext, TraceFlags
 
     class Parent(NonRecordingSpan):
-        def __init__(self, span: Any, invocation: "HandlerAttempt") -> None:
+        def __init__(self, span: Any, attempt: "HandlerAttempt") -> None:
             real: SpanContext = span.get_span_context()
             super().__init__(real)
             self._span = span
-            self._journal = invocation.journal
+            self._journal = attempt.journal
             self._unsampled = SpanContext(
                 real.trace_id, real.span_id, False, TraceFlags(0), real.trace_state
             )

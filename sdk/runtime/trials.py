@@ -79,7 +79,7 @@ async def run_trial(attempt: HandlerAttempt, main: Main) -> tuple[Misfit, set[st
 
 def is_in_trial() -> bool:
     loop = asyncio._get_running_loop()
-    return isinstance(loop, DurableLoop) and isinstance(loop.invocation, _Trial)
+    return isinstance(loop, DurableLoop) and isinstance(loop.attempt, _Trial)
 
 
 async def _run_untraced(main: Main, trial: HandlerAttempt) -> bytes:

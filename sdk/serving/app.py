@@ -164,12 +164,12 @@ class App:
         ``output``.
         """
         main: Callable[[HandlerAttempt], Coroutine[Any, Any, bytes]] = partial(handler.run)
-        invocation = HandlerAttempt(main, version, output, clock, self.payloads, self.live_steps)
-        invocation.context = self.context.copy()
-        slots = invocation.slots = self.handler_slots.get(f"{handler.service_name}/{handler.name}")
+        attempt = HandlerAttempt(main, version, output, clock, self.payloads, self.live_steps)
+        attempt.context = self.context.copy()
+        slots = attempt.slots = self.handler_slots.get(f"{handler.service_name}/{handler.name}")
         if slots is not None:
             slots.attempts += 1
-        return invocation
+        return attempt
 
     def _remember_sources(self) -> None:
         """Retains the program's code. Call this again once its import has ended."""

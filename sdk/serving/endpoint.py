@@ -156,7 +156,7 @@ class Endpoint:
         drained = self._drain(server)
         self._offers.answer_all()
         for attempt in [*self._attempts]:
-            attempt.invocation.drain()
+            attempt.handler_attempt.drain()
         with suppress(TimeoutError):
             async with asyncio.timeout(None if grace_s == inf else grace_s):
                 await self._wait_for_attempts_in_transit(drained)
@@ -175,7 +175,7 @@ class Endpoint:
         if server is not None:
             server.drain()  # the connections that were opened in the meantime
         for attempt in [*self._attempts]:
-            attempt.invocation.stop()
+            attempt.handler_attempt.stop()
         if server is not None:
             await server.aclose(_CLOSE_S)
 
@@ -337,9 +337,13 @@ class Endpoint:
         synchronous handler has yet to reach the next step.
         """
         for attempt in self._attempts:
-            invocation, journal = attempt.invocation, attempt.invocation.journal
+            handler_attempt, journal = attempt.handler_attempt, attempt.handler_attempt.journal
             if journal.start is not None and journal.start.id == id and not journal.is_ended:
-                return not journal.is_complete or journal.is_replaying or invocation.loop.is_paused
+                return (
+                    not journal.is_complete
+                    or journal.is_replaying
+                    or handler_attempt.loop.is_paused
+                )
         return False
 
     def _describe(self, exchange: Exchange) -> None:
@@ -407,17 +411,17 @@ class Endpoint:
             return None
         attempt = _Attempt(exchange, version, self)
         self._attempts.add(attempt)
-        attempt.invocation = self._app.invoke(handler, version, attempt, self._clock)
-        attempt.invocation.steps.hooks = self.step_hooks
+        attempt.handler_attempt = self._app.invoke(handler, version, attempt, self._clock)
+        attempt.handler_attempt.steps.hooks = self.step_hooks
         if b"traceparent" in fields:
-            attempt.invocation.traceparent = fields[b"traceparent"].decode("latin-1")
-        streams = attempt.invocation.steps.streams
+            attempt.handler_attempt.traceparent = fields[b"traceparent"].decode("latin-1")
+        streams = attempt.handler_attempt.steps.streams
         streams.address = fields.get(_STREAMS, b"").decode("latin-1")
         if exchange.is_http2 and fields.get(_FRAMES) == _FRAMES_VERSION:
-            streams.offer_channel(attempt.invocation.journal, attempt.write, self._publishing)
+            streams.offer_channel(attempt.handler_attempt.journal, attempt.write, self._publishing)
         self.watch(attempt)
         if self._is_stopping:  # the request was already in flight
-            attempt.invocation.drain()
+            attempt.handler_attempt.drain()
         return attempt
 
 
@@ -428,7 +432,7 @@ class _Attempt:
     response.
     """
 
-    invocation: HandlerAttempt
+    handler_attempt: HandlerAttempt
 
     def __init__(self, exchange: Exchange, version: int, endpoint: Endpoint) -> None:
         self._exchange = exchange
@@ -445,7 +449,7 @@ class _Attempt:
         self.on_data(data)
 
     def on_data(self, data: bytes) -> None:
-        self.invocation.feed(data)
+        self.handler_attempt.feed(data)
         self._watch()
 
     def on_end(self) -> None:
@@ -453,14 +457,14 @@ class _Attempt:
         if self._is_closed:
             self._end()
         else:
-            self.invocation.end_input()
+            self.handler_attempt.end_input()
 
     def _on_disconnect(self) -> None:
         self._endpoint.forget(self)
-        self.invocation.on_connection_lost()
+        self.handler_attempt.on_connection_lost()
 
     def _on_writable(self) -> None:
-        self.invocation.resume_writing()
+        self.handler_attempt.resume_writing()
 
     def check_progress(self) -> bool:
         """Reports the attempt's progress to the server.
@@ -471,24 +475,26 @@ class _Attempt:
         if self._is_closed:
             return False
         # Wait for the second check, so that the many short steps are never reported.
-        if self._turns and self.invocation.steps.are_running:
-            self.invocation.reporter.send()
-        if self.invocation.turns != self._turns:
-            self._turns, self._idle_checks = self.invocation.turns, 0
+        if self._turns and self.handler_attempt.steps.are_running:
+            self.handler_attempt.reporter.send()
+        if self.handler_attempt.turns != self._turns:
+            self._turns, self._idle_checks = self.handler_attempt.turns, 0
             return True
         self._idle_checks += 1
-        self._is_watched = self.invocation.note_waiting(self._idle_checks * AWAITING_ON_DELAY_MS)
+        self._is_watched = self.handler_attempt.note_waiting(
+            self._idle_checks * AWAITING_ON_DELAY_MS
+        )
         return self._is_watched
 
     def write(self, data: bytes) -> None:
         self._exchange.write(data)
         if not self._exchange.is_writable:
-            self.invocation.pause_writing()
+            self.handler_attempt.pause_writing()
         self._watch()
 
     def _watch(self) -> None:
         """Restarts the periodic ``check_progress`` calls when an idle attempt becomes active."""
-        if not self._is_watched and not self.invocation.is_over:
+        if not self._is_watched and not self.handler_attempt.is_over:
             self._is_watched = True
             self._endpoint.watch(self)
 

@@ -105,10 +105,10 @@ async def replay(app: "App", recording: Recording, *, is_isolated: bool = False)
         text = f"  recorded     in version {recording.version} of the service protocol"
         return ReplayResult(ReplayProblem("journal", text, remedies.finish_elsewhere()))
     if not recording.has_begun:  # any code is compatible, provided that it can read the input
-        invocation = app.invoke(handler, recording.version, _Output(), SystemClock())
-        invocation.journal.feed(recording.frames)
-        problem = _find_input_problem(invocation, handler, recording, UnreadableInput)
-        return ReplayResult(problem, definition=name_definition(invocation))
+        attempt = app.invoke(handler, recording.version, _Output(), SystemClock())
+        attempt.journal.feed(recording.frames)
+        problem = _find_input_problem(attempt, handler, recording, UnreadableInput)
+        return ReplayResult(problem, definition=name_definition(attempt))
     # Try a strict replay first, which also compares values and usually succeeds. Skip it if there
     # is a codec, because encryption produces different bytes each time.
     strict = None
@@ -154,56 +154,56 @@ async def _replay(
 ) -> ReplayResult:
     """Replays a journal once. With ``is_strict``, recorded values must match too."""
     output = _Output()
-    invocation = app.invoke(handler, recording.version, output, SystemClock())
-    invocation.runs_steps = False
-    invocation.journal.is_strict = is_strict
-    isolation = Isolation(invocation) if is_isolated else None
-    watcher = WaitWatcher(invocation)
+    attempt = app.invoke(handler, recording.version, output, SystemClock())
+    attempt.runs_steps = False
+    attempt.journal.is_strict = is_strict
+    isolation = Isolation(attempt) if is_isolated else None
+    watcher = WaitWatcher(attempt)
     loop = asyncio.get_running_loop()
-    loop.call_soon(invocation.feed, recording.frames)
-    loop.call_soon(invocation.end_input)
+    loop.call_soon(attempt.feed, recording.frames)
+    loop.call_soon(attempt.end_input)
     await asyncio.sleep(0)
-    if not invocation.journal.is_complete:
+    if not attempt.journal.is_complete:
         text = "  recorded     an incomplete journal"
         return ReplayResult(ReplayProblem("journal", text, remedies.fetch_again()))
     await output.closed
-    problem = _find_problem(invocation, handler, recording, bytes(output.sent))
+    problem = _find_problem(attempt, handler, recording, bytes(output.sent))
     if isolation is not None:
         problem = isolation.review(problem)
     if not recording.has_failed:  # otherwise, its input may have been invalid
         unreadable = _find_input_problem(
-            invocation, handler, recording, TerminalError, UnreadableInput
+            attempt, handler, recording, TerminalError, UnreadableInput
         )
         problem = unreadable or problem
-    arguments = invocation.journal.arguments
+    arguments = attempt.journal.arguments
     return ReplayResult(
         problem=problem,
         differences=tuple(arguments.differences) if arguments is not None else (),
-        guards=invocation.guards.uses() if invocation.guards is not None else (),
+        guards=attempt.guards.uses() if attempt.guards is not None else (),
         wait=watcher.compare(),
-        definition=name_definition(invocation),
-        older_code="" if problem else find_older_code(invocation, handler, recording.frames),
+        definition=name_definition(attempt),
+        older_code="" if problem else find_older_code(attempt, handler, recording.frames),
     )
 
 
 def _find_input_problem(
-    invocation: HandlerAttempt,
+    attempt: HandlerAttempt,
     handler: Handler[..., object],
     recording: Recording,
     *kinds: type[Exception],
 ) -> ReplayProblem | None:
     """Returns a problem if reading the input raises one of ``kinds``, or the service objects."""
     try:
-        if invocation.definition is None and handler._definitions is not None:
-            invocation.definition = handler._definitions.choose_for_input(invocation)
-        arguments = (invocation.definition or handler)._read_input(invocation)
+        if attempt.definition is None and handler._definitions is not None:
+            attempt.definition = handler._definitions.choose_for_input(attempt)
+        arguments = (attempt.definition or handler)._read_input(attempt)
     except kinds as error:
         reason = error.__cause__ if isinstance(error, UnreadableInput) else error
         return problems.explain_input(handler, reason)
     except TerminalError:
         return None  # the input is invalid, so the invocation would fail with any code
     except Exception as error:  # bulkhead: codecs and validators are the program's code
-        if invocation.payloads.codec is None and not isinstance(error, UndecodablePayload):
+        if attempt.payloads.codec is None and not isinstance(error, UndecodablePayload):
             return problems.explain_input(handler, error)
         text = f"  recorded #0  the input\n  now          it can't be decoded: {name_error(error)}"
         return problems.explain_codec(text)
@@ -211,12 +211,12 @@ def _find_input_problem(
     find_problem = getattr(handler.service, "_find_call_problem", None)
     if find_problem is None or recording.has_result:
         return None
-    problem: ReplayProblem | None = find_problem(invocation.start.key, **arguments)
+    problem: ReplayProblem | None = find_problem(attempt.start.key, **arguments)
     return problem
 
 
 def _find_problem(
-    invocation: HandlerAttempt, handler: Handler[..., object], recording: Recording, sent: bytes
+    attempt: HandlerAttempt, handler: Handler[..., object], recording: Recording, sent: bytes
 ) -> ReplayProblem | None:
     """Returns the incompatibility that a replay has revealed, if any.
 
@@ -228,14 +228,14 @@ def _find_problem(
     ended = next((each for each in frames if each.type == MessageType.ERROR), None)
     if ended is None:
         return None
-    fields, journal = dict(wire.fields(ended.payload)), invocation.journal
-    codec = invocation.payloads.codec
+    fields, journal = dict(wire.fields(ended.payload)), attempt.journal
+    codec = attempt.payloads.codec
     message = decode_text(fields.get(2, b"").decode(), codec)
     if fields[1] == MISMATCH:
-        guards = tuple(each.name for each in invocation.guards.uses()) if invocation.guards else ()
+        guards = tuple(each.name for each in attempt.guards.uses()) if attempt.guards else ()
         divergence = Divergence(*journal.divergence, guards) if journal.divergence else None
         return problems.explain_mismatch(handler, message, divergence, recording.frames)
-    error = invocation.fault
+    error = attempt.fault
     if isinstance(error, UndecodablePayload):
         return problems.explain_codec(f"  now          {message}")
     # Fields 8 and 9 mean that the handler asked for a delayed retry or a pause.

@@ -23,10 +23,10 @@ class PastFailures(NamedTuple):
 
 
 def find_past_failures(
-    invocation: HandlerAttempt, step: LiveStep, command: int, earlier: LiveStep | None
+    handler_attempt: HandlerAttempt, step: LiveStep, command: int, earlier: LiveStep | None
 ) -> PastFailures:
     """Combines the server's records with those of an ``earlier`` execution in this process."""
-    steps, start = invocation.steps, invocation.start
+    steps, start = handler_attempt.steps, handler_attempt.start
     stored = retry_at_ms = 0
     if (record := steps.failed_attempts.get(step.completion)) and record.name == step.name:
         stored = record.count
@@ -34,16 +34,16 @@ def find_past_failures(
     highest = stored
     if earlier is not None and earlier.name == step.name and earlier.failed_attempts > stored:
         highest, retry_at_ms = earlier.failed_attempts, earlier.retry_at_ms
-    if (crash := find_crash(invocation, step)) is not None:
+    if (crash := find_crash(handler_attempt, step)) is not None:
         highest = max(highest, crash.attempts)
     if command <= steps.retried_commands:
         highest = max(highest, start.retries)
     return PastFailures(stored, highest, retry_at_ms)
 
 
-def find_crash(invocation: HandlerAttempt, step: LiveStep) -> StepCrash | None:
+def find_crash(handler_attempt: HandlerAttempt, step: LiveStep) -> StepCrash | None:
     """Returns the record of the worker crash that this step has caused, if any."""
-    crash = invocation.steps.crash
+    crash = handler_attempt.steps.crash
     if crash is not None and (crash.completion, crash.name) == (step.completion, step.name):
         return crash
     return None
@@ -57,27 +57,27 @@ def report_attempt(
     error: BaseException | None,
 ) -> None:
     """Queues a report of a finished attempt for the server's attempt history."""
-    invocation, logs = attempt.invocation, ""
-    if not invocation.start.capabilities.has_attempt_history:
+    handler_attempt, logs = attempt.handler_attempt, ""
+    if not handler_attempt.start.capabilities.has_attempt_history:
         return
-    if error is not None and (tail := invocation.logs or attempt.logs) is not None:
+    if error is not None and (tail := handler_attempt.logs or attempt.logs) is not None:
         logs = tail.for_step(completion, attempt.logs).text()
-    period = started_at_ms, invocation.clock.now_ms()
+    period = started_at_ms, handler_attempt.clock.now_ms()
     report = AttemptReport(completion, attempt.name, attempt.attempt, *period, error is None)
-    live.add_attempt(complete_report(report, invocation, error, logs))
+    live.add_attempt(complete_report(report, handler_attempt, error, logs))
 
 
 def report_persistent_failure(
-    invocation: HandlerAttempt, step: LiveStep, error: BaseException, reported_at_ms: int
+    handler_attempt: HandlerAttempt, step: LiveStep, error: BaseException, reported_at_ms: int
 ) -> int:
     """Tells the server about a step that keeps failing within the worker, if a report is due.
 
     Takes and returns the time of the step's latest such report.
     """
-    now_ms, count = invocation.clock.now_ms(), step.failed_attempts
+    now_ms, count = handler_attempt.clock.now_ms(), step.failed_attempts
     if count < PERSISTENT_FAILURES or now_ms - reported_at_ms < STEP_FAILURE_REPORT_MS:
         return reported_at_ms
-    message = encode_description(error, invocation.payloads, STEP_FAILURE_CHARACTERS_MAX)
+    message = encode_description(error, handler_attempt.payloads, STEP_FAILURE_CHARACTERS_MAX)
     step.failure = StepFailure(step.name, count, message.encode(errors="replace").decode())
-    invocation.reporter.send()
+    handler_attempt.reporter.send()
     return now_ms

@@ -88,4 +88,4 @@ async def run_async(work: Coroutine[Any, Any, Any]) -> Any:
 
 
 def _await(attempt: StepAttempt, work: Coroutine[Any, Any, Any]) -> Coroutine[Any, Any, Any]:
-    return (attempt.invocation.steps.hooks.run_async or run_async)(work)
+    return (attempt.handler_attempt.steps.hooks.run_async or run_async)(work)

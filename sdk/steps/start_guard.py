@@ -39,16 +39,18 @@ class StartGuard:
         """True if a start is committed, so that another worker would find the outcome unknown."""
         return self._state is not _State.CLEAR
 
-    def check(self, invocation: HandlerAttempt) -> Refusal | None:
+    def check(self, handler_attempt: HandlerAttempt) -> Refusal | None:
         """Returns why the journal forbids another attempt, or None if it allows one."""
-        if not invocation.start.capabilities.stores_step_marks:
+        if not handler_attempt.start.capabilities.stores_step_marks:
             return Refusal.UNSUPPORTED
-        marks = invocation.steps.marks
+        marks = handler_attempt.steps.marks
         if (mark := marks.latest.get(self._completion)) is None:
             if self._is_flagged:
                 return None
             self._state = _State.CALLED
-            self._write(invocation, MarkKind.STARTED)  # so that bulk retries skip the invocation
+            self._write(
+                handler_attempt, MarkKind.STARTED
+            )  # so that bulk retries skip the invocation
             return Refusal.OUTCOME_UNKNOWN
         self.failed_attempts = max(self.failed_attempts, mark.failed_attempts)
         self._was_deferred = mark.kind is MarkKind.DEFERRED
@@ -60,7 +62,7 @@ class StartGuard:
                 self._state = _State.RESERVED
             case MarkKind.STARTED if mark.token == self.token:
                 # The connection was lost before this process could use or clear its own start.
-                self._write(invocation, MarkKind.CLEARED)
+                self._write(handler_attempt, MarkKind.CLEARED)
             case _:
                 return Refusal.OUTCOME_UNKNOWN
         return None
@@ -71,44 +73,44 @@ class StartGuard:
         ``current`` returns the invocation's attempt, which changes if another one adopts the step.
         """
         while not self.has_start:
-            if (invocation := current()).is_over:
+            if (handler_attempt := current()).is_over:
                 return Refusal.UNCONFIRMED
-            if (refusal := self.check(invocation)) is not None:
+            if (refusal := self.check(handler_attempt)) is not None:
                 return refusal
-            if self._state is _State.RESERVED or await self._propose_start(invocation):
+            if self._state is _State.RESERVED or await self._propose_start(handler_attempt):
                 break
-            if not invocation.is_over:  # only its request has ended
-                kind = MarkKind.CLEARED if invocation.is_draining else MarkKind.DEFERRED
-                self._write(invocation, kind)
+            if not handler_attempt.is_over:  # only its request has ended
+                kind = MarkKind.CLEARED if handler_attempt.is_draining else MarkKind.DEFERRED
+                self._write(handler_attempt, kind)
                 return Refusal.UNCONFIRMED
         self._state = _State.CALLED
         return None
 
-    def permit_retry(self, invocation: HandlerAttempt, failed_attempts: int) -> None:
+    def permit_retry(self, handler_attempt: HandlerAttempt, failed_attempts: int) -> None:
         """Records that the function has raised an error after which it may run again."""
         self._state, self.failed_attempts = _State.CLEAR, failed_attempts
-        self._write(invocation, MarkKind.CLEARED)
+        self._write(handler_attempt, MarkKind.CLEARED)
 
-    def hand_over(self, invocation: HandlerAttempt) -> None:
+    def hand_over(self, handler_attempt: HandlerAttempt) -> None:
         """Leaves an unconfirmed start to the next attempt. The current attempt must end right away.
 
         After two attempts in a row without a confirmation, the endpoint evidently can't receive
         any. The start is then reserved, at the risk of an unknown outcome if the next attempt fails
         to reach the step.
         """
-        if self._was_deferred and not invocation.is_draining:
-            self._write(invocation, MarkKind.RESERVED)
+        if self._was_deferred and not handler_attempt.is_draining:
+            self._write(handler_attempt, MarkKind.RESERVED)
 
-    async def _propose_start(self, invocation: HandlerAttempt) -> bool:
-        if invocation.journal.is_input_closed:
+    async def _propose_start(self, handler_attempt: HandlerAttempt) -> bool:
+        if handler_attempt.journal.is_input_closed:
             return False
-        is_confirmed = invocation.steps.marks.expect_start(self._completion)
-        self._write(invocation, MarkKind.STARTED)
+        is_confirmed = handler_attempt.steps.marks.expect_start(self._completion)
+        self._write(handler_attempt, MarkKind.STARTED)
         return await is_confirmed
 
-    def _write(self, invocation: HandlerAttempt, kind: MarkKind) -> None:
-        marks = invocation.steps.marks
+    def _write(self, handler_attempt: HandlerAttempt, kind: MarkKind) -> None:
+        marks = handler_attempt.steps.marks
         self.token = self.token or f"{SystemEntropy().bits(64):016x}"
         mark = StepMark(kind, marks.run, self.token, self.failed_attempts)
         message = marks.propose(self._completion, mark)
-        invocation.send_frame(MessageType.PROPOSE_RUN_COMPLETION, message)
+        handler_attempt.send_frame(MessageType.PROPOSE_RUN_COMPLETION, message)

@@ -36,7 +36,7 @@ class Execution(Protocol):
     progress: bytes | None
 
     @property
-    def invocation(self) -> "HandlerAttempt": ...
+    def handler_attempt(self) -> "HandlerAttempt": ...
 
     @property
     def invocation_id(self) -> str: ...
@@ -93,8 +93,8 @@ class StepAttempt(CurrentStep):
             isolate_in_test(self)
 
     @property
-    def invocation(self) -> "HandlerAttempt":
-        return self._execution.invocation
+    def handler_attempt(self) -> "HandlerAttempt":
+        return self._execution.handler_attempt
 
     @property
     def invocation_id(self) -> str:  # type: ignore[override]

@@ -74,7 +74,7 @@ class StepCall:
         """Wraps ``function`` in any registered step middleware."""
         if self.middleware is None:
             return function
-        return self.middleware(attempt.invocation, attempt, function, is_async=is_async)
+        return self.middleware(attempt.handler_attempt, attempt, function, is_async=is_async)
 
     def encode(self, value: Any, payloads: Payloads) -> tuple[bytes, Any]:
         """Validates and serializes the step's result.
@@ -122,10 +122,10 @@ class StepResult(DurableFuture[R]):
     def cancel(self, msg: Any = None) -> bool:
         if not super().cancel(msg):
             return False
-        invocation = self.durable_loop.invocation
-        if invocation is not None:  # otherwise the attempt is over, and the step keeps running
+        handler_attempt = self.durable_loop.attempt
+        if handler_attempt is not None:  # otherwise the attempt is over, and the step keeps running
             assert self.completion is not None
-            invocation.steps.drop(self.completion)
-            if invocation.loop.sagas is not None:
-                invocation.loop.sagas.tree.end_command(self.completion)
+            handler_attempt.steps.drop(self.completion)
+            if handler_attempt.loop.sagas is not None:
+                handler_attempt.loop.sagas.tree.end_command(self.completion)
         return True

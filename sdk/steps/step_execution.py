@@ -102,7 +102,7 @@ class StepExecution:
 
     def __init__(
         self,
-        invocation: HandlerAttempt,
+        handler_attempt: HandlerAttempt,
         result: StepResult[Any],
         call: StepCall,
         give_up_at_ms: int,
@@ -115,23 +115,23 @@ class StepExecution:
         self._step = step = call.step
         self.name = step.name
         self.retry = step.options.retry
-        self.place = invocation.journal.last_place
-        self._number = invocation.journal.last_command
-        self._start = start = invocation.start
-        self.history = start.seed, invocation.history + invocation.volatile_digest
-        self._invocation = invocation  # the attempt that is waiting for the result
+        self.place = handler_attempt.journal.last_place
+        self._number = handler_attempt.journal.last_command
+        self._start = start = handler_attempt.start
+        self.history = start.seed, handler_attempt.history + handler_attempt.volatile_digest
+        self._handler_attempt = handler_attempt  # the attempt that is waiting for the result
         self._give_up_at_ms = give_up_at_ms  # the deadline from ``Retry(total=...)``, or 0
         self._guard = guard  # only for an at-most-once step
         self._context = copy_context()  # the handler's context variables
         # A stream outlives its run, so include the run number to keep chunk names unique.
         number = self.completion if start.run is None else start.run.number << 32 | self.completion
-        self._pieces = StepPieces(number, invocation.steps.streams, invocation.payloads)
+        self._pieces = StepPieces(number, handler_attempt.steps.streams, handler_attempt.payloads)
         self._task: asyncio.Task[None] | None = None
         self.outcome: bytes | Failure | None = None
         self._early: Callable[[], Any] | None = None  # reproduces the outcome of an inline call
         if step.is_once and guard is None:  # it starts only after its announcement is recorded
-            self._may_have_run = invocation.journal.has_completion(self.completion - 1)
-        live = invocation.steps.live
+            self._may_have_run = handler_attempt.journal.has_completion(self.completion - 1)
+        live = handler_attempt.steps.live
         earlier = live.steps.get(self.completion) if live is not None else None
         if earlier is not None and earlier.history != self.history:
             earlier.cancel()  # its arguments may differ, so it must end before this one starts
@@ -153,14 +153,14 @@ class StepExecution:
 
     @property
     def blocked_limits(self) -> list[Limit]:
-        attempt, slots = self._attempt, self._invocation.slots
+        attempt, slots = self._attempt, self._handler_attempt.slots
         if attempt is None or slots is None or not attempt.is_awaiting_invocation:
             return []
         return slots.limits(self.call.runner is Runner.THREAD)
 
     @property
-    def invocation(self) -> HandlerAttempt:
-        return self._invocation
+    def handler_attempt(self) -> HandlerAttempt:
+        return self._handler_attempt
 
     @property
     def invocation_id(self) -> str:
@@ -176,22 +176,22 @@ class StepExecution:
 
     @property
     def _time_left_s(self) -> float:
-        return ((self._give_up_at_ms or inf) - self._invocation.clock.now_ms()) / 1000
+        return ((self._give_up_at_ms or inf) - self._handler_attempt.clock.now_ms()) / 1000
 
     def is_last(self, attempt: int) -> bool:
         return is_exhausted(self.retry, attempt, self.retry.delay(attempt), self._time_left_s)
 
-    def start(self, invocation: HandlerAttempt) -> None:
-        live = invocation.hold_live_steps()
+    def start(self, handler_attempt: HandlerAttempt) -> None:
+        live = handler_attempt.hold_live_steps()
         earlier = live.steps.get(self.completion)
-        steps = invocation.steps
+        steps = handler_attempt.steps
         if earlier or steps.failed_attempts or steps.crash or steps.retried_commands:
             self._inherit(earlier)
         # An earlier attempt has already started this step, so reuse its execution or its result.
         if earlier is not None and (earlier.is_running or earlier.outcome is not None):
             if earlier.outcome is None:
                 earlier.failed_attempts = self.failed_attempts
-                cast("StepExecution", earlier)._adopt(invocation)
+                cast("StepExecution", earlier)._adopt(handler_attempt)
             else:
                 loop = asyncio.get_running_loop()
                 loop.call_soon(self._send, earlier.outcome)
@@ -200,7 +200,9 @@ class StepExecution:
         live.steps[self.completion], self._live = self, live
         if self.completion in steps.progress:
             try:
-                self.progress = invocation.payloads.decode(steps.progress[self.completion].value)
+                self.progress = handler_attempt.payloads.decode(
+                    steps.progress[self.completion].value
+                )
             except UndecodablePayload as error:
                 asyncio.get_running_loop().call_soon(self.fail_attempt, error, None)
                 return
@@ -208,12 +210,12 @@ class StepExecution:
             self.call.copy_arguments()
         is_inline = self.call.runner is Runner.INLINE and not self._needs_task()
         if not is_inline or not self._context.run(self._run_inline):
-            self.started_at_ms = invocation.clock.now_ms()
+            self.started_at_ms = handler_attempt.clock.now_ms()
             self._task = asyncio.get_running_loop().create_task(self._run(), context=self._context)
 
     def _needs_task(self) -> bool:
         """Returns whether an inline step is being observed, or may have to wait before it runs."""
-        slots, crash = self._invocation.slots, self._invocation.steps.crash
+        slots, crash = self._handler_attempt.slots, self._handler_attempt.steps.crash
         is_observed = tracing.is_used() or self.call.middleware or running.watcher or crash
         may_wait = self.failed_attempts or self._guard or (slots is not None and slots.is_limited)
         return bool(is_observed or may_wait)
@@ -224,7 +226,7 @@ class StepExecution:
             self.pause_reason = earlier.pause_reason
             if self._guard is not None:
                 self._guard.token = earlier.clear_token
-        past = find_past_failures(self._invocation, self, self._number, earlier)
+        past = find_past_failures(self._handler_attempt, self, self._number, earlier)
         self.failed_attempts, self.retry_at_ms = past.stored, past.retry_at_ms
         if past.highest > past.stored:
             self._count_failure(past.highest)
@@ -235,14 +237,14 @@ class StepExecution:
         The step's failure count never decreases.
         """
         self.failed_attempts = max(self.failed_attempts, attempt)
-        self._invocation.reporter.on_failed_attempts(self, self._number)
+        self._handler_attempt.reporter.on_failed_attempts(self, self._number)
 
-    def _adopt(self, invocation: HandlerAttempt) -> None:
+    def _adopt(self, handler_attempt: HandlerAttempt) -> None:
         """Attaches this running step to a later attempt of its invocation."""
-        self._invocation = invocation
-        self._pieces.streams = invocation.steps.streams
+        self._handler_attempt = handler_attempt
+        self._pieces.streams = handler_attempt.steps.streams
         if self.progress is not None:
-            invocation.reporter.on_progress(self, self.progress)
+            handler_attempt.reporter.on_progress(self, self.progress)
 
     def cancel(self) -> None:
         """Asks the step's function to stop.
@@ -306,11 +308,11 @@ class StepExecution:
         location = describe_function(self._step.function)
         _log.error(_ABANDONED, self.name, self._start.name, self.stop_grace_s, location)
         request_replacement(f"step {self.name} was abandoned")
-        if (slots := self._invocation.slots) is not None:
+        if (slots := self._handler_attempt.slots) is not None:
             slots.abandoned[self.name] += 1
 
     def on_abandoned_end(self) -> None:
-        if (slots := self._invocation.slots) is not None:
+        if (slots := self._handler_attempt.slots) is not None:
             slots.abandoned[self.name] -= 1
 
     def on_progress(self, content: bytes) -> None:
@@ -327,8 +329,8 @@ class StepExecution:
             attempt.reporter.on_progress(self, self.progress)
 
     def keep(self) -> None:
-        loop = self._invocation.loop.outer
-        if self._invocation.has_ended or loop is None:
+        loop = self._handler_attempt.loop.outer
+        if self._handler_attempt.has_ended or loop is None:
             self.forget()
         elif (live := self._live) is not None:
             # After an adoption, the live step is the adopted execution rather than ``self``.
@@ -352,7 +354,7 @@ class StepExecution:
         saved in ``self._early``, and the caller starts a task to handle the failure as usual.
         """
         self._begin_try(self.failed_attempts + 1)
-        self._invocation.steps.hooks.on_attempt(self._start.name, self.name)
+        self._handler_attempt.steps.hooks.on_attempt(self._start.name, self.name)
         try:
             value = self.call.function()
         except KeyboardInterrupt:
@@ -361,7 +363,7 @@ class StepExecution:
             self._early = partial(_raise, error)
             return False
         try:
-            outcome, returned = self.call.encode(value, self._invocation.payloads)
+            outcome, returned = self.call.encode(value, self._handler_attempt.payloads)
         except Exception:  # bulkhead: _encode reports the reason
             self._early = lambda: value
             return False
@@ -387,7 +389,9 @@ class StepExecution:
             )
             record.installation = self._start.installation.decode()
             if self.announcement:
-                record.read_digest = partial(self._invocation.payloads.decode, self.announcement)
+                record.read_digest = partial(
+                    self._handler_attempt.payloads.decode, self.announcement
+                )
             earlier, self._record = self._record, record
             record.may_be_committed = earlier.may_be_committed if earlier else self._may_have_run
             current_record.set(record)
@@ -403,7 +407,7 @@ class StepExecution:
         if self._is_cancelled:
             return
         self.outcome = outcome
-        if self._invocation.is_over and (
+        if self._handler_attempt.is_over and (
             outcome is not None or self.failed_attempts or self._guard
         ):
             self.keep()
@@ -447,7 +451,7 @@ class StepExecution:
                     return None
                 match self._decide(error, is_shutdown or attempt.is_inconclusive):
                     case Record(result):
-                        return encode_step_error(result, self._invocation.payloads)
+                        return encode_step_error(result, self._handler_attempt.payloads)
                     case Pause(reason):
                         await self._pause(reason)
                         return None
@@ -468,49 +472,51 @@ class StepExecution:
             return None
         if (guard := self._guard) is not None:
             guard.failed_attempts = self.failed_attempts
-            if refusal := guard.check(self._invocation):
+            if refusal := guard.check(self._handler_attempt):
                 return await self._on_refusal(refusal)
             self.failed_attempts = guard.failed_attempts
             if guard.has_start:  # it was reserved once the delay had passed
                 return await self._try_until_done()
-        crash = find_crash(self._invocation, self)
+        crash = find_crash(self._handler_attempt, self)
         if crash and self._fails_by_crashing and crash.attempts >= (self.retry.tries or inf):
             failed = give_up(FailedAttempt(self.name, crash.attempts), f"its process {crash.cause}")
-            return encode_step_error(failed, self._invocation.payloads)
+            return encode_step_error(failed, self._handler_attempt.payloads)
         if self.failed_attempts and not await self._back_off(None):
             return None
         return await self._try_until_done()
 
     async def _on_refusal(self, refusal: Refusal) -> Failure | None:
         assert self._guard is not None, "it has refused"
-        invocation = self._invocation
+        handler_attempt = self._handler_attempt
         match refusal:
             case Refusal.OUTCOME_UNKNOWN:
                 error = lose_outcome(self.name, None)
-                log_fault(f"step {self.name} of {invocation.description}", error, is_last=True)
-                return encode_step_error(error, invocation.payloads)
+                log_fault(f"step {self.name} of {handler_attempt.description}", error, is_last=True)
+                return encode_step_error(error, handler_attempt.payloads)
             case Refusal.UNSUPPORTED:
                 reason = ask_for_server(self.name)
-                log_fault(invocation.description, reason)
+                log_fault(handler_attempt.description, reason)
                 await self._pause(reason)
-            case Refusal.UNCONFIRMED if not invocation.is_over:
-                await delays_of(invocation).defer(self, partial(self._guard.hand_over, invocation))
+            case Refusal.UNCONFIRMED if not handler_attempt.is_over:
+                await delays_of(handler_attempt).defer(
+                    self, partial(self._guard.hand_over, handler_attempt)
+                )
         return None
 
     async def _pause(self, reason: BaseException) -> None:
-        if not self._invocation.is_over:
-            await delays_of(self._invocation).pause(self, reason)
+        if not self._handler_attempt.is_over:
+            await delays_of(self._handler_attempt).pause(self, reason)
 
     def _decide(self, error: BaseException, is_inconclusive: bool) -> Decision:
         """Classifies the latest attempt's error, and logs, reports and counts the failure."""
-        invocation, retry, record = self._invocation, self.retry, self._record
+        handler_attempt, retry, record = self._handler_attempt, self.retry, self._record
         number = self.failed_attempts + 1
         attempt = FailedAttempt(
             self.name,
             number,
             time_left_s=self._time_left_s,
             jitter=SystemEntropy().jitter(retry.jitter) if retry.jitter else 0,
-            wait_s_max=find_wait_s_max(invocation, retry, number),
+            wait_s_max=find_wait_s_max(handler_attempt, retry, number),
             is_in_doubt=record is not None and record.is_used and record.may_be_committed,
             is_at_most_once=self._guard is not None,
             is_inconclusive=is_inconclusive,
@@ -518,27 +524,27 @@ class StepExecution:
         self._report_attempt(error)
         decision = classify(error, attempt, self._step.options)
         if decision.error is not None:
-            subject = f"step {self.name} of {invocation.description}"
+            subject = f"step {self.name} of {handler_attempt.description}"
             is_last = isinstance(decision, Record)
             is_passing = number == 1 and not is_last
             log_fault(
                 subject, decision.error, is_passing=is_passing, is_last=is_last, attempt=number
             )
-            invocation.on_step_error(find_fault(decision.error))
+            handler_attempt.on_step_error(find_fault(decision.error))
         if isinstance(decision, Pause):
             self.retry_at_ms, self.pause_reason = PAUSING_AT_MS, decision.error
             self._count_failure(number)
         elif not isinstance(decision, Record):
-            self.retry_at_ms = invocation.clock.now_ms() + round(decision.wait_s * 1000)
+            self.retry_at_ms = handler_attempt.clock.now_ms() + round(decision.wait_s * 1000)
             self._count_failure(number)
             if self._guard is not None:
-                self._guard.permit_retry(invocation, number)
-            invocation.steps.hooks.on_retry(self._start.name, self.name, retry, number, error)
+                self._guard.permit_retry(handler_attempt, number)
+            handler_attempt.steps.hooks.on_retry(self._start.name, self.name, retry, number, error)
         return decision
 
     def _send(self, outcome: bytes | Failure) -> None:
-        send = partial(self._invocation.end_step, self.completion, outcome)
-        if (schedule := self._invocation.steps.hooks.schedule_result) is not None:
+        send = partial(self._handler_attempt.end_step, self.completion, outcome)
+        if (schedule := self._handler_attempt.steps.hooks.schedule_result) is not None:
             schedule(send)
         else:
             send()
@@ -551,28 +557,28 @@ class StepExecution:
         """
         _log.warning(
             "step %s of %s was interrupted by a shutdown and will run again: %s",
-            *(self.name, self._invocation.description, describe_error(error)),
+            *(self.name, self._handler_attempt.description, describe_error(error)),
         )
         assert self._live is not None, "the step has started"
         await shutdown.wait_for_other_steps(self, self._live)
         self.forget()
-        self._invocation.stop()
+        self._handler_attempt.stop()
 
     async def _back_off(self, error: BaseException | None, wait_s: float = 0) -> bool:
         """Waits until the step may be retried. Returns False if the invocation's attempt has ended.
 
         ``error`` is None if the step failed in an earlier attempt of the invocation.
         """
-        invocation = self._invocation
-        if invocation.is_over:
+        handler_attempt = self._handler_attempt
+        if handler_attempt.is_over:
             return False
         if error is not None:
             self._failure_at_ms = report_persistent_failure(
-                invocation, self, error, self._failure_at_ms
+                handler_attempt, self, error, self._failure_at_ms
             )
-        await delays_of(invocation).back_off(self, error, wait_s)
-        self._retried_at_ms = invocation.clock.now_ms()
-        return not invocation.is_over
+        await delays_of(handler_attempt).back_off(self, error, wait_s)
+        self._retried_at_ms = handler_attempt.clock.now_ms()
+        return not handler_attempt.is_over
 
     @property
     def _fails_by_crashing(self) -> bool:
@@ -604,7 +610,7 @@ class StepExecution:
     async def _try(self) -> Any:
         """Waits for a slot, and then calls the step's function once or returns a ``Refusal``."""
         attempt = self._attempt = cast("StepAttempt", running_step.get())
-        slots, in_thread = self._invocation.slots, self.call.runner is Runner.THREAD
+        slots, in_thread = self._handler_attempt.slots, self.call.runner is Runner.THREAD
         turn = slots.request(in_thread, self._start.id) if slots is not None else None
         try:
             if slots is not None and turn is not None:
@@ -616,7 +622,7 @@ class StepExecution:
                 await slots.wait_for_thread()
                 self._set_awaited_limit(None)
             if self._guard and (
-                refusal := await self._guard.commit_start(lambda: self._invocation)
+                refusal := await self._guard.commit_start(lambda: self._handler_attempt)
             ):
                 return refusal
             running.set_executing(self, True)
@@ -625,7 +631,7 @@ class StepExecution:
                 attempt.on_thread = partial(self._on_thread, attempt)
             early, self._early = self._early, None
             if early is None:
-                self._invocation.steps.hooks.on_attempt(self._start.name, self.name)
+                self._handler_attempt.steps.hooks.on_attempt(self._start.name, self.name)
             return await run_attempt(self.call, attempt, early)
         except asyncio.CancelledError as error:
             task = asyncio.current_task()
@@ -646,19 +652,22 @@ class StepExecution:
     def _set_awaited_limit(self, limit: Limit | None) -> None:
         self.awaited_limit = limit
         if limit is None:
-            self.slot_taken_at_ms = self._invocation.clock.now_ms()
-        self._invocation.reporter.update_soon()
+            self.slot_taken_at_ms = self._handler_attempt.clock.now_ms()
+        self._handler_attempt.reporter.update_soon()
 
     def fail_attempt(self, error: BaseException, delay_s: float | None) -> None:
         """Fails the invocation's attempt with the step's error, leaving the retry to the server."""
         if self.progress is not None:
-            self._invocation.reporter.on_progress(self, self.progress)
+            self._handler_attempt.reporter.on_progress(self, self.progress)
         self.forget()
-        if isinstance(error, NotDue) and self._invocation.start.capabilities.has_attempt_history:
+        if (
+            isinstance(error, NotDue)
+            and self._handler_attempt.start.capabilities.has_attempt_history
+        ):
             report = AttemptReport(self.completion, is_pending=True)
-            self._invocation.send_frame(MessageType.ATTEMPT_REPORT, encode_report(report))
+            self._handler_attempt.send_frame(MessageType.ATTEMPT_REPORT, encode_report(report))
         command = CommandPlace(self._number, self.name, MessageType.RUN_COMMAND)
-        self._invocation.fail_step(self.completion, error, delay_s, command)
+        self._handler_attempt.fail_step(self.completion, error, delay_s, command)
 
     def _encode(self, value: Any) -> bytes:
         """Serializes the step's result.
@@ -671,7 +680,9 @@ class StepExecution:
             if isinstance(value, Recorded):
                 content = value.content
             else:
-                content, self.result.returned = self.call.encode(value, self._invocation.payloads)
+                content, self.result.returned = self.call.encode(
+                    value, self._handler_attempt.payloads
+                )
         except Exception as error:  # bulkhead: pauses the invocation and reports it
             raise self._ask_for_result("has run, but", error) from None
         if self.failed_attempts:
@@ -681,7 +692,7 @@ class StepExecution:
     def _encode_in_transaction(self, value: Any) -> bytes:
         """Serializes a ``once`` step's result. If that fails, the transaction is rolled back."""
         try:
-            return self.call.encode(value, self._invocation.payloads)[0]
+            return self.call.encode(value, self._handler_attempt.payloads)[0]
         except Exception as error:  # bulkhead: pauses the invocation and reports it
             raise self._ask_for_result("was rolled back:", error) from None
 

@@ -67,7 +67,7 @@ def check_not_delegated(step: str, *, is_at_most_once: bool) -> None:
         f"concurrently, use `{step}.start(...)` with `perdure.sync`, or `asyncio.gather`"
     )
     loop = delegation.loop()
-    attempt = loop.invocation if loop is not None else None
+    attempt = loop.attempt if loop is not None else None
     if attempt is not None and (strict_mode.is_enabled or attempt.loop.is_guarded):
         attempt.fault = attempt.loop.refusal = OutsideStep(text)
         raise OutsideStep(text)

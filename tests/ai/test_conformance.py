@@ -44,7 +44,7 @@ class Engine:
     async def _run(self, agent: Agent[None, str], prompt: str, journal: Journal) -> EngineRun:
         outcomes = list[str | BaseException]()
 
-        async def main(invocation: HandlerAttempt) -> bytes:
+        async def main(attempt: HandlerAttempt) -> bytes:
             try:
                 outcomes.append((await agent.run(prompt)).output)
             except Exception as error:

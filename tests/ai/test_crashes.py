@@ -102,7 +102,7 @@ def graph() -> Main:
 def test_any_crash_and_order_gives_the_same_answer(framework: Callable[[], Main]) -> None:
     run = framework()
 
-    async def main(invocation: HandlerAttempt) -> bytes:
+    async def main(attempt: HandlerAttempt) -> bytes:
         return (await run()).encode()
 
     attempts = 0

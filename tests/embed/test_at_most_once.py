@@ -143,7 +143,7 @@ def test_step_runs_during_cleanup(durable):
 
 def test_start_is_not_committed_until_a_thread_is_free(durable, monkeypatch):
     def count_starts() -> int:
-        return len(current_step().invocation.steps.marks.latest)
+        return len(current_step().handler_attempt.steps.marks.latest)
 
     service = Service("AtMostOnceThreads", elsewhere=True)
 
@@ -171,7 +171,7 @@ def test_crash_during_a_backoff_loses_nothing(durable):
 def test_step_that_outlives_its_attempt_is_adopted(durable, delays):
     def disconnect(delays):
         if not attempts:
-            current_step().invocation.stop()
+            current_step().handler_attempt.stop()
         return submit(delays)
 
     durable.stub(post, disconnect)

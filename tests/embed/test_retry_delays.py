@@ -57,9 +57,9 @@ def invocations(monkeypatch: pytest.MonkeyPatch) -> list[HandlerAttempt]:
     """Collects the worker's side of each attempt."""
     invocations, init = list[HandlerAttempt](), HandlerAttempt.__init__
 
-    def collect(invocation: HandlerAttempt, *args: Any, **kwargs: Any) -> None:
-        init(invocation, *args, **kwargs)
-        invocations.append(invocation)
+    def collect(attempt: HandlerAttempt, *args: Any, **kwargs: Any) -> None:
+        init(attempt, *args, **kwargs)
+        invocations.append(attempt)
 
     monkeypatch.setattr(HandlerAttempt, "__init__", collect)
     return invocations

@@ -98,14 +98,14 @@ def run(version: int, piece: int = 1 << 20) -> str:
     """Returns the dialogue as text. The server's bytes arrive in pieces of this size."""
     log = _Log()
     called = Basket.handlers["add"]
-    invocation = HandlerAttempt(called.run, version, log, _Clock())
+    attempt = HandlerAttempt(called.run, version, log, _Clock())
     for kind, message in _SCRIPT:
         log.lines.append(f"server: {kind.name} {_show(message)}")
         data = encode_frame(kind, message.SerializeToString())
         for at in range(0, len(data), piece):
-            invocation.feed(data[at : at + piece])
+            attempt.feed(data[at : at + piece])
     log.lines.append("server ends its side")
-    invocation.end_input()
+    attempt.end_input()
     return "\n".join(log.lines) + "\n"
 
 

@@ -58,8 +58,8 @@ class RandomProgram:
         parts = [self._draw(depth + 1) for _ in range(dice.randint(1, 3))]
         return kind, dice.randint(1, 5), parts
 
-    async def main(self, invocation: HandlerAttempt) -> bytes:
-        run = _Run(self, invocation)
+    async def main(self, handler_attempt: HandlerAttempt) -> bytes:
+        run = _Run(self, handler_attempt)
         async with run.enter():
             for plan in self.plan:
                 await run.attempt(plan)
@@ -69,9 +69,9 @@ class RandomProgram:
 class _Run:
     """One attempt of a program. ``log`` has what happened, in order."""
 
-    def __init__(self, program: RandomProgram, invocation: HandlerAttempt) -> None:
+    def __init__(self, program: RandomProgram, handler_attempt: HandlerAttempt) -> None:
         self._program = program
-        self._invocation = invocation
+        self._handler_attempt = handler_attempt
         self.log = list[object]()
 
     @asynccontextmanager
@@ -116,13 +116,13 @@ class _Run:
         return await operate(self, number, plan[2])
 
     def step(self, name: str) -> Any:
-        journal = self._invocation.journal
+        journal = self._handler_attempt.journal
         completion = journal.next_completion()
         journal.add(commands.run(completion, name))
-        future: StepResult[str] = StepResult(self._invocation.loop, completion)
-        self._invocation.expect_into(future, _read)
+        future: StepResult[str] = StepResult(self._handler_attempt.loop, completion)
+        self._handler_attempt.expect_into(future, _read)
         work = LocalStep(future, name, name.encode, self._program.steps)
-        self._invocation.steps.add(work)
+        self._handler_attempt.steps.add(work)
         return future
 
     # --- Operations -------------------------------------------------------------------------------

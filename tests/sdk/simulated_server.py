@@ -35,8 +35,8 @@ class LocalStep:
         self._work = work
         self._started = started
 
-    def start(self, invocation: HandlerAttempt) -> None:
-        self._started.append(lambda: invocation.end_step(self.completion, self._work()))
+    def start(self, attempt: HandlerAttempt) -> None:
+        self._started.append(lambda: attempt.end_step(self.completion, self._work()))
 
     def keep(self) -> None:
         """Another attempt runs the step again."""
@@ -75,7 +75,7 @@ class SimulatedServer:
         self.is_strict = False
         self.traceparent = ""
         self.surviving_steps = dict[Any, Any]()
-        self.invocation: HandlerAttempt | None = None
+        self.attempt: HandlerAttempt | None = None
         self._is_over, self._is_input_closed = True, False
         self._in_order: deque[Callable[[], None]] = deque()  # recorded, and on their way
         self._awaited: bytes | None = None  # the condition of a paused invocation
@@ -134,21 +134,21 @@ class SimulatedServer:
             raise AssertionError(self.errors[-1])
         if self._is_over:
             return self._begin_attempt() or self._complete_paused()
-        assert self.invocation is not None
+        assert self.attempt is not None
         if self._in_order and not self._is_input_closed:
             self._in_order.popleft()()
         elif self.dice.random() < self.cut:
-            self.invocation.on_connection_lost()
+            self.attempt.on_connection_lost()
             self._is_over = True
         elif not self._is_input_closed and self.dice.random() < self.half_close:
             self._is_input_closed = True
-            self.invocation.end_input()
+            self.attempt.end_input()
         else:
             return self._choose()
         return True
 
     def _choose(self) -> bool:
-        assert self.invocation is not None
+        assert self.attempt is not None
         choices = len(self.due) * (not self._is_input_closed) + len(self.steps)
         if not choices:
             return False
@@ -158,7 +158,7 @@ class SimulatedServer:
         else:
             notification = self.due.pop(chosen - len(self.steps))
             self.journal.append(notification)
-            self.invocation.feed(encode_frame(*notification))
+            self.attempt.feed(encode_frame(*notification))
         return True
 
     def _begin_attempt(self) -> bool:
@@ -171,15 +171,15 @@ class SimulatedServer:
         self._in_order.clear()
         self._is_over = self._is_input_closed = False
         self._reader = FrameReader(1 << 30)
-        self.invocation = HandlerAttempt(
+        self.attempt = HandlerAttempt(
             self.main,
             self.version,
             self,
             SystemClock(),
             live_steps=self.surviving_steps,
         )
-        self.invocation.journal.is_strict = self.is_strict
-        self.invocation.traceparent = self.traceparent
+        self.attempt.journal.is_strict = self.is_strict
+        self.attempt.traceparent = self.traceparent
         start = (
             wire.data(1, bytes(24))
             + wire.text(2, "inv_1test")
@@ -191,8 +191,8 @@ class SimulatedServer:
         frames += [encode_frame(kind, payload) for kind, payload in self.journal]
         sent = b"".join(frames)
         at = self.dice.randrange(len(sent) + 1)
-        self.invocation.feed(sent[:at])
-        self.invocation.feed(sent[at:])
+        self.attempt.feed(sent[:at])
+        self.attempt.feed(sent[at:])
         return True
 
     def _complete_paused(self) -> bool:
@@ -274,9 +274,9 @@ class SimulatedServer:
 
     def _later(self, answer: bytes) -> None:
         """Delivers a notification that is recorded, before anything else."""
-        invocation = self.invocation
-        assert invocation is not None
-        self._in_order.append(lambda: invocation.feed(answer))
+        attempt = self.attempt
+        assert attempt is not None
+        self._in_order.append(lambda: attempt.feed(answer))
 
 
 def _report_id(call: dict[int, Any]) -> bytes:

@@ -293,9 +293,9 @@ def test_an_unused_reservation_expires(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_reservation_lasts_while_the_journal_arrives(monkeypatch: pytest.MonkeyPatch) -> None:
     feed = HandlerAttempt.feed
 
-    def feed_slowly(invocation: HandlerAttempt, data: bytes) -> None:
-        feed(invocation, data[:-1])
-        asyncio.get_running_loop().call_later(8, feed, invocation, data[-1:])
+    def feed_slowly(attempt: HandlerAttempt, data: bytes) -> None:
+        feed(attempt, data[:-1])
+        asyncio.get_running_loop().call_later(8, feed, attempt, data[-1:])
 
     async def scenario(scene: Scene) -> None:
         scene.send("a")

@@ -28,7 +28,7 @@ def find_discrepancies(halted: Halted, recording: Recording) -> list[str]:
 
 
 def _check_guard(halted: Halted) -> str:
-    refusal = halted.invocation.loop.refusal
+    refusal = halted.attempt.loop.refusal
     if refusal is None:
         return ""
     return (
@@ -38,7 +38,7 @@ def _check_guard(halted: Halted) -> str:
 
 
 def _check_arguments(halted: Halted) -> str:
-    comparison = halted.invocation.journal.arguments
+    comparison = halted.attempt.journal.arguments
     differences = comparison.differences if comparison is not None else []
     changed = [each for each in differences if not each.is_expected]
     if not changed:
@@ -54,11 +54,11 @@ def _check_arguments(halted: Halted) -> str:
 def _check_failure(halted: Halted, recording: Recording) -> str:
     ending = halted.recorded_failure
     recorded = recording.failure if ending is None else ending.message
-    recorded = decode_text(recorded, halted.invocation.payloads.codec)
+    recorded = decode_text(recorded, halted.attempt.payloads.codec)
     replayed = _describe_failure(halted)
-    has_ended = halted.invocation.has_ended
+    has_ended = halted.attempt.has_ended
     advice = ""
-    if around_handlers and not halted.invocation.runs_middleware:
+    if around_handlers and not halted.attempt.runs_middleware:
         advice = " Middleware doesn't run in this replay: try `perdure debug --middleware`."
     if replayed is None:
         # Steps don't run, so their failures can't recur.
@@ -84,7 +84,7 @@ def _describe_failure(halted: Halted) -> str | None:
     if isinstance(error, asyncio.CancelledError):
         return "cancelled"
     if isinstance(error, JournalMismatch):
-        return str(halted.invocation.journal.mismatch or error)  # a worker sends the last one
+        return str(halted.attempt.journal.mismatch or error)  # a worker sends the last one
     return to_failure(error).message if isinstance(error, TerminalError) else describe_error(error)
 
 

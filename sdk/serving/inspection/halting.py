@@ -48,13 +48,13 @@ class Halted(msgspec.Struct, frozen=True, kw_only=True):
     stacks: list[HaltedStack]
     commands: list[ReplayedCommand]
     error: BaseException | None
-    invocation: HandlerAttempt
+    attempt: HandlerAttempt
     recorded_failure: Failure | None
 
     @property
     def definition(self) -> str:
         """The name of the previous definition that was replayed, or "" for the current one."""
-        return name_definition(self.invocation)
+        return name_definition(self.attempt)
 
 
 async def replay_and_halt(
@@ -82,41 +82,41 @@ async def replay_and_halt(
         CannotReplay: The handler doesn't exist, or the journal is unusable.
     """
     output = _Output()
-    invocation, program = _prepare(app, recording, output)
-    recorder = Recorder(invocation.journal, recording.frames, program, on_command)
-    invocation.observer = recorder
+    attempt, program = _prepare(app, recording, output)
+    recorder = Recorder(attempt.journal, recording.frames, program, on_command)
+    attempt.observer = recorder
     if on_start is not None:
-        on_start(invocation)
+        on_start(attempt)
     loop = asyncio.get_running_loop()
-    loop.call_soon(invocation.end_input)
+    loop.call_soon(attempt.end_input)
     await output.closed.wait()
     try:
-        error = _find_error(invocation, recorder)
-        with invocation.loop:  # an exception's `__str__` is the program's code
-            stacks = find_stacks(invocation, recorder, error, is_failing=bool(recording.failure))
+        error = _find_error(attempt, recorder)
+        with attempt.loop:  # an exception's `__str__` is the program's code
+            stacks = find_stacks(attempt, recorder, error, is_failing=bool(recording.failure))
         halted = Halted(
             stacks=stacks,
             commands=recorder.commands,
             error=error,
-            invocation=invocation,
+            attempt=attempt,
             recorded_failure=recorder.find_recorded_failure(),
         )
         result = on_halt(halted)
         return await result if inspect.isawaitable(result) else result
     finally:
-        await _unwind(invocation)
+        await _unwind(attempt)
 
 
-async def _unwind(invocation: HandlerAttempt) -> None:
-    has_ended, exit_middleware = asyncio.Event(), invocation.on_end
+async def _unwind(attempt: HandlerAttempt) -> None:
+    has_ended, exit_middleware = asyncio.Event(), attempt.on_end
 
     def on_end(task: object) -> None:
         has_ended.set()
         if exit_middleware is not None:
             exit_middleware(task)
 
-    invocation.on_end = on_end
-    asyncio.get_running_loop().call_soon(invocation.end_observation)
+    attempt.on_end = on_end
+    asyncio.get_running_loop().call_soon(attempt.end_observation)
     await has_ended.wait()
 
 
@@ -143,19 +143,19 @@ def _prepare(
         )
     if not recording.has_begun:
         raise CannotReplay("The invocation hasn't started, so there is nothing to replay.")
-    invocation = app.invoke(handler, recording.version, output, SystemClock())
-    invocation.runs_steps = invocation.runs_middleware = False
+    attempt = app.invoke(handler, recording.version, output, SystemClock())
+    attempt.runs_steps = attempt.runs_middleware = False
     try:
-        invocation.journal.feed(recording.frames)
+        attempt.journal.feed(recording.frames)
     except InvalidMessage as error:
         raise CannotReplay(f"The journal is invalid: {error}.") from error
-    if not invocation.journal.is_complete:
+    if not attempt.journal.is_complete:
         raise CannotReplay("The journal is incomplete. Fetch it again.")
-    return invocation, ProgramFrames(handler.function)
+    return attempt, ProgramFrames(handler.function)
 
 
-def _find_error(invocation: HandlerAttempt, recorder: Recorder) -> BaseException | None:
-    for error in (recorder.mismatch, invocation.fault):
+def _find_error(attempt: HandlerAttempt, recorder: Recorder) -> BaseException | None:
+    for error in (recorder.mismatch, attempt.fault):
         if error is not None:
             return error
     return find_task_error(recorder.main)

@@ -73,7 +73,7 @@ class _Reporter:
     page. Stacks and warnings are added once the replay has halted.
     """
 
-    _invocation: HandlerAttempt
+    _attempt: HandlerAttempt
 
     def __init__(self, recording: Recording, first: int, limit: int, is_whole: bool) -> None:
         self._recording = recording
@@ -88,21 +88,21 @@ class _Reporter:
         self._nondeterministic: list[str] = []
         self._sources = Sources()
 
-    def on_start(self, invocation: HandlerAttempt) -> None:
-        self._invocation = invocation
-        guard.protect(invocation.loop, self._on_nondeterminism)
+    def on_start(self, attempt: HandlerAttempt) -> None:
+        self._attempt = attempt
+        guard.protect(attempt.loop, self._on_nondeterminism)
 
     def on_command(self, command: ReplayedCommand) -> bool:
         """Adds a step or call to the report, and returns whether it was added.
 
         Reports are paginated, so anything outside the requested page is skipped.
         """
-        loop = self._invocation.loop
+        loop = self._attempt.loop
         if loop.watch is not None and command.number > WATCHED_COMMANDS_MAX:
             if sys.getprofile() is loop.watch:
                 set_profile(None)
             loop.watch = None
-        index = self._invocation.start.known_entries if command.index is None else command.index
+        index = self._attempt.start.known_entries if command.index is None else command.index
         if index < self._first or self._next_from is not None:
             return False
         is_full = len(self._page) >= self._limit or self._characters >= PAGE_CHARACTERS_MAX
@@ -118,7 +118,7 @@ class _Reporter:
         return True
 
     def make_report(self, halted: Halted) -> InspectionReport:
-        comparison = halted.invocation.journal.arguments
+        comparison = halted.attempt.journal.arguments
         changed = {each.command for each in comparison.differences} if comparison else set()
         commands = tuple(
             InspectedCommand(
@@ -147,7 +147,7 @@ class _Reporter:
             known.append(description)
 
     def _format_arguments(self, command: ReplayedCommand) -> tuple[InspectedArgument, ...]:
-        journal, loop = self._invocation.journal, self._invocation.loop
+        journal, loop = self._attempt.journal, self._attempt.loop
         refusal = loop.refusal
         journal.is_ended = True  # so that a `__repr__` can't add commands to the replay
         try:

@@ -36,18 +36,18 @@ class HaltedStack(msgspec.Struct, kw_only=True):
 
 
 def find_stacks(
-    invocation: HandlerAttempt, recorder: Recorder, error: BaseException | None, *, is_failing: bool
+    attempt: HandlerAttempt, recorder: Recorder, error: BaseException | None, *, is_failing: bool
 ) -> list[HaltedStack]:
     """Returns the stacks of a halted replay, with failures first.
 
     ``is_failing`` is true if the server has recorded a failed attempt.
     """
     stacks = _find_error_stacks(error, recorder) if error is not None else []
-    if invocation.has_ended:
+    if attempt.has_ended:
         return stacks
-    waiting = _find_waiting_stacks(invocation.loop.tasks.values(), recorder)
+    waiting = _find_waiting_stacks(attempt.loop.tasks.values(), recorder)
     if error is None:
-        stacks = _merge(_find_failing_steps(invocation, recorder))
+        stacks = _merge(_find_failing_steps(attempt, recorder))
         if is_failing and not stacks:
             waiting += _merge(_find_unfinished_steps(recorder))
     elif not stacks[0].frames and waiting:
@@ -102,9 +102,9 @@ def _describe_mismatch(mismatch: JournalMismatch) -> str:
     return f"Journal mismatch: {'; '.join(details) or mismatch}"
 
 
-def _find_failing_steps(invocation: HandlerAttempt, recorder: Recorder) -> Iterator[HaltedStack]:
+def _find_failing_steps(attempt: HandlerAttempt, recorder: Recorder) -> Iterator[HaltedStack]:
     """Yields the call stack of each step for which the server has recorded failed attempts."""
-    report = invocation.start.step_report or invocation.start.attempts_report
+    report = attempt.start.step_report or attempt.start.attempts_report
     unfinished = recorder.find_unfinished()
     for attempts in decode_report(report).failed_attempts if report else ():
         if (step := unfinished.get(attempts.completion)) is not None:

@@ -13,7 +13,7 @@ import pytest
 from tests.sdk.handler_runs import make
 
 from perdure.sdk.runtime import logs
-from perdure.sdk.runtime.handler_attempt import running_invocation
+from perdure.sdk.runtime.handler_attempt import running_handler_attempt
 from perdure.sdk.runtime.stdlib_patches import install_patches
 
 CARD = "4242"
@@ -107,8 +107,8 @@ def test_failure_in_the_middle_of_a_replay_is_logged(durable, caplog):
 
     @make
     async def restock() -> None:
-        if running_invocation().journal.is_replaying and failures:
-            running_invocation().abort(failures.pop())
+        if running_handler_attempt().journal.is_replaying and failures:
+            running_handler_attempt().abort(failures.pop())
         await asyncio.sleep(3600)
 
     assert durable.run(restock).result is None

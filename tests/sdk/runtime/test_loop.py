@@ -26,9 +26,9 @@ def test_attempt_can_start_and_stop_inside_a_task():
 
     async def serve():
         task = asyncio.current_task()
-        invocation = HandlerAttempt(handler, 7, ClosedOutput(), SystemClock())
-        invocation.feed(_START + _INPUT)
-        invocation.stop()
+        attempt = HandlerAttempt(handler, 7, ClosedOutput(), SystemClock())
+        attempt.feed(_START + _INPUT)
+        attempt.stop()
         assert asyncio.current_task() is task
 
     asyncio.run(serve())
@@ -36,9 +36,9 @@ def test_attempt_can_start_and_stop_inside_a_task():
 
 
 def _start(handler):
-    invocation = HandlerAttempt(handler, 7, ClosedOutput(), SystemClock())
-    invocation.feed(_START + _INPUT)
-    return invocation
+    attempt = HandlerAttempt(handler, 7, ClosedOutput(), SystemClock())
+    attempt.feed(_START + _INPUT)
+    return attempt
 
 
 async def _sleep(_):
@@ -51,9 +51,9 @@ def test_new_task_is_not_compared_with_those_of_other_attempts(monkeypatch):
         DurableTask, "__eq__", lambda a, b: compared.append({id(a), id(b)}) or a is b
     )
     waiting = [_start(_sleep) for _ in range(100)]
-    own = {id(task) for invocation in waiting for task in invocation.loop.tasks.values()}
-    for invocation in waiting:
-        invocation.stop()
+    own = {id(task) for attempt in waiting for task in attempt.loop.tasks.values()}
+    for attempt in waiting:
+        attempt.stop()
     assert len(own) == len(waiting)
     assert not [pair for pair in compared if pair <= own]  # earlier tests may have left other tasks
 

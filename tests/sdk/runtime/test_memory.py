@@ -35,21 +35,21 @@ class _Output:
         """Nothing is open."""
 
 
-async def _return(invocation: HandlerAttempt) -> bytes:
+async def _return(attempt: HandlerAttempt) -> bytes:
     return b"1"
 
 
 def test_completed_invocations_leave_no_cycles() -> None:
-    invocation = HandlerAttempt(_return, 7, _Output(), SystemClock())
+    attempt = HandlerAttempt(_return, 7, _Output(), SystemClock())
     start = wire.data(1, b"id") + wire.number(3, 1)
     gc.disable()
     try:
-        invocation.feed(encode_frame(MessageType.START, start))
-        invocation.feed(encode_frame(MessageType.INPUT_COMMAND, b""))
-        invocation.end_input()
-        assert invocation.is_over
-        found = weakref.ref(invocation)
-        del invocation
+        attempt.feed(encode_frame(MessageType.START, start))
+        attempt.feed(encode_frame(MessageType.INPUT_COMMAND, b""))
+        attempt.end_input()
+        assert attempt.is_over
+        found = weakref.ref(attempt)
+        del attempt
         assert found() is None
     finally:
         gc.enable()

@@ -51,11 +51,11 @@ def test_failure_just_before_the_signal_is_not_recorded(number, options):
 
     async def attempt():
         sink = Sink()
-        invocation = HandlerAttempt(publish.run, 7, sink, SystemClock())
+        handler_attempt = HandlerAttempt(publish.run, 7, sink, SystemClock())
         start = wire.data(1, bytes(24)) + wire.text(2, "inv_1") + wire.number(3, 1)
         frames = encode_frame(MessageType.START, start) + encode_frame(0x400, wire.value(14, b""))
-        asyncio.get_running_loop().call_soon(invocation.feed, frames)
-        await until(lambda: invocation.is_over)
+        asyncio.get_running_loop().call_soon(handler_attempt.feed, frames)
+        await until(lambda: handler_attempt.is_over)
         return sink.results
 
     assert asyncio.run(attempt()) == {2: b"1"}  # the other step has had time to finish

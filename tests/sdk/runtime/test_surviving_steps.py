@@ -26,14 +26,14 @@ class FixedClock(SystemClock):
 async def _attempt(handler: Handler[..., Any], moment_ms: int, surviving: dict[Any, Any]) -> bytes:
     """Runs an attempt until its second result, and loses it."""
     sink = Sink()
-    invocation = HandlerAttempt(handler.run, 7, sink, FixedClock(moment_ms), live_steps=surviving)
+    attempt = HandlerAttempt(handler.run, 7, sink, FixedClock(moment_ms), live_steps=surviving)
     start = wire.data(1, bytes(24)) + wire.text(2, "inv_1") + wire.number(3, 1)
     recorded = encode_frame(MessageType.START, start) + encode_frame(0x400, wire.value(14, b""))
     loop = asyncio.get_running_loop()
-    loop.call_soon(invocation.feed, recorded)
+    loop.call_soon(attempt.feed, recorded)
     await until(lambda: 2 in sink.results)
-    loop.call_soon(invocation.on_connection_lost)
-    await until(lambda: invocation.is_over)
+    loop.call_soon(attempt.on_connection_lost)
+    await until(lambda: attempt.is_over)
     return sink.results[2]
 
 
@@ -108,15 +108,15 @@ def test_step_that_outlives_its_handler_can_be_stopped_until_it_ends(is_killed: 
 
     async def run() -> None:
         registry = dict[Any, Any]()
-        invocation = HandlerAttempt(main.run, 7, Sink(), SystemClock(), live_steps=registry)
+        attempt = HandlerAttempt(main.run, 7, Sink(), SystemClock(), live_steps=registry)
         start = wire.data(1, bytes(24)) + wire.text(2, "inv_1") + wire.number(3, 1)
         entries = encode_frame(MessageType.START, start) + encode_frame(0x400, wire.value(14, b""))
         loop = asyncio.get_running_loop()
-        loop.call_soon(invocation.feed, entries)
+        loop.call_soon(attempt.feed, entries)
         await began.wait()
         timer = wire.number(1, 2) + wire.data(4, b"")
-        loop.call_soon(invocation.feed, encode_frame(MessageType.SLEEP_COMPLETION, timer))
-        await until(lambda: invocation.has_ended)
+        loop.call_soon(attempt.feed, encode_frame(MessageType.SLEEP_COMPLETION, timer))
+        await until(lambda: attempt.has_ended)
         if is_killed:
             registry[bytes(24)].stop_all(lambda: None)
         may_end.set()

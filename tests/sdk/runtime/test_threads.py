@@ -159,11 +159,11 @@ def test_thread_ends_with_its_attempt(is_lost: bool) -> None:
         loop = asyncio.get_running_loop()
         loop.call_soon(server.advance)
         await until(lambda: len(server.journal) == 2)  # with the timer
-        assert server.invocation is not None and server.invocation.threads == 1
+        assert server.attempt is not None and server.attempt.threads == 1
         if is_lost:
-            loop.call_soon(server.invocation.on_connection_lost)
+            loop.call_soon(server.attempt.on_connection_lost)
         else:
-            loop.call_soon(server.invocation.note_waiting, THREAD_WAIT_MS)
+            loop.call_soon(server.attempt.note_waiting, THREAD_WAIT_MS)
         await until(lambda: ended)
         await until(lambda: not threads.are_computing())
         assert server.is_paused is not is_lost

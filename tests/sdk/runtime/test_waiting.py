@@ -43,17 +43,17 @@ def begin(main: Callable[[], Coroutine[Any, Any, None]], version: int = 7) -> tu
         await main()
         return b""
 
-    invocation = HandlerAttempt(run, version, sent, SystemClock())
+    attempt = HandlerAttempt(run, version, sent, SystemClock())
     start = wire.data(1, bytes(24)) + wire.text(2, "inv_1") + wire.number(3, 1)
-    invocation.feed(encode_frame(MessageType.START, start))
-    invocation.feed(encode_frame(MessageType.INPUT_COMMAND, wire.value(14, b"")))
-    return invocation, sent
+    attempt.feed(encode_frame(MessageType.START, start))
+    attempt.feed(encode_frame(MessageType.INPUT_COMMAND, wire.value(14, b"")))
+    return attempt, sent
 
 
 def suspend(main: Callable[[], Coroutine[Any, Any, None]], version: int = 7) -> Any:
     """Runs a handler until it waits, and returns its suspension."""
-    invocation, sent = begin(main, version)
-    invocation.end_input()
+    attempt, sent = begin(main, version)
+    attempt.end_input()
     kind, payload = sent.frames[-1]
     assert kind == MessageType.SUSPENSION
     return pb.SuspensionMessage.FromString(payload)
@@ -154,9 +154,9 @@ def test_running_step_is_needed_like_a_call() -> None:
         await asyncio.gather(branch(), _export())
 
     async def report() -> object:
-        invocation, _ = begin(main)
-        condition = pb.Future.FromString(invocation.find_condition().encode())
-        invocation.on_connection_lost()
+        attempt, _ = begin(main)
+        condition = pb.Future.FromString(attempt.find_condition().encode())
+        attempt.on_connection_lost()
         return show(condition)
 
     assert asyncio.run(report()) == (_ANY, [1], [needed(1, 3)])
@@ -176,12 +176,12 @@ def test_sleep_after_a_cancelled_wait_awaits_only_its_timer(
         start_waiting().cancel()  # as a timeout does
         await asyncio.sleep(86_400)
 
-    invocation, sent = begin(main)
+    attempt, sent = begin(main)
     kind, payload = sent.frames[-1]
     assert kind == MessageType.AWAITING_ON
     awaited = pb.AwaitingOnMessage.FromString(payload).awaiting_on
-    assert show(awaited) == (_ANY, [invocation.journal.last_completion, 1], [])
-    invocation.on_connection_lost()
+    assert show(awaited) == (_ANY, [attempt.journal.last_completion, 1], [])
+    attempt.on_connection_lost()
 
 
 def test_long_sleep_is_announced_again_after_an_acknowledgement() -> None:
@@ -190,12 +190,12 @@ def test_long_sleep_is_announced_again_after_an_acknowledgement() -> None:
     async def main() -> None:
         await asyncio.sleep(86_400 - now().second)
 
-    invocation, sent = begin(main)
+    attempt, sent = begin(main)
     sent.frames.clear()
     ack = pb.ProposeRunCompletionAckMessage(completion_id=1).SerializeToString()
-    invocation.feed(encode_frame(MessageType.PROPOSE_RUN_COMPLETION_ACK, ack))
+    attempt.feed(encode_frame(MessageType.PROPOSE_RUN_COMPLETION_ACK, ack))
     assert [kind for kind, _ in sent.frames] == [MessageType.AWAITING_ON]
-    invocation.on_connection_lost()
+    attempt.on_connection_lost()
 
 
 def test_cancelled_call_awaits_only_the_id_that_its_cancellation_needs() -> None:
@@ -216,10 +216,10 @@ def test_suspension_is_flat_in_older_protocols(version: int) -> None:
 
 @pytest.mark.parametrize("version", [6, 7])
 def test_long_wait_is_announced_once(version: int) -> None:
-    invocation, sent = begin(_gather, version)
+    attempt, sent = begin(_gather, version)
     before = len(sent.frames)
-    invocation.note_waiting(100)
-    invocation.note_waiting(200)
+    attempt.note_waiting(100)
+    attempt.note_waiting(200)
     new = sent.frames[before:]
     assert [kind for kind, _ in new] == [MessageType.AWAITING_ON] * (version == 7)
     for _, payload in new:
@@ -229,19 +229,19 @@ def test_long_wait_is_announced_once(version: int) -> None:
 
 
 async def _work() -> None:
-    invocation = current()
-    completion = invocation.journal.next_completion()
-    invocation.journal.add(commands.run(completion, "work"))
-    result = invocation.expect(completion, lambda found: found.content)
-    invocation.steps.add(LocalStep(result, "work", bytes, []))
+    attempt = current()
+    completion = attempt.journal.next_completion()
+    attempt.journal.add(commands.run(completion, "work"))
+    result = attempt.expect(completion, lambda found: found.content)
+    attempt.steps.add(LocalStep(result, "work", bytes, []))
     await result
 
 
 def test_server_isnt_told_that_it_has_to_record_a_result() -> None:
-    invocation, sent = begin(_work)
-    invocation.end_step(1, b"1")
+    attempt, sent = begin(_work)
+    attempt.end_step(1, b"1")
     before = len(sent.frames)
-    assert not invocation.note_waiting(100)
+    assert not attempt.note_waiting(100)
     assert len(sent.frames) == before
 
 
@@ -262,9 +262,9 @@ def test_lost_attempt_unwinds_everything() -> None:
         finally:
             ended.append("main")
 
-    invocation, sent = begin(main)
+    attempt, sent = begin(main)
     before = len(sent.frames)
-    invocation.on_connection_lost()
+    attempt.on_connection_lost()
     assert ended == ["branch", "main"]
-    assert not invocation.loop.tasks
+    assert not attempt.loop.tasks
     assert len(sent.frames) == before

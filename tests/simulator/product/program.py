@@ -21,7 +21,7 @@ import perdure
 from perdure import Gather, Pool, Service, TerminalError, Unique, handler, step
 from perdure.sdk.api.handlers import declared
 from perdure.sdk.errors import JournalMismatch
-from perdure.sdk.runtime.handler_attempt import running_invocation
+from perdure.sdk.runtime.handler_attempt import running_handler_attempt
 
 SECRET = "secret-of-"
 SHARED = "everyone"
@@ -371,7 +371,7 @@ class _Interpreter:
         await self._configure(loop.token)
         items, settled = [f"{loop.token}a", f"{loop.token}b"], _worlds[-1].settled_loops
         # Only one replay differs, as if on another worker, so that the invocation can still end.
-        is_recorded = running_invocation().journal.commands_to_replay >= len(items)
+        is_recorded = running_handler_attempt().journal.commands_to_replay >= len(items)
         if is_recorded and loop.token not in settled:
             settled.add(loop.token)
             items.reverse()

@@ -95,7 +95,7 @@ class SdkAttempt:
         self._stream = stream
         self._path = path
         self._headers = headers
-        self._invocation: HandlerAttempt | None = None
+        self._attempt: HandlerAttempt | None = None
         self._is_lost = False
         process.attempts.add(self)
 
@@ -107,33 +107,33 @@ class SdkAttempt:
             self._process.losses += 1
             self.lose()
             return
-        if self._invocation is None:
-            self._invocation = self._begin()
-        self._invocation.feed(data)
+        if self._attempt is None:
+            self._attempt = self._begin()
+        self._attempt.feed(data)
 
     def _begin(self) -> HandlerAttempt:
         service, _, name = self._path.removeprefix("/invoke/").partition("/")
         handler = self._process.app.find(service, name)
         assert handler is not None
-        invocation = self._process.app.invoke(handler, 7, self, self._process.clock)
-        streams = invocation.steps.streams
+        attempt = self._process.app.invoke(handler, 7, self, self._process.clock)
+        streams = attempt.steps.streams
         streams.address = self._headers[HEADER.encode()].decode()
         if self._headers.get(stream_frames.HEADER.encode()) == stream_frames.VERSION.encode():
-            streams.offer_channel(invocation.journal, self.write, self._process.publishing)
-        return invocation
+            streams.offer_channel(attempt.journal, self.write, self._process.publishing)
+        return attempt
 
     def receive_end(self) -> None:
         """The node closed its side of the stream."""
-        if self._invocation is not None and not self._is_lost:
-            self._invocation.end_input()
+        if self._attempt is not None and not self._is_lost:
+            self._attempt.end_input()
 
     def drop(self) -> None:
         """The node reset the stream."""
         if not self._is_lost:
             self._is_lost = True
             self._process.attempts.discard(self)
-            if self._invocation is not None:
-                asyncio.get_running_loop().call_soon(self._invocation.on_connection_lost)
+            if self._attempt is not None:
+                asyncio.get_running_loop().call_soon(self._attempt.on_connection_lost)
 
     def lose(self) -> None:
         """Breaks the connection for both sides."""

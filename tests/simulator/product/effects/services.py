@@ -17,7 +17,7 @@ from tests.simulator.product.effects.world import Note, Run, World
 import perdure
 from perdure import TerminalError, handler
 from perdure.sdk.api.handlers import declared
-from perdure.sdk.runtime.handler_attempt import running_invocation
+from perdure.sdk.runtime.handler_attempt import running_handler_attempt
 from perdure.sdk.steps.step_options import DeclaredSteps
 
 RETENTION_S = 3600
@@ -65,7 +65,7 @@ class DurableInterpreter(Interpreter):
         self.receipt.update(job.receipt)
         self._services, self._job, self._instance = services, job, instance
         self._body = _decode(job.body)
-        self._world, self._attempt = _worlds[-1], running_invocation()
+        self._world, self._attempt = _worlds[-1], running_handler_attempt()
         self._has_stumbled = False
         self._notes: list[Note] = []
         # Runs can share an id, but each has its own random seed.
