@@ -61,7 +61,7 @@ def _django(_url: str) -> Send:
 
 
 PLAIN = "tests.budgets.programs.plain"
-FAN_OUT_KEYS = list("abcdkn")  # two in each partition
+FAN_OUT_KEYS = ["0", "1", "2", "3", "4", "5", "6", "11"]  # two in each partition
 _ORDER = {"lines": [{"sku": "SKU-000001", "count": 1}] * 10}
 _MONTH_SECONDS = 30 * 86_400
 
