@@ -1,5 +1,6 @@
 """The costs of requests and startup stay within their ceilings. See README.md."""
 
+import sys
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache
@@ -8,6 +9,7 @@ from pathlib import Path
 from types import CodeType
 
 import pytest
+from tests.budgets import probe
 from tests.budgets.budget_file import BudgetFile
 from tests.budgets.counted_node import CountedNode, Sample, counted_node
 from tests.budgets.environment import create_environment
@@ -67,6 +69,23 @@ def test_fan_out_reaches_every_partition() -> None:
     count = WORKLOADS["fan_out"].partition_count
     partitions = {partition_of(key_partition_key(key), count) for key in FAN_OUT_KEYS}
     assert len(partitions) == count > 1
+
+
+def test_probe_counts_work_that_makes_no_calls(monkeypatch: pytest.MonkeyPatch) -> None:
+    def loop(iterations: int) -> None:
+        for _ in range(iterations):
+            pass
+
+    counters = Counter({probe.IS_SAMPLING: True})
+    monkeypatch.setattr(probe, "_counters", counters)
+    previous = sys.gettrace()
+    sys.settrace(probe._trace_frame)
+    try:
+        loop(1000)
+    finally:
+        sys.settrace(previous)
+    # Each iteration fetches a number, stores it and jumps back.
+    assert counters[probe.INSTRUCTIONS] >= 3 * 1000
 
 
 def _check(section: str, costs: Costs) -> None:
