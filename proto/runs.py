@@ -30,6 +30,9 @@ SAGA_FAILED = "saga"
 DEFER_CANCELLATION = "defer cancellation"
 """The name of the journal entry from which a cancellation waits for cleanup to finish."""
 
+EXPLICIT_CANCEL = "explicit cancel"
+"""The name of the journal entry from which no function's name makes its cancellation a timeout."""
+
 KEEP_STATE = "keep state"
 """The name of the journal entry with which a rerun skips a write that was already stored."""
 
@@ -39,7 +42,7 @@ RELOAD_STATE = "reload state"
 ANNOUNCEMENT_SUFFIX = " begins"
 """Follows the name of a ``once`` step in the journal entry that announces the step."""
 
-SAGA_MARKERS = (SAGA_SCOPE, SAGA_ERROR_HANDLED, SAGA_CANCELLED, SAGA_INCOMPLETE)
+SAGA_MARKERS = (SAGA_SCOPE, SAGA_ERROR_HANDLED, SAGA_CANCELLED, SAGA_INCOMPLETE, EXPLICIT_CANCEL)
 """The journal entries that the SDK records for sagas. They have no side effects."""
 
 _Number = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]

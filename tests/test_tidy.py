@@ -4,6 +4,7 @@ Each test lists all breaches of one rule.
 """
 
 import ast
+import re
 from collections.abc import Iterable, Iterator
 from configparser import ConfigParser
 from pathlib import Path
@@ -12,6 +13,12 @@ from tests.support.syntax import nodes, outline, python_files
 from tools.repository import ROOT, SOURCES
 
 FUNCTION_LINES_MAX = 60
+# asyncio's private attributes and functions.
+_ASYNCIO_INTERNALS = (
+    "_(abort|aborting|aexit|args|callback|callbacks|cancel_and_wait|cancel_message|cancelled"
+    "|children|coro|done|exception|exiting|fut_waiter|getters|log_traceback|must_cancel"
+    "|on_completed_fut|on_task_done|on_timeout|parent_task|release_waiter|GatheringFuture.*)"
+)
 
 
 def report(breaches: Iterable[str]) -> None:
@@ -52,6 +59,30 @@ def _pure_files() -> Iterator[Path]:
     for module in config["importlinter:contract:pure"]["source_modules"].split():
         name = module.removeprefix("perdure.").replace(".", "/")
         yield from python_files(name) or [ROOT / f"{name}.py"]
+
+
+def test_sdk_reads_asyncio_internals_in_one_module() -> None:
+    report(
+        f"{path}:{line}: use {name} through sdk/runtime/asyncio_internals.py"
+        for path in python_files("sdk", "embed", "ai")
+        if path.name != "asyncio_internals.py"
+        for line, name in _foreign_names(nodes(path, if_contains=rf'[."]{_ASYNCIO_INTERNALS}\b'))
+        if re.fullmatch(_ASYNCIO_INTERNALS, name)
+    )
+
+
+def _foreign_names(items: list[ast.AST]) -> Iterator[tuple[int, str]]:
+    """Yields a module's strings and attributes, except for the attributes that it defines."""
+    own = {item.name for item in items if isinstance(item, ast.FunctionDef | ast.AsyncFunctionDef)}
+    attributes = [item for item in items if isinstance(item, ast.Attribute)]
+    on_self = [item for item in attributes if ast.unparse(item.value) == "self"]
+    own |= {item.attr for item in on_self if isinstance(item.ctx, ast.Store)}
+    for item in attributes:
+        if item.attr not in own or item not in on_self:
+            yield item.lineno, item.attr
+    for item in items:
+        if isinstance(item, ast.Constant) and isinstance(item.value, str) and item.value not in own:
+            yield item.lineno, item.value
 
 
 def test_broad_excepts_are_bulkheads() -> None:

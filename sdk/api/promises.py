@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 from perdure.sdk.errors import OutsideHandler, TerminalError
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.journal import Notification
+from perdure.sdk.runtime.asyncio_internals import has_unseen_error
 from perdure.sdk.runtime.awaited import guard_future, watch_value
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt, current
 from perdure.sdk.runtime.loop import DurableFuture
@@ -119,7 +120,7 @@ async def check_completed(completed: list[DurableFuture[None]]) -> None:
     for future in completed:
         if not future.done():
             await asyncio.wait([future])
-        if future._log_traceback:  # the exception was never retrieved
+        if has_unseen_error(future):
             future.result()
 
 

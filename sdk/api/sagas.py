@@ -77,7 +77,7 @@ class Saga:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        with self._exiting(error) as rollback:
+        with self._ending(error) as rollback:
             if rollback is None:
                 return
             if (stopping := rollback.stop_work()) is not None:
@@ -111,7 +111,7 @@ class Saga:
             sagas.leave(scope)
 
     @contextmanager
-    def _exiting(self, error: BaseException | None) -> Iterator["_Rollback | None"]:
+    def _ending(self, error: BaseException | None) -> Iterator["_Rollback | None"]:
         """Ends the block, and provides a rollback if it has failed permanently or been cancelled.
 
         If ``error`` is retryable but a cancellation was pending, this raises ``CancelledError``

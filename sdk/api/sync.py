@@ -662,7 +662,7 @@ class Saga(sagas.Saga):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        with self._exiting(error) as rollback:
+        with self._ending(error) as rollback:
             if rollback is None:
                 return
             if is_in_sync_handler() and (stopping := rollback.stop_work()) is not None:

@@ -9,11 +9,11 @@ import asyncio
 import sys
 import warnings
 from collections.abc import Generator
-from functools import cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from perdure.proto.frames import MessageType
 from perdure.sdk.own_log import log as _log
+from perdure.sdk.runtime.asyncio_internals import add_mixin
 from perdure.sdk.runtime.awaited import note_waiting
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.waiting import find_unattended, has_lost_race
@@ -42,7 +42,7 @@ class IdleWait(NamedTuple):
 
     def track_reading(self) -> None:
         if not isinstance(self.holder, _ReadTracker):
-            self.holder.__class__ = _tracked(type(self.holder))
+            add_mixin(self.holder, _ReadTracker)
 
     def is_blocking(self, later: DurableFuture[Any], main: "asyncio.Task[Any]") -> bool:
         """Returns whether the handler is waiting for ``later`` instead of this wait."""
@@ -107,8 +107,3 @@ class _ReadTracker(asyncio.Future[Any]):
             self.is_read = True
             note_waiting(self)
         return super().done()
-
-
-@cache
-def _tracked(kind: type) -> Any:
-    return type(kind.__name__, (_ReadTracker, kind), {})

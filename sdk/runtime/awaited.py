@@ -10,14 +10,14 @@ import sys
 import warnings
 from collections.abc import Callable, Generator
 from contextvars import Context
-from functools import cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from perdure.proto.frames import MessageType
 from perdure.sdk import strict_mode
 from perdure.sdk.own_log import log as _log
+from perdure.sdk.runtime.asyncio_internals import add_mixin, has_unseen_error
 from perdure.sdk.runtime.loop import DurableFuture, DurableLoop, DurableTask
-from perdure.sdk.runtime.pending import PendingFuture
+from perdure.sdk.runtime.pending import PENDING_CLASS_NAME, PendingFuture
 from perdure.sdk.source_location import find_user_code, is_users
 
 if TYPE_CHECKING:
@@ -108,12 +108,6 @@ class WatchedTask(_AwaitTracker, DurableTask[Any]):
         return super().cancel(msg)
 
 
-@cache
-def _watched(kind: type[DurableFuture[Any]], mixin: type = _Watched) -> type[DurableFuture[Any]]:
-    # Other libraries' errors quote this name, from which ``describe_error`` derives the fix.
-    return type("PendingResult" if mixin is _Guarded else kind.__name__, (mixin, kind), {})
-
-
 def watch_future(future: DurableFuture[Any], name: str, *, can_be_sent: bool = False) -> None:
     """Registers a step or call for the missing-``await`` warning.
 
@@ -174,7 +168,7 @@ def guard_future(future: DurableFuture[Any], subject: str, **attributes: object)
     message, and ``attributes`` are set on the future. Does nothing in an async handler.
     """
     if future.durable_loop.is_paused:
-        future.__class__ = _watched(type(future), _Guarded)
+        add_mixin(future, _Guarded, PENDING_CLASS_NAME)
         for name, value in {**attributes, "_subject": subject}.items():
             setattr(future, name, value)
 
@@ -218,8 +212,7 @@ async def check_unawaited(attempt: "HandlerAttempt") -> None:
     if unfinished and (recorded is None or recorded.kind != MessageType.OUTPUT_COMMAND):
         attempt.steps.check_awaited(attempt.completions_before)
         await asyncio.wait(unfinished, timeout=UNAWAITED_WAIT_MS / 1000)
-    # asyncio keeps ``_log_traceback`` set until a future's exception has been retrieved.
-    failed = [future for future in discarded if future._log_traceback]
+    failed = [future for future in discarded if has_unseen_error(future)]
     loop.unseen_failures += failed[1:]  # only the first error can be raised
     # Waiting has marked them as awaited, but the handler still needs the warning.
     loop.unawaited |= {hash(future): Unawaited(future, text) for future, text in discarded.items()}
@@ -234,7 +227,7 @@ def log_unawaited(loop: DurableLoop) -> None:
         for future, text in loop.unawaited.values()
         if isinstance(future, _Guarded)
         and future.is_work
-        and not future._log_traceback  # the loop logs its failure
+        and not has_unseen_error(future)  # the loop logs its failure
         and not (future.has_handle and future.done())  # it finished, so no error was lost
     ]
     for text in dict.fromkeys(texts):
@@ -243,7 +236,7 @@ def log_unawaited(loop: DurableLoop) -> None:
 
 def _watch(future: DurableFuture[Any], text: str) -> None:
     if not isinstance(future, _Watched):
-        future.__class__ = _watched(type(future))
+        add_mixin(future, _Watched)
     future.durable_loop.unawaited[hash(future)] = Unawaited(future, text)
 
 
@@ -264,6 +257,6 @@ def warn_of_unawaited(loop: DurableLoop, *, is_replay: bool) -> None:
             continue  # the warning is only for tasks that will never finish
         if isinstance(result, _Guarded) and result.is_work:
             continue  # see ``log_unawaited``
-        if result.cancelled() or result._log_traceback:  # the loop logs its failure
+        if result.cancelled() or has_unseen_error(result):  # the loop logs its failure
             continue
         warnings.warn(text, RuntimeWarning, stacklevel=2)

@@ -10,12 +10,12 @@ doesn't meet the error is interrupted where it departs from the journal, and unw
 
 import asyncio
 from collections.abc import Container
-from functools import cache
-from typing import Any, NamedTuple, NoReturn
+from typing import NamedTuple
 
 from perdure.proto.runs import SAGA_CANCELLED
 from perdure.sdk.protocol import commands, wire
 from perdure.sdk.protocol.commands import CANCEL_SIGNAL, Command
+from perdure.sdk.runtime.asyncio_internals import error_of, make_failed
 from perdure.sdk.runtime.causes import drop_failure, find_result
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.scopes import Scope, ScopeTree, Task
@@ -74,9 +74,11 @@ class CancelledFaults:
         if self._attempt.is_over or journal.mismatch is not None:
             return False
         if self.find_undo_count(scope) is not None:
-            if not self._is_retryable(task._exception):
-                _make_failed(task)
-        elif not (has_open_sagas and self._is_retryable(task._exception) and journal.has_cancel()):
+            if not self._is_retryable(error_of(task)):
+                drop_failure(task)
+                text = "this task failed after the invocation was cancelled"
+                make_failed(task, EarlierAttemptFailed(text))
+        elif not (has_open_sagas and self._is_retryable(error_of(task)) and journal.has_cancel()):
             return False
         if is_recorded := self.record(scope):
             self._failed_tasks.append(task)
@@ -84,7 +86,7 @@ class CancelledFaults:
 
     def is_recorded(self, error: BaseException) -> bool:
         """Returns whether every replay will raise an error, so that a retry would be pointless."""
-        if any(task._exception is error for task in self._failed_tasks):
+        if any(error_of(task) is error for task in self._failed_tasks):
             return True
         inner = error.exceptions if isinstance(error, ExceptionGroup) else ()
         retryable = [*filter(self._is_retryable, inner)]
@@ -141,30 +143,3 @@ class CancelledFaults:
             if each.completion == completion:
                 return _Fault(*map(int, wire.read_value(each.content).split()))
         return None
-
-
-class _Failed:
-    """Makes a finished task appear to have failed, because asyncio can't change its outcome."""
-
-    __slots__ = ()
-    _exception = Exception()  # hides the read-only attribute, so that each task can set its own
-
-    def cancelled(self) -> bool:
-        return False
-
-    def exception(self) -> Exception:
-        return self._exception
-
-    def result(self) -> NoReturn:
-        raise self._exception
-
-
-def _make_failed(task: Any) -> None:
-    drop_failure(task)
-    task.__class__ = _failed(task.__class__)
-    task._exception = EarlierAttemptFailed("this task failed after the invocation was cancelled")
-
-
-@cache
-def _failed(kind: type[Task]) -> type[Any]:
-    return type(kind.__name__, (_Failed, kind), {})

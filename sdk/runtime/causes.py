@@ -11,11 +11,11 @@ from typing import Any
 
 from perdure.sdk import errors
 from perdure.sdk.errors import OutsideStep, PauseForPeople, RetryLater, TerminalError, text_of
+from perdure.sdk.runtime.asyncio_internals import TIMEOUT_PACKAGES, package_of
 from perdure.sdk.serialization.responses import is_about_recorded
 from perdure.sdk.source_location import is_users
 
 _RAISE = opmap["RAISE_VARARGS"]
-_TIMERS = ("anyio", "async_timeout", "asyncio")  # packages whose timeouts use the loop's timers
 
 
 def find_result(
@@ -164,7 +164,7 @@ def _is_timeout(error: BaseException) -> bool:
         return False
     while trace.tb_next is not None:
         trace = trace.tb_next
-    if str(trace.tb_frame.f_globals.get("__name__")).partition(".")[0] in _TIMERS:
+    if package_of(trace.tb_frame) in TIMEOUT_PACKAGES:
         return True
     code = trace.tb_frame.f_code
     return is_users(code.co_filename) and code.co_code[trace.tb_lasti] == _RAISE

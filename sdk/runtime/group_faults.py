@@ -11,6 +11,7 @@ import asyncio
 from perdure.proto.runs import SAGA_ERROR_HANDLED
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.protocol import commands
+from perdure.sdk.runtime.asyncio_internals import error_of
 from perdure.sdk.runtime.causes import find_result
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 
@@ -43,7 +44,7 @@ class GroupFaults:
 
     def conclude(self, main: asyncio.Task[bytes]) -> None:
         """Ends the attempt once the tasks have unwound as far as they can."""
-        attempt, journal, error = self._attempt, self._attempt.journal, main._exception
+        attempt, journal, error = self._attempt, self._attempt.journal, error_of(main)
         journal.is_ended = False
         if isinstance(error, Exception) and not isinstance(error, TerminalError):
             attempt.fault = error

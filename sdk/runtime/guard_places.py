@@ -14,10 +14,10 @@ from itertools import islice, pairwise
 from types import CodeType, FrameType
 from typing import Any, NamedTuple
 
+from perdure.sdk.runtime.asyncio_internals import CALLBACK_RUNNER
 from perdure.sdk.runtime.loop import DurableLoop
 from perdure.sdk.runtime.threads import HandlerThread
 
-_CALLBACK = asyncio.Handle._run.__code__  # the frames beyond it belong to the event loop
 _THREAD = HandlerThread.run.__code__
 _RUNTIME = __name__.rpartition(".")[0]
 
@@ -112,7 +112,7 @@ def _current_stack() -> _Stack:
 
 def _calling_frames(frame: FrameType | None) -> list[FrameType]:
     frames = []
-    while frame is not None and frame.f_code is not _CALLBACK:
+    while frame is not None and frame.f_code is not CALLBACK_RUNNER:
         frames.append(frame)
         frame = frame.f_back
     return frames[::-1]

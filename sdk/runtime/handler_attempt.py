@@ -30,6 +30,7 @@ from perdure.sdk.protocol import commands, wire
 from perdure.sdk.protocol.commands import CANCEL_SIGNAL
 from perdure.sdk.protocol.journal import Journal, Notification, Read, Start
 from perdure.sdk.protocol.output import ClosedOutput, Output
+from perdure.sdk.runtime.asyncio_internals import error_of
 from perdure.sdk.runtime.attempt_reports import send_handler_report
 from perdure.sdk.runtime.awaited import log_unawaited
 from perdure.sdk.runtime.cancellation import Cancellation
@@ -179,9 +180,7 @@ class HandlerAttempt:
     @property
     def is_failing(self) -> bool:
         """True if the handler has raised an error that fails only this attempt."""
-        return self._task is not None and not isinstance(
-            self._task._exception, TerminalError | None
-        )
+        return self._task is not None and not isinstance(error_of(self._task), TerminalError | None)
 
     @property
     def is_closed(self) -> bool:

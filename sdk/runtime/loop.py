@@ -19,15 +19,31 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import Executor
 from contextlib import contextmanager
-from contextvars import Context, copy_context
+from contextvars import Context
 from functools import partial
 from itertools import count
 from math import inf
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, cast
 
+from perdure.proto.runs import EXPLICIT_CANCEL
 from perdure.sdk.errors import AttemptOver, OutsideStep, TerminalError
 from perdure.sdk.own_log import log as _log
-from perdure.sdk.runtime.cancel_origins import CancelOrigin, find_origin
+from perdure.sdk.runtime.asyncio_internals import (
+    EXPLICIT,
+    CancelOrigin,
+    LightHandle,
+    children_of,
+    error_of,
+    find_origin,
+    group_of,
+    has_callbacks,
+    has_unseen_error,
+    is_group_exit,
+    run_handle,
+    scheduled_task_of,
+    shielded_by,
+    waiter_of,
+)
 from perdure.sdk.runtime.causes import drop_failure, drop_tracebacks
 from perdure.sdk.runtime.pending import guard_gather
 from perdure.sdk.runtime.profile_function import set_profile
@@ -53,8 +69,6 @@ T = TypeVar("T")
 _UNWIND_TURNS_MAX = 100
 # Earlier versions track the current task per loop.
 _IS_TASK_PER_THREAD = sys.version_info >= (3, 14)
-_GROUP_EXITS = ("__aexit__", "_aexit")  # the exit methods of asyncio and anyio task groups
-_SHIELD = asyncio.shield.__code__
 _process_numbers = count()
 
 
@@ -95,8 +109,13 @@ class DurableTask(asyncio.Task[T]):
         A deferred cancellation returns False. A task that is awaiting this one then raises its own
         ``CancelledError`` when it resumes, instead of relying on this task to do so.
         """
-        origin, sagas = find_origin(self, sys._getframe(1)), cast("DurableLoop", self._loop).sagas
-        if sagas is not None and sagas.defer_cancel(self, origin):
+        loop, caller = cast("DurableLoop", self.get_loop()), sys._getframe(1)
+        origin = find_origin(self, caller)
+        if origin is EXPLICIT and not self.done():
+            by_name = find_origin(self, caller, trusts_names=True)
+            if by_name != origin and not loop.record_explicit_cancel():
+                origin = by_name
+        if loop.sagas is not None and loop.sagas.defer_cancel(self, origin):
             return False
         return self.cancel_now(origin, msg)
 
@@ -106,8 +125,10 @@ class DurableTask(asyncio.Task[T]):
         return super().cancel(msg)
 
     def uncancel(self) -> int:
-        if sys._getframe(1).f_globals.get("__name__") != "asyncio.taskgroups":
+        if (group := group_of(sys._getframe(1))) is None:
             self.is_timed_out = False
+        elif (sagas := cast("DurableLoop", self.get_loop()).sagas) is not None:
+            return sagas.uncancel(self, group)
         return super().uncancel()
 
 
@@ -162,7 +183,7 @@ class DurableFuture(NumberedFuture[T]):
         except Exception as error:  # bulkhead: the handler receives it
             if isinstance(error, TerminalError):  # a recorded error has no useful traceback
                 drop_tracebacks(error)
-            if not self._callbacks:
+            if not has_callbacks(self):
                 self.durable_loop.unseen_failures.append(self)
             self.set_exception(error)
 
@@ -181,26 +202,6 @@ class DurableFuture(NumberedFuture[T]):
         coroutine that it is given.
         """
         self.cancel()
-
-
-class _Handle(asyncio.Handle):
-    """An ``asyncio.Handle`` that skips the debugging setup, to speed up ``call_soon``."""
-
-    __slots__ = ()
-
-    def __init__(
-        self,
-        callback: Callable[..., object],
-        args: tuple[Any, ...],
-        loop: "DurableLoop",
-        context: Context | None,
-    ) -> None:
-        self._context = copy_context() if context is None else context
-        self._loop = loop
-        self._callback = callback
-        self._args = args
-        self._cancelled = False
-        self._repr = self._source_traceback = None
 
 
 class HandlerExecutor(Executor):
@@ -233,6 +234,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
     on_file_read: Callable[[str], None] | None = None  # reports reads instead of rejecting them
     sagas: "SagaScopes | None" = None  # created by the first saga
     thread_task: DurableTask[Any] | None = None  # the task whose thread has paused the loop
+    _has_explicit_cancel = False  # see ``record_explicit_cancel``
 
     def __init__(self, attempt: "HandlerAttempt") -> None:
         self.attempt: HandlerAttempt | None = attempt  # None after ``release``
@@ -319,16 +321,14 @@ class DurableLoop(asyncio.AbstractEventLoop):
         for _ in range(HANDLER_CALLBACKS_MAX):
             if not ready or self.is_paused or self.is_held:
                 return
-            if main is not None and main._exception is not None and len(self.tasks) > 1:
-                if self._fails_attempt(main._exception):
-                    raise main._exception
+            if main is not None and len(self.tasks) > 1 and (error := error_of(main)) is not None:
+                if self._fails_attempt(error):
+                    raise error
                 main = None
-            handle = ready.popleft()
-            if not handle._cancelled:
-                try:
-                    handle._run()
-                except SystemExit:
-                    continue  # it is the result of its task, and must not end the process
+            try:
+                run_handle(ready.popleft())
+            except SystemExit:
+                continue  # it is the result of its task, and must not end the process
         line = self._find_busy_line()
         ready.clear()  # otherwise cleanup would get stuck in the same loop
         raise RuntimeError(
@@ -355,7 +355,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
         with self:
             for _ in range(_UNWIND_TURNS_MAX):
                 for task in reversed(self.tasks.values()):
-                    interrupt(getattr(task, "_fut_waiter", None))
+                    interrupt(waiter_of(task))
                 self.run_until_idle()
                 if self.is_paused or not self.tasks:
                     break
@@ -363,8 +363,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
 
     def _find_busy_line(self) -> str:
         """Returns the source location of a task that is ready to run."""
-        callbacks = (getattr(handle, "_callback", None) for handle in self._ready)
-        return find_waiting_line(getattr(each, "__self__", None) for each in callbacks)
+        return find_waiting_line(map(scheduled_task_of, self._ready))
 
     def find_caller(self) -> str:
         """Returns the source location of the user code that is running.
@@ -374,6 +373,18 @@ class DurableLoop(asyncio.AbstractEventLoop):
         """
         location = find_user_code()
         return location if location != "?" else find_waiting_line(reversed(self.tasks.values()))
+
+    def record_explicit_cancel(self) -> bool:
+        """Records that from here on, a cancellation doesn't depend on its caller's name.
+
+        Release 0.8.0 mistook a program's functions for those of asyncio with the same names.
+        Returns False if that release has recorded what happens next.
+        """
+        attempt = self.attempt
+        if attempt is None or attempt.is_over or self._has_explicit_cancel:
+            return True
+        self._has_explicit_cancel = bool(attempt.record_if_new(EXPLICIT_CANCEL, lambda: b"true"))
+        return self._has_explicit_cancel
 
     def run_latest_first(self) -> None:
         """Moves the callback that was scheduled last to the front of the queue."""
@@ -386,7 +397,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
     def log_unseen_failures(self) -> None:
         """Logs the failures of steps and calls that the finished handler never awaited."""
         for future in self.unseen_failures:
-            if future._log_traceback:  # the handler has never seen the exception
+            if has_unseen_error(future):  # the handler has never seen the exception
                 location = future.place or "the handler"
                 _log.error(
                     "%s never awaited a step or call that failed: %r", location, future.exception()
@@ -395,7 +406,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
     def release(self, main: "asyncio.Task[Any] | None") -> None:
         """Breaks the reference cycles of a finished invocation, so that it is freed promptly."""
         for task in self._interrupted:
-            if isinstance(task._exception, AttemptOver):  # asyncio still has to log other errors
+            if isinstance(error_of(task), AttemptOver):  # asyncio still has to log other errors
                 drop_failure(task)
         self._interrupted.clear()
         if main is not None and main.done():
@@ -444,7 +455,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
     def call_soon(  # type: ignore[override]
         self, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> asyncio.Handle:
-        handle = _Handle(callback, args, self, context)
+        handle = LightHandle(callback, args, self, context)
         self._ready.append(handle)
         return handle
 
@@ -479,10 +490,10 @@ class DurableLoop(asyncio.AbstractEventLoop):
     def create_future(self) -> "asyncio.Future[Any]":
         future: NumberedFuture[Any] = NumberedFuture(self)
         caller = sys._getframe(1)
-        if caller.f_code.co_name in _GROUP_EXITS:
+        if is_group_exit(caller):
             future.is_for_children = True
-        elif caller.f_code is _SHIELD:
-            mark_shielded(caller.f_locals["inner"])
+        elif (inner := shielded_by(caller)) is not None:
+            mark_shielded(inner)
         return future
 
     def create_task(  # type: ignore[override]
@@ -632,7 +643,7 @@ def mark_shielded(future: object) -> None:
             seen.add(id(each))
             if isinstance(each, DurableFuture | DurableTask):
                 each.is_shielded = True
-            pending += [getattr(each, "_fut_waiter", None), *getattr(each, "_children", ())]
+            pending += [waiter_of(each), *children_of(each)]
 
 
 async def _wait_for(future: "asyncio.Future[T]") -> T:

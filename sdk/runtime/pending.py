@@ -8,16 +8,19 @@ import asyncio
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import suppress
-from functools import cache, wraps
+from functools import wraps
 from opcode import opmap
 from types import FrameType
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, cast
 
 from perdure.sdk.errors import AttemptOver
+from perdure.sdk.runtime.asyncio_internals import add_mixin, gather_of, package_of
 from perdure.sdk.source_location import find_user_code, is_users
 
 F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
+# Other libraries' errors quote this name, from which ``describe_error`` derives the fix.
+PENDING_CLASS_NAME = "PendingResult"
 # Code in these packages knows that it is handling a future, so it is never reported.
 _EXEMPT_PACKAGES = ("anyio", "asyncio", "logging")
 _OPERATORS = "add sub mul matmul truediv floordiv mod divmod pow lshift rshift and or xor".split()  # noqa: SIM905
@@ -74,7 +77,7 @@ class PendingResult(PendingHandle):
         caught the error would therefore behave differently when replayed. To prevent such a
         mismatch, this method also fails the attempt.
         """
-        package = sys._getframe(2).f_globals.get("__name__", "").partition(".")[0]
+        package = package_of(sys._getframe(2))
         if not is_in_sync_handler() or package in _EXEMPT_PACKAGES:
             return
         attempt = cast("Any", asyncio._get_running_loop()).attempt
@@ -159,22 +162,17 @@ class PendingFuture(PendingResult, asyncio.Future[Any]):
         return super().result()
 
 
-@cache
-def _guarded_gather(kind: type) -> type:
-    return type("PendingResult", (PendingFuture, kind), {"_subject": "`asyncio.gather`"})
-
-
 def guard_gather(creator: FrameType) -> None:
     """Stops a synchronous handler from using an ``asyncio.gather`` future as if it were a value.
 
     ``creator`` is the stack frame that is constructing a future. If that future doesn't come from
     ``gather``, this does nothing.
     """
-    if creator.f_code.co_qualname == "_GatheringFuture.__init__":
-        future = creator.f_locals["self"]
-        kind: type = type(future)
-        future.__class__ = _guarded_gather(kind)
-        future._advice = "Write `sync.wait(asyncio.gather(...))`"
+    if (future := gather_of(creator)) is not None:
+        add_mixin(future, PendingFuture, PENDING_CLASS_NAME)
+        pending = cast("PendingFuture", future)
+        pending._subject = "`asyncio.gather`"
+        pending._advice = "Write `sync.wait(asyncio.gather(...))`"
 
 
 class _PendingCoroutine(PendingResult, Coroutine[Any, Any, Any]):

@@ -17,7 +17,7 @@ from perdure.proto.runs import SAGA_SCOPE
 from perdure.sdk.errors import JournalMismatch, TerminalError
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol.commands import Command, as_compensation
-from perdure.sdk.runtime.cancel_origins import CancelOrigin
+from perdure.sdk.runtime.asyncio_internals import CancelOrigin, error_of, has_pending_cancel
 from perdure.sdk.runtime.cancelled_faults import CancelledFaults
 from perdure.sdk.runtime.group_faults import GroupFaults
 from perdure.sdk.runtime.handler_attempt import (
@@ -37,6 +37,8 @@ class _Cleanup(msgspec.Struct, eq=False):
     scope: Scope  # owns the work of the compensations
     is_task_ending: bool  # the saga is reacting to its task's cancellation
     children: set[int] = set()  # the numbers of the compensations' tasks that have ended
+    # The compensations' own task groups, each with the task's ``cancelling()`` count on entry.
+    groups: dict[asyncio.TaskGroup, int] = {}
 
 
 class SagaScopes:
@@ -53,6 +55,7 @@ class SagaScopes:
         self._blocks: dict[Scope, int] = {}  # with their tasks' cancellation counts on entry
         self._cleanups: dict[Scope, _Cleanup] = {}  # by the scope of the compensations
         self._deferred: dict[Task, list[CancelOrigin]] = {}
+        self._deferred_groups: set[asyncio.TaskGroup] = set()  # their ``cancel`` was held back
         self._released: list[Task] = []  # their deferred cancellations may be due
         self._interrupted: dict[Scope, None] = {}  # a second signal has yet to reach them
         self._faults: list[tuple[Task, Exception]] = []
@@ -84,12 +87,12 @@ class SagaScopes:
 
     def needs_stop(self, block: Scope) -> bool:
         """Returns whether a saga has to await ``stop`` before it compensates."""
-        return bool(block.work or getattr(block.task, "_must_cancel", False)) and self.applies()
+        return bool(block.work or has_pending_cancel(block.task)) and self.applies()
 
     async def stop(self, block: Scope) -> None:
         """Cancels the work of a block, and waits for it to end."""
         self.tree.stop(block)
-        if block.task is not None and getattr(block.task, "_must_cancel", False):
+        if block.task is not None and has_pending_cancel(block.task):
             # asyncio would raise this pending cancellation in the first compensation.
             with suppress(asyncio.CancelledError):
                 await asyncio.sleep(0)
@@ -116,7 +119,7 @@ class SagaScopes:
     def _raise_lost_fault(self) -> None:
         """Fails the attempt if such an error has ended a task, which nothing may be awaiting."""
         for task, error in self._faults:
-            if task.done() and task._exception is error and self.applies():
+            if task.done() and error_of(task) is error and self.applies():
                 task.exception()  # so that asyncio doesn't log it too
                 self._attempt.abort(error)
 
@@ -161,14 +164,36 @@ class SagaScopes:
             del self._interrupted[cleanup.scope]
             return False
         # A compensation may use a task group of its own, which has to work as usual.
-        is_internal = (
+        is_internal = (origin.is_group_cancel and origin.group in cleanup.groups) or (
             origin.failed_child is not None and hash(origin.failed_child) in cleanup.children
         )
         if origin.is_timeout or is_internal or not self.applies():
             return False
-        if not cleanup.is_task_ending:
+        if origin.is_group_cancel:
+            self._deferred_groups.add(origin.group)
+        if origin.is_group_cancel or not cleanup.is_task_ending:
             self._deferred.setdefault(task, []).append(origin)
         return True
+
+    def enter_group(self, group: asyncio.TaskGroup) -> None:
+        """Notes a task group that the running task enters, if the task is compensating."""
+        task = self._attempt.loop.running_task
+        if task is not None and (cleanup := self._find_cleanup(task)) is not None:
+            cleanup.groups[group] = task.cancelling()
+
+    def uncancel(self, task: Task, group: asyncio.TaskGroup) -> int:
+        """Withdraws a group's cancellation of its task, and returns how many others concern it.
+
+        The group suppresses ``CancelledError`` if there are none.
+        """
+        if group in self._deferred_groups:  # the task has never counted it
+            self._deferred_groups.remove(group)
+        else:
+            asyncio.Task.uncancel(task)
+        # The cancellation that a saga is reacting to must not end its compensations.
+        cleanup = self._find_cleanup(task)
+        earlier = cleanup.groups.get(group, 0) if cleanup is not None else 0
+        return max(0, task.cancelling() - earlier)
 
     def interrupt(self) -> None:
         """Lifts the protection of the running compensations, because of a second cancel signal."""
@@ -203,10 +228,20 @@ class SagaScopes:
         self._interrupted.clear()
         released, self._released = self._released, []
         for task in released:
+            self._deliver_group_cancels(task)
             if self._find_cleanup(task) is None:
                 self._deliver_deferred(task)
         if main.done() and self._attempt.loop.is_idle:
             self.is_delaying_end = self._wind_down(main)
+
+    def _deliver_group_cancels(self, task: Task) -> None:
+        """Delivers each deferred ``TaskGroup.cancel`` separately, as each group will uncancel."""
+        cleanup, origins = self._find_cleanup(task), self._deferred.get(task, [])
+        for origin in [each for each in origins if each.is_group_cancel]:
+            if not origin.is_obsolete(task) and (cleanup is None or origin.group in cleanup.groups):
+                origins.remove(origin)
+                self._deferred_groups.remove(origin.group)
+                task.cancel_now(origin)
 
     def _deliver_deferred(self, task: Task) -> None:
         origins = [each for each in self._deferred.pop(task, ()) if not each.is_obsolete(task)]
@@ -217,7 +252,7 @@ class SagaScopes:
 
     def _wind_down(self, main: asyncio.Task[bytes]) -> bool:
         """Cancels the tasks of a handler that has ended. Returns whether to wait for any saga."""
-        error = main._exception
+        error = error_of(main)
         if not (isinstance(error, TerminalError | None) or self._take_cancel(error)):
             return False  # the next attempt continues the sagas
         self._raise_lost_fault()

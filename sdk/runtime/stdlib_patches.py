@@ -7,6 +7,7 @@ them for users.
 
 import asyncio
 import logging
+import sys
 import threading
 from collections.abc import Callable, Coroutine, Iterable
 from concurrent.futures import ThreadPoolExecutor
@@ -36,6 +37,8 @@ def install_patches() -> None:
         _patch_submit,
         _patch_logger_filter,
     ]
+    if sys.version_info >= (3, 15):
+        patches.append(_patch_task_group)
     if logs.observer is not None:
         patches.append(_patch_log_output)
     for patch in patches:
@@ -77,10 +80,27 @@ def _patch_iscoroutine() -> None:
 
     names = vars(asyncio.coroutines)
     names["_COROUTINE_TYPES"] = tuple(
-        AsyncioCoroutine if kind is Coroutine else kind
-        for kind in names.get("_COROUTINE_TYPES", ())
+        AsyncioCoroutine if kind is Coroutine else kind for kind in names["_COROUTINE_TYPES"]
     )
     Coroutine.register(DurableFuture)
+
+
+def _patch_task_group() -> None:
+    """Tells a handler's sagas when a task group is entered.
+
+    ``TaskGroup.cancel`` must end a group inside a compensation immediately, but one around the saga
+    only after the compensations. Nothing else shows which of the two a group is.
+    """
+    enter = asyncio.TaskGroup.__aenter__
+
+    @wraps(enter)
+    async def enter_observed(group: asyncio.TaskGroup) -> asyncio.TaskGroup:
+        loop = asyncio._get_running_loop()
+        if isinstance(loop, DurableLoop) and loop.sagas is not None:
+            loop.sagas.enter_group(group)
+        return await enter(group)
+
+    setattr(asyncio.TaskGroup, "__aenter__", enter_observed)  # noqa: B010
 
 
 def _patch_thread_start() -> None:

@@ -15,17 +15,24 @@ from typing import Any
 
 from perdure.sdk.protocol import wire
 from perdure.sdk.protocol.commands import CANCEL_SIGNAL
-from perdure.sdk.runtime.loop import DurableFuture
+from perdure.sdk.runtime.asyncio_internals import (
+    callbacks_of,
+    children_of,
+    dependent_of,
+    is_idle_iterator,
+    is_shield_bookkeeping,
+    outer_of,
+    sleeper_of,
+    task_of,
+    waiter_of,
+)
+from perdure.sdk.runtime.loop import DurableFuture, DurableLoop
 
 _ANY = 1  # FIRST_COMPLETED
 _ALL = 4  # ALL_SUCCEEDED_OR_FIRST_FAILED, since ``gather`` raises on the first failure
 _ALL_COMPLETED = 2
 
 _Future = asyncio.Future[Any]
-_TASKS = asyncio.gather.__code__.co_filename
-_GROUP_CALLBACKS = ("_on_task_done", "task_done")  # used by asyncio and anyio task groups
-# ``DurableLoop`` and ``shield`` add these for their own bookkeeping.
-_PASSIVE_CALLBACKS = ("_forget_task", "_log_on_exception", "_outer_done_callback")
 
 
 class Condition:
@@ -100,7 +107,7 @@ def find_condition(
     top = Condition(_ANY)
     top.completions.update(wakers)
     top.signals.add(CANCEL_SIGNAL)
-    waiters = [getattr(task, "_fut_waiter", None) for task in tasks]  # asyncio has no public API
+    waiters = map(waiter_of, tasks)
     if not all(_add(top, waiter) for waiter in waiters if waiter is not None):
         top.completions.update(completions)
         top.signals.update(signals)
@@ -129,7 +136,7 @@ def mark_needed(
     futures = {
         completion: future_of(completion, receiver) for completion, receiver in results.items()
     }
-    futures |= {completion: _sleeper_of(timer) for timer, completion in timers.items()}
+    futures |= {completion: sleeper_of(timer) for timer, completion in timers.items()}
     leaves = [each for each in futures.values() if isinstance(each, asyncio.Future)]
     needed = _find_needed(main, [*leaves, *(each for queue in signals.values() for each in queue)])
 
@@ -164,8 +171,8 @@ def encode_suspension(condition: Condition, version: int) -> bytes:
 
 def is_awaited(future: "asyncio.Future[Any]") -> bool:
     """Returns whether a future is awaited, directly or through ``gather`` or ``shield``."""
-    for callback in _waiters(future):
-        outer = _outer_of(callback)
+    for callback in callbacks_of(future):
+        outer = outer_of(callback)
         if outer is None or outer.done() or is_awaited(outer):
             return True
     return False
@@ -181,12 +188,11 @@ def find_unattended(future: _Future) -> _Future | None:
     while id(future) not in visited:
         visited.add(id(future))
         dependents = list[_Future]()
-        for callback in _waiters(future):
-            name = getattr(callback, "__name__", "")
-            if name in _PASSIVE_CALLBACKS or _is_idle_iterator(callback):
+        for callback in callbacks_of(future):
+            if _is_passive(callback):
                 continue
-            owner = getattr(callback, "__self__", None)
-            dependent = owner if isinstance(owner, asyncio.Task) else _outer_of(callback)
+            task = task_of(callback)
+            dependent = task if task is not None else outer_of(callback)
             if dependent is None or dependents:
                 return None
             if not dependent.done():
@@ -199,24 +205,9 @@ def find_unattended(future: _Future) -> _Future | None:
 
 def has_lost_race(future: _Future) -> bool:
     """Returns whether ``wait``, ``shield`` or ``as_completed`` has moved on without a future."""
-    return getattr(future, "_has_lost_race", False) or any(map(_is_idle_iterator, _waiters(future)))
-
-
-def _is_idle_iterator(callback: Any) -> bool:
-    """Returns whether a callback belongs to an ``as_completed`` whose next result isn't awaited.
-
-    Unlike ``asyncio.wait``, it leaves its callbacks in place when the caller stops iterating.
-    """
-    code = getattr(callback, "__code__", None)
-    if code is None or code.co_filename != _TASKS:
-        return False
-    if code.co_name == "_handle_completion":  # from Python 3.13 on
-        queue = callback.__self__._done
-    elif code.co_qualname.startswith("as_completed."):
-        queue = callback.__closure__[code.co_freevars.index("done")].cell_contents
-    else:
-        return False
-    return not queue._getters
+    return getattr(future, "_has_lost_race", False) or any(
+        map(is_idle_iterator, callbacks_of(future))
+    )
 
 
 def future_of(completion: int, receiver: Any) -> object:
@@ -229,29 +220,10 @@ def future_of(completion: int, receiver: Any) -> object:
     return future if getattr(future, "completion", None) == completion else None
 
 
-def _waiters(future: "asyncio.Future[Any]") -> list[Any]:
-    """Returns a future's done callbacks, except those that asyncio adds for its own bookkeeping.
-
-    From Python 3.14 on, asyncio adds callbacks to maintain its call graph. Their number varies
-    between releases, so they are recognized by name.
-    """
-    return [
-        callback
-        for callback, _ in future._callbacks or ()
-        if "awaited_by" not in getattr(getattr(callback, "func", callback), "__name__", "")
-    ]
-
-
-def _outer_of(callback: Any) -> "asyncio.Future[Any] | None":
-    """Returns the outer future of the ``gather`` or ``shield`` call that added ``callback``.
-
-    Returns None if neither of these asyncio functions added the callback.
-    """
-    code = getattr(callback, "__code__", None)
-    if code is None or code.co_filename != _TASKS or "outer" not in code.co_freevars:
-        return None
-    found: asyncio.Future[Any] = callback.__closure__[code.co_freevars.index("outer")].cell_contents
-    return found
+def _is_passive(callback: object) -> bool:
+    """Returns whether a done callback won't pass the result on to the handler."""
+    is_ours = getattr(callback, "__func__", None) is DurableLoop._forget_task
+    return is_ours or is_shield_bookkeeping(callback) or is_idle_iterator(callback)
 
 
 def _add(top: Condition, future: "asyncio.Future[Any]") -> bool:
@@ -264,30 +236,30 @@ def _add(top: Condition, future: "asyncio.Future[Any]") -> bool:
     if isinstance(future, DurableFuture):
         top.add(future)
         return True
-    if not hasattr(future, "_children"):
+    if not children_of(future):
         return False
     group = _all_of(future)
     if group is not None:
         top.nested.append(group)
         return True
-    return all(_add(top, child) for child in future._children)
+    return all(_add(top, child) for child in children_of(future))
 
 
-def _all_of(gathering: Any) -> Condition | None:
+def _all_of(gathering: _Future) -> Condition | None:
     """Builds an "all" condition from the unfinished children of an ``asyncio.gather``.
 
     Returns None if the handler may have to resume before every child is done. This happens if a
     child is also awaited elsewhere, or is neither a durable future nor a nested ``gather``.
     """
     group = Condition(_ALL)
-    for child in gathering._children:
+    for child in children_of(gathering):
         if child.done():
             continue
-        if len(_waiters(child)) != 1:
+        if len(callbacks_of(child)) != 1:
             return None  # something else waits for it, too
         if isinstance(child, DurableFuture):
             group.add(child)
-        elif hasattr(child, "_children") and (nested := _all_of(child)) is not None:
+        elif children_of(child) and (nested := _all_of(child)) is not None:
             group.nested.append(nested)
         else:
             return None
@@ -315,34 +287,7 @@ def _find_needed(main: _Future, futures: Iterable[_Future]) -> set[int]:
 
 def _dependents(future: _Future) -> Iterator[_Future]:
     """Yields the unfinished futures and tasks that need ``future`` in order to succeed."""
-    for callback, _ in future._callbacks or ():
-        dependent = _dependent_of(callback)
+    for callback in callbacks_of(future):
+        dependent = dependent_of(callback)
         if isinstance(dependent, asyncio.Future) and not dependent.done():
             yield dependent
-
-
-def _dependent_of(callback: Any) -> object:
-    owner = getattr(callback, "__self__", None)
-    if isinstance(owner, asyncio.Task):
-        return owner
-    code = getattr(getattr(callback, "func", callback), "__code__", None)
-    if code is None:
-        return None
-    cells = dict(zip(code.co_freevars, getattr(callback, "__closure__", None) or (), strict=False))
-    if code.co_name in _GROUP_CALLBACKS:
-        group = cells["self"].cell_contents if "self" in cells else owner
-        return getattr(group, "_on_completed_fut", None)  # set when the group's block exits
-    if code.co_filename != _TASKS:
-        return None
-    if code.co_name == "_release_waiter":  # ``wait_for``, before Python 3.12
-        return callback.args[0]
-    if "return_when" in cells:  # ``wait``
-        is_race = cells["return_when"].cell_contents == asyncio.FIRST_COMPLETED
-        return None if is_race else cells["waiter"].cell_contents
-    return cells["outer"].cell_contents if "outer" in cells else None  # ``gather`` and ``shield``
-
-
-def _sleeper_of(timer: Any) -> object:
-    """Returns the future behind an ``asyncio.sleep`` timer, or None for any other timer."""
-    is_sleep = getattr(timer._callback, "__name__", "") == "_set_result_unless_cancelled"
-    return timer._args[0] if is_sleep else None

@@ -14,6 +14,8 @@ import pytest
 ALLOWED = {
     # `make sdks` runs the conformance tests for one language at a time.
     "tests/conformance/test_pool_calls.py::*": "other languages are tested",
+    # `make test-pythons` runs the tests of `TaskGroup.cancel`.
+    "tests/sdk/runtime/*::*group*": "needs Python 3.15",
 }
 
 _Report = TypeVar("_Report", pytest.TestReport, pytest.CollectReport)

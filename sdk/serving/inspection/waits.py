@@ -2,12 +2,13 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import cached_property
 from typing import Any
 
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.commands import Command
+from perdure.sdk.runtime.asyncio_internals import children_of, operands_of, package_of, waiter_of
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.serving.inspection.frames import walk_awaits
 from perdure.sdk.serving.inspection.recorder import Recorder, ReplayedCommand
@@ -23,8 +24,6 @@ _PRIMITIVES = {
     "Queue.get": "an item from an asyncio.Queue",
     "Queue.put": "space in an asyncio.Queue",
 }
-# Maps asyncio functions that wait for other futures to the local variable holding the futures.
-_COMBINATORS = {"_wait": "fs", "wait_for": "fut"}
 
 
 class Waits:
@@ -36,36 +35,30 @@ class Waits:
 
     def find_command(self, task: "asyncio.Task[Any]") -> ReplayedCommand | None:
         """Returns the step or call that a task is awaiting directly, or None if there isn't one."""
-        return self._unfinished.get(getattr(_waiter_of(task), "completion", 0))
+        return self._unfinished.get(getattr(waiter_of(task), "completion", 0))
 
     def find_first(self, task: "asyncio.Task[Any]") -> ReplayedCommand | None:
         """Returns the earliest unfinished step or call in the group that a task is awaiting.
 
-        A group is the set of arguments to ``asyncio.gather`` or ``asyncio.wait``. Returns None if
+        A group is the set of arguments to ``gather``, ``wait`` or ``wait_for``. Returns None if
         there is no group, or no such step or call.
         """
-        futures = getattr(_waiter_of(task), "_children", ())  # the children of a `gather`
         frames = [*walk_awaits(task)]
-        if frames and frames[-1].f_globals.get("__package__") == "asyncio":
-            futures = frames[-1].f_locals.get("fs", futures)  # the argument of a `wait`
-        waiters = (_waiter_of(each) or each for each in futures)
+        futures = children_of(waiter_of(task)) or (operands_of(frames[-1]) if frames else ())
+        waiters = (waiter_of(each) or each for each in futures)
         commands = (self._unfinished.get(getattr(each, "completion", 0)) for each in waiters)
         return min(filter(None, commands), key=lambda each: each.number, default=None)
 
     def describe(self, task: "asyncio.Task[Any]") -> str:
         """Describes what a task is awaiting, as a phrase that can follow "Waiting for"."""
-        waiter = _waiter_of(task)
         frames = [*walk_awaits(task)]
-        if frames and frames[-1].f_globals.get("__package__") == "asyncio":
+        if frames and package_of(frames[-1]) == "asyncio":
             function = frames[-1].f_code.co_qualname
             if function in _PRIMITIVES:
                 return _PRIMITIVES[function]
-            if function in _COMBINATORS:
-                awaited = frames[-1].f_locals.get(_COMBINATORS[function])
-                if isinstance(awaited, set | dict):
-                    return self._describe_group([*awaited])
-                waiter = awaited
-        return self._describe_future(waiter)
+            if operands := operands_of(frames[-1]):
+                return self._describe_group(operands)
+        return self._describe_future(waiter_of(task))
 
     def _describe_future(self, future: object) -> str:
         if isinstance(future, DurableFuture):
@@ -75,14 +68,14 @@ class Waits:
             return command.description if command is not None else "another task"
         if getattr(future, "is_for_children", False):
             return "the tasks of a task group"
-        if children := getattr(future, "_children", None):  # the future is a `gather`
+        if children := children_of(future):
             return self._describe_group(children)
         return "a future"
 
-    def _describe_group(self, futures: "list[asyncio.Future[Any]]") -> str:
-        pending = [self._describe_future(each) for each in futures if not each.done()]
+    def _describe_group(self, futures: "Sequence[asyncio.Future[Any]]") -> str:
         if len(futures) == 1:
-            return summarize(pending)
+            return self._describe_future(futures[0])
+        pending = [self._describe_future(each) for each in futures if not each.done()]
         amount = "all" if len(pending) == len(futures) else f"{len(pending):,} of"
         return f"{amount} {len(futures):,} results: {summarize(pending)}"
 
@@ -106,7 +99,3 @@ def summarize(descriptions: Iterable[str]) -> str:
     names = [*counts][:_NAMES_MAX]
     others = counts.total() - sum(counts[name] for name in names)
     return ", ".join(names) + (f" and {others:,} more" if others else "")
-
-
-def _waiter_of(task: "asyncio.Task[Any]") -> object:
-    return getattr(task, "_fut_waiter", None)  # asyncio has no public API for this
