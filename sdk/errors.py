@@ -7,6 +7,7 @@ retryable: the server starts a new attempt, which replays the journal.
 from types import UnionType
 from typing import Any, ClassVar, NamedTuple, Protocol, get_origin, get_type_hints
 
+from perdure.sdk.moved_classes import has_moved
 from perdure.sdk.options import Duration, to_seconds
 
 COMMON_ATTRIBUTES = ("message", "code", "metadata")
@@ -155,8 +156,6 @@ class StepFailed(TerminalError):
         Args:
             classes: Exception classes, or tuples or unions of them, as for ``isinstance``.
         """
-        from perdure.sdk.moved_classes import has_moved  # few programs need it
-
         recorded = self._original.classes
         return any(
             identify_class(kind) in recorded or any(has_moved(each, kind) for each in recorded)

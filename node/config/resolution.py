@@ -27,6 +27,7 @@ from perdure.node.config.restate_keys import (
     is_ignored,
     is_setting_variable,
 )
+from perdure.node.config.toml_lines import lines_of_keys
 from perdure.node.config.value_types import Json
 from perdure.node.config.values import Address, parse_address
 
@@ -186,8 +187,6 @@ def resolve(
 
 
 def _apply_file(layers: _Layers, file: File) -> None:
-    from perdure.node.config.toml_lines import lines_of_keys  # most nodes have no file
-
     if not file.text.strip():
         layers.notices.append(f"{file.name} is empty, so it sets nothing")
     lines = lines_of_keys(file.text)

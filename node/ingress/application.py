@@ -47,9 +47,12 @@ from perdure.node.access.permissions import Permission
 from perdure.node.access.recorded_headers import RecordedHeaders
 from perdure.node.ingress import responses
 from perdure.node.ingress.awakeables import make_signal, read_value
+from perdure.node.ingress.bulk_sends import PendingBulkSend, parse_inputs
+from perdure.node.ingress.cross_site import CrossSiteGuard
 from perdure.node.ingress.fetch_routes import FetchRoutes, is_permitted
 from perdure.node.ingress.invocation_targets import is_workflow_key, parse_target
 from perdure.node.ingress.invoke_request import make_invoke
+from perdure.node.ingress.key_claims import claim_and_invoke
 from perdure.node.ingress.node_health import NodeHealth
 from perdure.node.ingress.pending_requests import (
     Pending,
@@ -78,6 +81,7 @@ from perdure.node.ingress.routes import (
 from perdure.node.ingress.stream_requests import PREFIX
 from perdure.node.ingress.stream_responses import EXPOSED
 from perdure.node.ingress.streams import StreamEndpoint, StreamOptions
+from perdure.node.ingress.suggestions import unknown_handler, unknown_service
 from perdure.node.partition.gateway import FoundInvocation, Gateway
 from perdure.node.registry import reusable
 from perdure.node.registry.calls import enter_pools
@@ -92,9 +96,7 @@ from perdure.web.header_fields import combine
 
 if TYPE_CHECKING:  # loaded with the first request that needs them
     from perdure.node.access.audit_log import AuditLog
-    from perdure.node.ingress.bulk_sends import PendingBulkSend
     from perdure.node.ingress.connect import ConnectEndpoint
-    from perdure.node.ingress.cross_site import CrossSiteGuard
 
 log = logger("ingress")
 
@@ -371,8 +373,6 @@ class IngressApplication:
             # An unknown service may belong to the workers that haven't connected yet.
             if self._health.missing_workers_reason():
                 raise HandlersMissing("the server's program is not connected yet: retry shortly")
-            from perdure.node.ingress.suggestions import unknown_service  # rare
-
             raise unknown_service(name, catalogue, caller)
 
         request: Request = parse_path(exchange.target, type_of)
@@ -439,8 +439,6 @@ class IngressApplication:
         return responses.health(catalogue.registry.latest, caller, halted)
 
     def _send_many(self, exchange: Exchange, call: Call, catalogue: Catalogue) -> None:
-        from perdure.node.ingress.bulk_sends import PendingBulkSend, parse_inputs  # rare
-
         inputs = parse_inputs(exchange)
         bulk = self._track(PendingBulkSend, exchange, call.service, "send")
         send = partial(self._call, call=call, catalogue=catalogue, bulk=bulk)
@@ -452,14 +450,12 @@ class IngressApplication:
         exchange: Exchange,
         call: Call,
         catalogue: Catalogue,
-        bulk: "PendingBulkSend | None" = None,
+        bulk: PendingBulkSend | None = None,
     ) -> None:
         if not (self._accepts_calls or call.is_send):
             raise Draining(_STOPPING)
         route = catalogue.latest(call.service, call.handler)
         if route is None:
-            from perdure.node.ingress.suggestions import unknown_handler  # rare
-
             raise unknown_handler(call, catalogue, exchange.caller)
         rule = catalogue.coalescing_rule(call.service, call.handler)
         choose_partition_key = self._gateway.choose_partition_key
@@ -502,8 +498,6 @@ class IngressApplication:
             if is_placed_by_key and advise is not None:
                 pending.advice = advise(call.service, partition_key_of(command.id))
         if command.coalescing is not None and self._needs_claim(call, command):
-            from perdure.node.ingress.key_claims import claim_and_invoke  # rare
-
             claim_and_invoke(command, pending, self._propose)
         else:
             self._propose(command, command.id, pending, pending.on_applied)
@@ -602,9 +596,7 @@ class IngressApplication:
         return pending
 
     @cached_property
-    def _cross_site(self) -> "CrossSiteGuard":
-        from perdure.node.ingress.cross_site import CrossSiteGuard  # only browsers need it
-
+    def _cross_site(self) -> CrossSiteGuard:
         options = self._options
         return CrossSiteGuard(self._gate, options.cors if options.is_cors_explicit else None)
 

@@ -8,7 +8,7 @@ from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.engine.tables.invocations import Failure, Target
 from perdure.node.access.caller import Caller
 from perdure.node.access.permissions import Permission
-from perdure.node.ingress import responses
+from perdure.node.ingress import responses, unique_lookups
 from perdure.node.ingress.invocation_targets import ByUniqueKey
 from perdure.node.ingress.pending_requests import PendingFetch
 from perdure.node.ingress.responses import Response
@@ -52,8 +52,6 @@ class FetchRoutes:
         self._gateway.look_up(invocation, on_found, is_key)
 
     def _fetch_unique(self, exchange: Exchange, target: ByUniqueKey, verb: Verb) -> None:
-        from perdure.node.ingress import unique_lookups  # rare
-
         unique_lookups.check_lookup(target, exchange.caller, self._catalogue(), self._gateway)
         pending = self._track(exchange, target.service, verb.value)
 

@@ -18,6 +18,7 @@ from perdure.node.partition.gateway import LocalPartition
 from perdure.node.partition.leader import Leader
 from perdure.node.partition.leader_ports import RouteApplied, RouteDropped, RouteMessage
 from perdure.node.partition.processor import Processor
+from perdure.node.partition.stuck_invocations import explain
 from perdure.node.registry.callee import CatalogueResolver
 from perdure.node.routing.child_placement import ChildPlacement
 from perdure.node.runtime.identity import Identity
@@ -182,7 +183,5 @@ def _respond_to_callers(leader: Leader, invocation: InvocationId) -> None:
 
     An invocation is stuck if it is paused until its code is fixed.
     """
-    from perdure.node.partition.stuck_invocations import explain
-
     for waiter in tuple(leader.waiters.pop(invocation, {}).values()):
         waiter(explain(invocation))

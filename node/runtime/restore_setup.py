@@ -13,6 +13,7 @@ from perdure.core.structured_logging import logger
 from perdure.node.config.model import Config
 from perdure.node.runtime.snapshot_setup import open_store
 from perdure.node.snapshots.restore import Backup, check_members, find_backup
+from perdure.node.snapshots.restore_loss import check_nothing_follows, survey_loss
 from perdure.node.snapshots.saved_registers import PORTS_CLOSED
 from perdure.node.snapshots.takeover import Takeover, plan_takeover, survey
 
@@ -52,8 +53,6 @@ def plan_restore(config: Config) -> tuple[Backup, Takeover]:
             replay increments.
         SnapshotNotFound, SnapshotDamaged, SnapshotForeign: The snapshot set is unusable.
     """
-    from perdure.node.snapshots.restore_loss import check_nothing_follows, survey_loss
-
     cluster, url = config.cluster, config.snapshots.destination
     source = open_store(replace(config.snapshots, destination=cluster.restore_from))
     assert source is not None

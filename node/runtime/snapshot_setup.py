@@ -36,6 +36,7 @@ from perdure.node.runtime.identity import Identity
 from perdure.node.snapshots.continuous_backup import ContinuousBackup, ContinuousBackupPorts
 from perdure.node.snapshots.generations import OwnGeneration, open_folder
 from perdure.node.snapshots.policy import SnapshotPolicy
+from perdure.node.snapshots.recovered_generation import RecoveredGeneration
 from perdure.node.snapshots.repository import RepositoryPorts, SnapshotRepository
 from perdure.node.snapshots.restored_cluster import RestoredFrom, read_origin
 from perdure.node.snapshots.saved_registers import TAKEOVER_KEY
@@ -59,7 +60,6 @@ from perdure.storage.s3_store import S3Options, S3Store
 
 if TYPE_CHECKING:  # Not importing the cluster code speeds up a single node's startup.
     from perdure.node.runtime.cluster_runtime import ClusterPorts, ClusterRuntime
-    from perdure.node.snapshots.recovered_generation import RecoveredGeneration
 
 log = logger("snapshots")
 
@@ -414,9 +414,7 @@ class NodeSnapshots:
             self._scan_thread,
         )
 
-    def _watch_recoveries(self, cluster: "ClusterRuntime") -> "RecoveredGeneration":
-        from perdure.node.snapshots.recovered_generation import RecoveredGeneration
-
+    def _watch_recoveries(self, cluster: "ClusterRuntime") -> RecoveredGeneration:
         def can_switch() -> bool:
             # A partition without a leader may still need its tables from the old generation.
             are_all_led = all(map(cluster.plane.is_led, cluster.metas))

@@ -40,6 +40,7 @@ from perdure.node.snapshots.generations import (
     open_folder,
     read_generations,
 )
+from perdure.node.snapshots.log_replay import replay
 from perdure.node.snapshots.saved_registers import (
     TAKEOVER_KEY,
     installation_of,
@@ -259,8 +260,6 @@ def _restore_partition(
 def _replay(
     document: SnapshotSet, increments: "Iterable[Increment]", partial: Path, fingerprint: bytes
 ) -> SnapshotSet:
-    from perdure.node.snapshots.log_replay import replay
-
     with ExitStack() as stack:
         stores: list[PartitionStore] = []
         for partition in range(len(document.members)):

@@ -25,6 +25,7 @@ from perdure.node.builtin.node_calls import NodeCalls
 from perdure.node.builtin.services import Access, BuiltinHandler, BuiltinServices
 from perdure.node.registry.model import Options, ServiceType
 from perdure.node.streams.follower_service import RETRY, FollowerService
+from perdure.node.streams.handler_consumers import run_worker
 from perdure.node.streams.notifier import Delivery, WakeDelivery, WebhookGuard
 from perdure.node.streams.requests import Describe, GrownStream, ReadGrowth
 from perdure.node.streams.stream_access import StreamAccess
@@ -399,8 +400,6 @@ class SubscriptionService:
         if state is None or _is_over(state.subscription, delivery):
             return b"null"
         if state.calls_handler:
-            from perdure.node.streams.handler_consumers import run_worker  # few nodes need it
-
             self._tasks.start(run_worker(ports.calls, call.key, state.subscription, delivery))
             return b"null"
         response = await ports.delivery.deliver(call.key, state.subscription, delivery)

@@ -18,6 +18,7 @@ from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.protocol.wire import FAILURE
 from perdure.sdk.runtime.awaited import guard_future, watch_condition, watch_value
+from perdure.sdk.runtime.change_guards import ChangeGuards
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt, current
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.pending import guarded
@@ -320,7 +321,5 @@ def changed(name: str, *, retired: bool = False) -> bool:
     """
     attempt = current()
     if attempt.guards is None:
-        from perdure.sdk.runtime.change_guards import ChangeGuards  # few programs need it
-
         attempt.guards = ChangeGuards()
     return attempt.guards.evaluate(attempt, name, sys._getframe(1), is_retired=retired)

@@ -29,6 +29,7 @@ from perdure.sdk.api.labels import LabelValues
 from perdure.sdk.api.members import check_members, check_settable
 from perdure.sdk.api.middleware import around_handlers, enter_handler
 from perdure.sdk.api.promises import check_completed
+from perdure.sdk.api.rerun_states import RerunStates
 from perdure.sdk.api.schedules import check_schedule
 from perdure.sdk.api.server_options import warn_of_declared_options
 from perdure.sdk.api.states import StateField, States, StatesOfStep
@@ -47,6 +48,7 @@ from perdure.sdk.runtime.runs import find_continuation
 from perdure.sdk.runtime.threads import HandlerThread
 from perdure.sdk.serialization.copies import copy_value
 from perdure.sdk.serialization.signature import Signature, encode_result, read_signature
+from perdure.sdk.serialization.signature_advice import explain_undefined
 from perdure.sdk.serialization.wrappers import as_function
 from perdure.sdk.source_location import describe_function, find_user_code
 
@@ -104,8 +106,6 @@ class Handler(Generic[P, R]):
         try:
             self.signature: Signature = read_signature(function, skips_self=has_self)
         except NameError as error:
-            from perdure.sdk.serialization.signature_advice import explain_undefined  # rare
-
             raise explain_undefined(function, error) from None
         if options.schedule is not None:
             check_schedule(options.schedule, self.signature, function)
@@ -723,8 +723,6 @@ class Object:
         start, is_writable = attempt.start, handler.kind != "SHARED"
         attempt.holds_lock = handler.kind == "EXCLUSIVE"
         if is_writable and start.run is not None and start.run.retained:
-            from perdure.sdk.api.rerun_states import RerunStates  # rarely needed
-
             states: States = RerunStates(attempt, start.run)
         else:
             states = States(attempt, is_writable=is_writable)

@@ -17,11 +17,13 @@ import msgspec
 from perdure.proto.frames import MessageType
 from perdure.proto.input_declarations import NEEDS_NEW_CODE, SENDER_HEADER, is_same
 from perdure.sdk.api.encoded_inputs import decode_input
+from perdure.sdk.api.former_inputs import read_former
 from perdure.sdk.errors import RetryLater, TerminalError, UndecodablePayload
 from perdure.sdk.runtime.payloads import refuse
 from perdure.sdk.serialization.compatibility import encode_names
 from perdure.sdk.serialization.payloads import ENCRYPTED
 from perdure.sdk.serialization.signature import Signature
+from perdure.sdk.serialization.signature_advice import explain_input
 from perdure.sdk.source_location import describe_function
 
 if TYPE_CHECKING:
@@ -95,8 +97,6 @@ def read_input(handler: "Handler[..., Any]", attempt: "HandlerAttempt") -> dict[
         if declared and not is_same(declared, declared_by(handler)):
             declared = _choose_declaration(handler, attempt, declared)
             if not is_same(declared, declared_by(handler)):
-                from perdure.sdk.api.former_inputs import read_former  # rarely needed
-
                 return signature.complete(read_former(signature, declared, payload))
         return signature.complete(signature.decode(payload))
     except TerminalError as failure:
@@ -110,8 +110,6 @@ def read_input(handler: "Handler[..., Any]", attempt: "HandlerAttempt") -> dict[
         is_present = declared is None or is_same(declared, declared_by(handler))
         if _has_begun(attempt) or not is_present:
             raise _unreadable(handler, attempt, failure) from failure
-        from perdure.sdk.serialization.signature_advice import explain_input  # rarely needed
-
         raise explain_input(signature, payload, failure) from failure.__cause__
 
 

@@ -6,7 +6,6 @@ from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from functools import partial, update_wrapper
 from typing import (
-    TYPE_CHECKING,
     Any,
     Concatenate,
     Generic,
@@ -50,15 +49,15 @@ from perdure.sdk.serialization.signature import explaining_type, result_type
 from perdure.sdk.source_location import find_user_code
 from perdure.sdk.steps.current_step import DirectCall, check_not_repeatable, check_not_stubbed
 from perdure.sdk.steps.once.transactions import in_transaction
+from perdure.sdk.steps.process_functions import declare
 from perdure.sdk.steps.runners import choose_runner
+from perdure.sdk.steps.start_guard import StartGuard
 from perdure.sdk.steps.step_call import StepCall, StepResult
 from perdure.sdk.steps.step_execution import StepExecution
 from perdure.sdk.steps.step_options import StepOptions as StepOptions
 from perdure.sdk.steps.step_threads import track_threads
 from perdure.sdk.steps.unrecorded_steps import check_not_delegated
-
-if TYPE_CHECKING:
-    from perdure.sdk.steps.start_guard import StartGuard
+from perdure.sdk.steps.work_digests import digest_history, digest_transaction
 
 P = ParamSpec("P")
 Q = ParamSpec("Q")
@@ -95,8 +94,6 @@ class Step(Generic[P, R]):
         if options.once is not None:
             function = in_transaction(function, options.once)
         if options.process:
-            from perdure.sdk.steps.process_functions import declare  # few programs need it
-
             declare(function, self.name)
         self.process_function = function if options.process else None
         self.function = function
@@ -259,13 +256,9 @@ class Step(Generic[P, R]):
         return result
 
     def _add_digest(self, attempt: HandlerAttempt, command: commands.Command) -> commands.Command:
-        from perdure.sdk.steps.work_digests import digest_history  # not needed at startup
-
         return commands.with_digest(command, digest_history(attempt))
 
     def _hold(self, work: StepExecution, arguments: object) -> None:
-        from perdure.sdk.steps.work_digests import digest_transaction  # not needed at startup
-
         digest = partial(
             digest_transaction, work.handler_attempt, self.name, self._function, arguments
         )
@@ -439,14 +432,12 @@ async def _run_plainly(
 
 def _find_guard(
     attempt: HandlerAttempt, completion: int, recorded: commands.Command, has_option: bool
-) -> "StartGuard | None":
+) -> StartGuard | None:
     """Returns a guard if the step has ``at_most_once=True``, or had it when the call was recorded.
 
     The latter prevents a worker with older code from repeating the step during a rolling deploy.
     """
     is_flagged = commands.is_at_most_once(recorded)
     if has_option or (is_flagged and attempt.start.capabilities.stores_step_marks):
-        from perdure.sdk.steps.start_guard import StartGuard  # few programs need it
-
         return StartGuard(completion, is_flagged=is_flagged)
     return None

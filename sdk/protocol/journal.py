@@ -19,6 +19,7 @@ from perdure.proto.rate_limits import RATE_LIMITED
 from perdure.proto.runs import Run, decode_run
 from perdure.sdk.errors import AttemptOver, Failure, JournalMismatch
 from perdure.sdk.protocol import commands, wire
+from perdure.sdk.protocol.arguments import ArgumentCodec, ArgumentComparison, Position
 from perdure.sdk.protocol.capabilities import Capabilities, read_capabilities
 from perdure.sdk.protocol.commands import (
     CANCEL_SIGNAL,
@@ -35,7 +36,6 @@ from perdure.sdk.protocol.wire import VOID, InvalidMessage
 from perdure.sdk.source_location import find_user_code
 
 if TYPE_CHECKING:
-    from perdure.sdk.protocol.arguments import ArgumentCodec, ArgumentComparison, Position
     from perdure.sdk.protocol.mix_ups import MixUp
 
 _START = int(MessageType.START)
@@ -135,11 +135,11 @@ class Journal:
     _on_command: Callable[[], None] | None = None
     before_new_command: "Callable[[Journal], None] | None" = None
     before_mismatch: Callable[[Command], None] | None = None  # receives the recorded command
-    arguments: "ArgumentComparison | None" = None  # set once a replayed command differs at all
+    arguments: ArgumentComparison | None = None  # set once a replayed command differs at all
     _last_accepted = 0  # see ``Start``
     _has_foreign_result = False  # a step finished with arguments that differ from its entry
 
-    def __init__(self, version: int, codec: "ArgumentCodec | None" = None) -> None:
+    def __init__(self, version: int, codec: ArgumentCodec | None = None) -> None:
         self.version = version
         self._codec = codec
         self.start: Start | None = None
@@ -336,7 +336,7 @@ class Journal:
         return recorded
 
     def _compare(
-        self, recorded: Command, command: Command, fingerprint: bytes, position: "Position"
+        self, recorded: Command, command: Command, fingerprint: bytes, position: Position
     ) -> None:
         """Checks a replayed command that isn't identical to the recorded one.
 
@@ -360,8 +360,6 @@ class Journal:
         if not has_arguments(command):
             return
         if self.arguments is None:
-            from perdure.sdk.protocol.arguments import ArgumentComparison  # rarely needed
-
             self.arguments = ArgumentComparison(
                 self._codec, last_retained, self._last_accepted, self.notifications, self._unchanged
             )

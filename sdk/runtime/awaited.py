@@ -16,6 +16,7 @@ from perdure.proto.frames import MessageType
 from perdure.sdk import strict_mode
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.runtime.asyncio_internals import add_mixin, has_unseen_error
+from perdure.sdk.runtime.discards import is_discarded
 from perdure.sdk.runtime.loop import DurableFuture, DurableLoop, DurableTask
 from perdure.sdk.runtime.pending import PENDING_CLASS_NAME, PendingFuture
 from perdure.sdk.source_location import find_user_code, is_users
@@ -115,8 +116,6 @@ def watch_future(future: DurableFuture[Any], name: str, *, can_be_sent: bool = F
     handler, ``guard_future()`` is applied to the future too.
     """
     if future.durable_loop.is_paused:
-        from perdure.sdk.runtime.discards import is_discarded  # only synchronous handlers need it
-
         advice = f"Write `sync.wait({name}(...))`, or declare {name} with `perdure.sync`"
         text = f"{future.place} calls {name} without waiting for it. {advice}"
         if can_be_sent:

@@ -11,6 +11,7 @@ from perdure.core.limits import STEP_PROGRESS_MS, STEP_WAIT_MS
 from perdure.sdk.errors import RetryLater
 from perdure.sdk.protocol import wire
 from perdure.sdk.retries import Retry
+from perdure.sdk.runtime.retry_permits import RetryPermits
 
 if TYPE_CHECKING:
     from perdure.sdk.runtime.handler_attempt import HandlerAttempt
@@ -120,8 +121,6 @@ class RetryDelays:
                 await asyncio.Event().wait()  # blocks until the attempt ends and cancels this task
 
     async def _wait_for_permit(self, step: WaitingStep, error: BaseException | None) -> None:
-        from perdure.sdk.runtime.retry_permits import RetryPermits  # few programs need it
-
         reason = error or NotDue(0, f"step {step.name} is waiting for a pool's rate limit")
         end_attempt = partial(step.fail_attempt, reason, 0)
         steps = self._attempt.steps

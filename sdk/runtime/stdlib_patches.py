@@ -15,6 +15,7 @@ from functools import wraps
 from typing import Any
 
 from perdure.sdk.runtime import logs
+from perdure.sdk.runtime.log_output import wrap_call_handlers, wrap_emit
 from perdure.sdk.runtime.loop import DurableFuture, DurableLoop
 
 Job = Callable[..., Any]
@@ -145,8 +146,6 @@ def _patch_logger_filter() -> None:
 
 
 def _patch_log_output() -> None:
-    from perdure.sdk.runtime.log_output import wrap_call_handlers, wrap_emit  # rarely needed
-
     logger: Any = logging.Logger
     handler: Any = logging.StreamHandler
     logger.callHandlers = wrap_call_handlers(logger.callHandlers)

@@ -15,6 +15,7 @@ from perdure.sdk.protocol.wire import FAILURE, VALUE
 from perdure.sdk.runtime.live_steps import LiveSteps
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.step_hooks import DEFAULT_HOOKS
+from perdure.sdk.runtime.step_marks import StepMarks
 from perdure.sdk.runtime.stream_channel import AttemptStreams
 from perdure.sdk.runtime.waiting import is_awaited
 
@@ -22,7 +23,6 @@ if TYPE_CHECKING:
     from perdure.sdk.runtime.handler_attempt import HandlerAttempt
     from perdure.sdk.runtime.retry_delays import RetryDelays
     from perdure.sdk.runtime.retry_permits import RetryPermits
-    from perdure.sdk.runtime.step_marks import StepMarks
 
 
 class Step(Protocol):
@@ -67,7 +67,7 @@ class StepTable:
     retried_commands = 0
     permits: "RetryPermits | None" = None  # created when a pooled step first needs a retry
     delays: "RetryDelays | None" = None  # created when a step first waits for a retry
-    _marks: "StepMarks | None" = None
+    _marks: StepMarks | None = None
 
     def __init__(self, journal: Journal) -> None:
         self.streams = AttemptStreams()
@@ -85,10 +85,8 @@ class StepTable:
         self._proposed: dict[int, Notification] = {}  # results that aren't recorded yet
 
     @property
-    def marks(self) -> "StepMarks":
+    def marks(self) -> StepMarks:
         """The marks of at-most-once steps. Attempts without such steps never create this."""
-        from perdure.sdk.runtime.step_marks import StepMarks  # few programs need it
-
         assert self._journal.start is not None, "steps are called after the start"
         self._marks = self._marks or StepMarks(self._journal.start)
         return self._marks

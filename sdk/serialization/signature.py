@@ -34,6 +34,11 @@ from perdure.sdk.serialization.codecs import Use, codec_for
 from perdure.sdk.serialization.copies import copy_value
 from perdure.sdk.serialization.hints import annotations_of, has_forward_reference, is_deferred
 from perdure.sdk.serialization.json_text import split_object
+from perdure.sdk.serialization.signature_advice import (
+    advise_on_type,
+    warn_of_context,
+    warn_of_missing_self,
+)
 from perdure.sdk.serialization.unset_fields import without_marks
 from perdure.sdk.serialization.wrappers import find_passed
 from perdure.sdk.source_location import describe_function, is_users
@@ -211,8 +216,6 @@ def read_signature(function: Callable[..., Any], *, skips_self: bool = False) ->
         where = f"{function.__qualname__} ({describe_function(function)})"
         raise TypeError(f"{where} is a method, so its first parameter must be self")
     if skips_self and (first := next(iter(signature.parameters))) not in _SELF_NAMES:
-        from perdure.sdk.serialization.signature_advice import warn_of_missing_self  # rarely needed
-
         warn_of_missing_self(function, first)
     found = list(signature.parameters.values())[1 if skips_self else 0 :]
     passed = find_passed(function)
@@ -229,8 +232,6 @@ def read_signature(function: Callable[..., Any], *, skips_self: bool = False) ->
                 "`/`"
             )
     if found and found[0].name not in hints:
-        from perdure.sdk.serialization.signature_advice import warn_of_context  # rarely needed
-
         warn_of_context(function, found[0])
     for each in found:
         hint = hints.get(each.name, Any)
@@ -324,8 +325,6 @@ def explaining_type(function: Callable[..., Any], name: str) -> Iterator[None]:
     try:
         yield
     except TypeError as failure:
-        from perdure.sdk.serialization.signature_advice import advise_on_type  # rarely needed
-
         function = _innermost(function)
         reason = str(failure).splitlines()[-1]  # msgspec first explains its own options
         advice = advise(function, advise_on_type(name, failure))

@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any, Literal, cast, get_args
 
 from perdure.core.clock import Clock, SystemClock
+from perdure.sdk.api import log_capture
 from perdure.sdk.api.handlers import Handler, ServiceLike, declared
 from perdure.sdk.api.pools import warn_of_unused
 from perdure.sdk.own_log import log as _log
@@ -97,8 +98,6 @@ class App:
         self._origin = find_origin()
         self._remember_sources()
         if log_lines := os.environ.get(FAILURE_LINES_VARIABLE):
-            from perdure.sdk.api import log_capture  # rarely needed
-
             log_capture.configure(log_lines)
 
     @property

@@ -37,13 +37,13 @@ from perdure.sdk.runtime.stream_address import HEADER
 from perdure.sdk.serving.identity import RequestVerifier
 from perdure.sdk.serving.manifest import PROTOCOL_MAX, PROTOCOL_MIN, find_sticky
 from perdure.sdk.serving.slot_offers import SlotOffers, read_status
+from perdure.sdk.serving.step_moves import Reservations, recall
 from perdure.web.codec_interface import Headers
 from perdure.web.exchange import Exchange
 
 if TYPE_CHECKING:
     from perdure.sdk.serving.app import App
     from perdure.sdk.serving.inspection.route import InspectionRoute
-    from perdure.sdk.serving.step_moves import Reservations
     from perdure.web.server import HttpServer
     from perdure.web.server_connection import ServerConnection
 
@@ -315,8 +315,6 @@ class Endpoint:
 
     def _move_steps(self, exchange: Exchange, path: str) -> None:
         """Handles the requests that move queued steps between workers (see ``step_moves.py``)."""
-        from perdure.sdk.serving.step_moves import Reservations, recall  # rarely needed
-
         if self._reservations is None:
             self._reservations = Reservations(self._app.handler_slots, self._is_replaying)
         if path == RECALL_PATH:

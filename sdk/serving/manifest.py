@@ -10,6 +10,7 @@ from perdure.proto.input_values import DEFAULTS_METADATA
 from perdure.proto.step_marks import AT_MOST_ONCE_METADATA
 from perdure.sdk.api import inputs, schedules, unique
 from perdure.sdk.api.gathering import gather_metadata
+from perdure.sdk.api.guard_names import describe_guards
 from perdure.sdk.api.handler_options import Options
 from perdure.sdk.api.handlers import Handler, Object, ServiceLike
 from perdure.sdk.api.input_templates import adapt_template, find_defaults
@@ -136,8 +137,6 @@ def _declared(handler: Handler[..., Any]) -> dict[str, str]:
     if handler._definitions is not None:
         found |= handler._definitions.metadata
     if {"changed", "perdure"} & getattr(unwrap(handler.function), "__globals__", {}).keys():
-        from perdure.sdk.api.guard_names import describe_guards  # many programs don't need it
-
         found |= describe_guards(handler.function)
     if handler.options.sticky:
         found[_STICKY] = "true"

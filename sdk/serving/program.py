@@ -11,6 +11,7 @@ from perdure.sdk.runtime.logs import filter_all_handlers
 from perdure.sdk.serving.app import App, find_app
 from perdure.sdk.serving.loaded_code import Origin
 from perdure.sdk.serving.program_finder import ProgramFinder
+from perdure.sdk.serving.unserved import describe_unserved_classes
 from perdure.sdk.source_location import find_raising_line
 
 _OURS = str(Path(__file__).parents[2])
@@ -59,8 +60,6 @@ def load_app(program: str) -> App:
     if not isinstance(app, App):
         raise UnusableProgram(f"{path} has no App named {name}")
     if not app.services:
-        from perdure.sdk.serving.unserved import describe_unserved_classes  # rarely needed
-
         advice = ". ".join(describe_unserved_classes(module)) or (
             'create one with shop = Service("Shop"), and decorate a function with @shop.handler'
         )

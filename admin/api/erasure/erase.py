@@ -13,6 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from perdure.admin.api.erasure.inventory import list_gaps
+from perdure.admin.api.erasure.missed_erasures import record_missed
 from perdure.admin.api.erasure.node_redaction import redact_locally
 from perdure.admin.api.erasure.pages import ErasedObject, ErasedPage, ErasureStep
 from perdure.admin.api.erasure.progress import (
@@ -197,8 +198,6 @@ async def _defer(
     context: Context, failures: dict[int, str], values: set[str], scrub: Redaction
 ) -> list[str]:
     """Leaves a redaction for the nodes in ``failures``. Returns their messages if that fails."""
-    from perdure.admin.api.erasure.missed_erasures import record_missed  # only clusters need it
-
     erased = shown_forms(values - {""})
     try:
         context.gateway.check_version(MISSED_ERASURES, "deferred redactions")

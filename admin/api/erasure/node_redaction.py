@@ -3,6 +3,7 @@
 from collections.abc import Container, Mapping
 from urllib.parse import unquote
 
+from perdure.admin.api.erasure.missed_erasures import ErasureCatchUp
 from perdure.admin.api.http.context import Context
 from perdure.admin.api.http.job_registry import JobStatus
 from perdure.core.errors import PartitionUnavailable
@@ -36,8 +37,6 @@ async def redact_locally(
 
 async def follow_missed_erasures(context: Context) -> None:
     """Applies the erasures that this cluster node misses, until cancelled."""
-    from perdure.admin.api.erasure.missed_erasures import ErasureCatchUp  # only clusters need it
-
     plane = context.cluster.control_plane
     assert plane is not None
 

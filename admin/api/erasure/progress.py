@@ -5,6 +5,7 @@ from contextlib import suppress
 
 import msgspec
 
+from perdure.admin.api.erasure.missed_erasures import read_waiting_nodes
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import ONE_PARTITION, OtherNode, on_receiving_node
 from perdure.admin.api.http.json_types import Count, Time, format_time
@@ -84,8 +85,6 @@ async def _find_unredacted(context: Context) -> dict[str, str]:
     """Returns a problem for each node that has yet to redact its audit log, by node name."""
     if (plane := context.cluster.control_plane) is None:
         return {}
-    from perdure.admin.api.erasure.missed_erasures import read_waiting_nodes  # only for clusters
-
     try:
         waiting = await read_waiting_nodes(context.metadata)
         names = {node.name for id, node in plane.membership.nodes.items() if id in waiting}
