@@ -17,6 +17,7 @@ from perdure.core.clock import Clock
 from perdure.core.errors import AddressInUse, InvalidConfiguration
 from perdure.core.limits import LAST_REQUEST_MS
 from perdure.core.structured_logging import logger
+from perdure.core.task_supervisor import spawn_critical
 from perdure.node.access.authenticator import Authenticator, OnHead
 from perdure.node.config.model import Config, advertised
 from perdure.node.config.tls_settings import TlsConfig
@@ -179,7 +180,7 @@ class HttpListeners:
         else:
             self._socket_server = server
             keeping = _keep_socket(admin_socket, server)
-            self._socket_keeper = asyncio.create_task(keeping, name="admin.socket")
+            self._socket_keeper = spawn_critical(keeping, "admin.socket")
 
     def socket_path(self) -> str:
         """Returns the path of ``admin.sock``, or an empty string if the socket isn't open.

@@ -8,7 +8,7 @@ read from the beginning.
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import closing, suppress
 from functools import partial
 from importlib.util import find_spec
@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, TypeVar, cast
 from perdure.core.executor import PoolExecutor, run_in_executor, wait_for_answer
 from perdure.core.limits import MIB, SOURCE_BYTES_PER_BATCH, SOURCE_RECORDS_PER_BATCH_MAX
 from perdure.core.structured_logging import logger
+from perdure.core.task_supervisor import spawn_critical
 from perdure.engine.tables.ruleset import Connection, Subscription
 from perdure.node.sources.interface import (
     PositionLost,
@@ -99,7 +100,23 @@ class KafkaClient:
             await run_in_executor(self._thread, self._make_clients)
         except Exception as error:  # bulkhead: the libraries have no common exception class
             raise SourceUnavailable(f"{_WRONG}: {_text(error)}") from error
-        self._tasks = [asyncio.create_task(self._pump()), asyncio.create_task(self._check_often())]
+        self._tasks = [
+            spawn_critical(self._keep_running(self._pump), "kafka.pump"),
+            spawn_critical(self._keep_running(self._check_often), "kafka.check"),
+        ]
+
+    async def _keep_running(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Runs a background loop, and restarts it after an unexpected error.
+
+        The readers fail too, because they would otherwise skip any messages that the loop has lost.
+        """
+        while not self._is_closed:
+            try:
+                await work()
+            except Exception as error:  # bulkhead: other subscriptions keep running
+                log.error("source.failed", cause=error, subscription=self._id, part="all")
+                self._fail(self._source_partitions, f"internal error: {error!r}")
+                await asyncio.sleep(KAFKA_POLL_MS / 1000)
 
     def _make_clients(self) -> None:
         """Creates the consumer and the admin client.

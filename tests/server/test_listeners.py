@@ -1,9 +1,10 @@
-"""The ports of a node with TLS."""
+"""The ports of a node with TLS, and its admin socket."""
 
 import asyncio
 import os
 import ssl
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 from msgspec.structs import replace
@@ -157,3 +158,22 @@ def test_certificate_is_replaced_under_load(tmp_path: Path) -> None:
         await listeners.aclose()
 
     run(work)
+
+
+def test_bug_in_the_socket_keeper_reaches_the_exception_handler(tmp_path, monkeypatch) -> None:
+    bug = RuntimeError("a bug")
+    monkeypatch.setattr("perdure.server.listeners._keep_socket", AsyncMock(side_effect=bug))
+
+    async def work() -> None:
+        reports = []
+        asyncio.get_running_loop().set_exception_handler(lambda _, report: reports.append(report))
+        listeners, application = HttpListeners(Config(), SystemClock()), Echo()
+        application.on_head = None
+        await listeners.open_socket(application, tmp_path)
+        try:
+            await until(lambda: bool(reports))
+        finally:
+            await listeners.aclose()
+        assert reports[0]["exception"] is bug
+
+    asyncio.run(work())

@@ -118,6 +118,7 @@ class MemberService:
     def start(self) -> None:
         self._tick()
         self._health = self._loop.create_task(self._watch_health(), name="metadata-health")
+        self._health.add_done_callback(self._on_health_ended)
 
     async def aclose(self) -> None:
         self._timer.cancel()
@@ -333,6 +334,11 @@ class MemberService:
         log.error("metadata.member.failed", cause=failure)
         if not self.failed.done():
             self.failed.set_result(failure)
+
+    def _on_health_ended(self, task: asyncio.Task[None]) -> None:
+        # ``spawn_critical`` would only log here, because a member runs outside the node's process.
+        if not task.cancelled() and (failure := task.exception()) is not None:
+            self._fail(failure)
 
     async def _watch_health(self) -> None:
         """Periodically commits a barrier to check that the quorum is making progress.
