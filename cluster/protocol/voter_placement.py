@@ -120,19 +120,6 @@ def can_vote(value: NodeMeta) -> bool:
     return is_staying and NodeRole.METADATA in value.roles and not value.is_disk_lost
 
 
-def choose_voters(nodes: Nodes, fit: Collection[NodeId], count: int) -> set[NodeId]:
-    """Chooses ``count`` voters from the nodes in ``fit``, spread over hosts and zones.
-
-    Among equally well placed nodes, current voters are preferred.
-    """
-    ordered = sorted(fit, key=lambda node: (nodes[node].metadata is not MemberState.VOTER, node))
-    chosen: set[NodeId] = set()
-    while len(chosen) < count:
-        others = (node for node in ordered if node not in chosen)
-        chosen.add(min(others, key=lambda node: _crowding(nodes, chosen | {node})))
-    return chosen
-
-
 def replace_voters(
     nodes: Nodes, voters: frozenset[NodeId], failed: Collection[NodeId], spare: Collection[NodeId]
 ) -> frozenset[NodeId] | None:
