@@ -25,7 +25,7 @@ SAGA_INCOMPLETE = "saga incomplete"
 """The name of a journal entry that describes a saga's failed and skipped compensations."""
 
 SAGA_FAILED = "saga"
-"""The name of the journal entry with which a saga compensates for a permanent, wrapped error."""
+"""The name of the journal entry for a saga's final error, if that isn't a ``TerminalError``."""
 
 DEFER_CANCELLATION = "defer cancellation"
 """The name of the journal entry from which a cancellation waits for cleanup to finish."""
@@ -42,8 +42,18 @@ RELOAD_STATE = "reload state"
 ANNOUNCEMENT_SUFFIX = " begins"
 """Follows the name of a ``once`` step in the journal entry that announces the step."""
 
-SAGA_MARKERS = (SAGA_SCOPE, SAGA_ERROR_HANDLED, SAGA_CANCELLED, SAGA_INCOMPLETE, EXPLICIT_CANCEL)
-"""The journal entries that the SDK records for sagas. They have no side effects."""
+MARKERS = (
+    SAGA_SCOPE,
+    SAGA_ERROR_HANDLED,
+    SAGA_CANCELLED,
+    SAGA_INCOMPLETE,
+    SAGA_FAILED,
+    EXPLICIT_CANCEL,
+    DEFER_CANCELLATION,
+    KEEP_STATE,
+    RELOAD_STATE,
+)
+"""The steps that the SDK records for its own bookkeeping. They have no side effects."""
 
 _Number = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
 

@@ -3,6 +3,8 @@
 The operations are separate from their endpoints, so that batches and jobs can reuse them.
 """
 
+from typing import NamedTuple
+
 import msgspec
 
 from perdure.admin.api.http import parameters
@@ -18,7 +20,7 @@ from perdure.admin.api.http.requests import (
 from perdure.admin.api.http.routes import Success
 from perdure.admin.api.rerun_safety.killed_sends import check_killed_sends
 from perdure.admin.api.rerun_safety.owed_compensations import check_compensations
-from perdure.admin.api.rerun_safety.rerun_points import find_cut, find_step, keeps_cancellation
+from perdure.admin.api.rerun_safety.rerun_points import After, Point, find_cut, keeps_cancellation
 from perdure.admin.api.rerun_safety.stale_state import check_state
 from perdure.admin.api.rerun_safety.undone_calls import check_undone_calls
 from perdure.core.entropy import ulid
@@ -96,7 +98,9 @@ VERBS: dict[str, type[Cancel | Kill | Purge | PurgeJournal | Pause]] = {
 }
 ROUTES = Routes("invocations")
 DEPLOYMENT = parameters.text("deployment", "`keep`, `latest` or a deployment ID.")
-FROM = parameters.number("from", "The first journal index to run again.", 0, _JOURNAL_INDEX_MAX, 0)
+FROM = parameters.number(
+    "from", "The index of the last journal entry to keep.", 0, _JOURNAL_INDEX_MAX, 0
+)
 FROM_STEP = parameters.text(
     "from_step",
     "The first step or call to run again, such as `charge`, `charge#2` or `charge#last`. "
@@ -136,6 +140,15 @@ class Restarted(msgspec.Struct):
     """The ID of the invocation created by a restart."""
 
     new_invocation_id: str
+
+
+class _Plan(NamedTuple):
+    """How many journal entries a rerun retains, and which code replays them."""
+
+    cut: int
+    keeps_cancellation: bool
+    pin: Pin | None
+    serving: Route | None
 
 
 # --- Actions ------------------------------------------------------------------------------------
@@ -211,7 +224,7 @@ async def start(context: Context, target: InvocationId) -> int:
 async def restart(
     context: Context, target: InvocationId, from_index: int, deployment: str, force: bool = False
 ) -> InvocationId:
-    """Restarts a completed invocation from a journal index, and returns the new ID.
+    """Restarts a completed invocation after the entry ``from_index``, and returns the new ID.
 
     Raises:
         NotFound, TooEarly, Conflict, Unprocessable, Gone: The invocation can't be restarted.
@@ -234,7 +247,16 @@ async def restart(
             f"from={from_index}: the journal's last entry is {row.progress.journal_length - 1}"
         )
     route = context.registry.catalogue.latest(spec.target.service, spec.target.handler)
-    pin = _pin_to_restart_with(context, row, from_index, deployment)
+    pin, serving = _choose_code(context, row, from_index + 1, deployment)
+    is_perdure_sdk = serving is not None and serving.is_perdure_sdk
+    if from_index and is_perdure_sdk:
+        plan = _plan(context, target, row, After(from_index), deployment)
+        if plan.keeps_cancellation:  # ``Restart`` can't express this.
+            raise Unprocessable(
+                f"from={from_index} would resume the compensations of {text} without its "
+                "cancellation: name the compensation with --from-step (from_step in the admin API)"
+            )
+        from_index = min(from_index, plan.cut - 1)  # A step is repeated with its announcement.
     retention = (
         route.effective.retention(spec.target.kind, False)
         if route is not None
@@ -243,14 +265,10 @@ async def restart(
     fresh = make_invocation_id(
         partition_key_of(target), ulid(context.clock.now_ms(), context.entropy)
     )
-    command = Restart(target, fresh, from_index, pin, *retention)
+    command = Restart(target, fresh, from_index, pin, *retention, keeps_awakeables=is_perdure_sdk)
     if route is not None:
-        replay_pin = pin or (row.progress.pin if from_index else None)
-        serving = _serving_route(context, spec.target, replay_pin) or route
         options = _current_options(context, target, spec, route)
-        command = msgspec.structs.replace(
-            command, keeps_awakeables=serving.is_perdure_sdk, options=options
-        )
+        command = msgspec.structs.replace(command, options=options)
     await _check_cleanup(context, command, from_index + 1, force)
     outcome = await context.propose(command, partition_key_of(target))
     if outcome is OperatorResult.NOT_RESTARTABLE:
@@ -297,7 +315,7 @@ async def rerun(
         row = _completed(row, text)
         if is_retry and row.rerun_as is not None:
             return None
-    command = _plan_rerun(context, target, row, point, deployment)
+    command = _make_rerun(context, target, row, point, deployment)
     command = msgspec.structs.replace(command, is_retry=is_retry, input=input)
     if is_retry:  # A bulk retry has already finished the compensations.
         await check_undone_calls(context, command.id, command.cut)
@@ -323,7 +341,7 @@ async def check_retry(
     context: Context, target: InvocationId, row: Completed, deployment: str
 ) -> None:
     """Raises the error with which ``rerun`` would refuse to start over, but changes nothing."""
-    _plan_rerun(context, target, row, 0, deployment)
+    _make_rerun(context, target, row, 0, deployment)
     await check_undone_calls(context, target, 1)
 
 
@@ -336,33 +354,35 @@ async def _check_cleanup(context: Context, command: Rerun | Restart, cut: int, f
     await check_undone_calls(context, command.id, cut, looks_ahead=is_cautious, force=force)
 
 
-def _plan_rerun(
-    context: Context,
-    target: InvocationId,
-    row: Started | Completed,
-    point: str | int,
-    deployment: str,
-) -> Rerun:
+def _plan(
+    context: Context, target: InvocationId, row: Started | Completed, point: Point, deployment: str
+) -> _Plan:
+    """Resolves a rerun's starting point, and checks that the entries before it can be retained."""
     if not row.progress.journal_length:
         text = format_invocation_id(target)
         raise Gone(f"the journal of {text} is no longer retained, so its input is unavailable")
-    spec, key, cut = row.spec, partition_key_of(target), 1
-    stays_cancelled = False
+    cut, stays_cancelled = 1, False
     if point != 0:
-        journal = [entry for _, entry in context.gateway.store(key).journal.scan(target)]
-        cut = find_cut(journal, find_step(journal, point) if isinstance(point, str) else point)
-        check_state(context.gateway.store(key), row, journal, cut)
+        store = context.gateway.store(partition_key_of(target))
+        journal = [entry for _, entry in store.journal.scan(target)]
+        cut = find_cut(journal, point)
+        check_state(store, row, journal, cut)
         if stays_cancelled := keeps_cancellation(journal, cut):
             context.gateway.check_version(RERUNS_KEEP_CANCELLATION, "reruns of a cancelled saga")
-    pin = _pin_to_restart_with(context, row, cut - 1, deployment)
-    if pin is None and cut > 1:
-        pin = row.progress.pin
-    route = context.registry.catalogue.latest(spec.target.service, spec.target.handler)
-    if route is None:
-        raise Conflict(f"no deployment serves {spec.target.handler_name()}: register one")
-    serving = _serving_route(context, spec.target, pin) or route
-    if cut > 1:
+    pin, serving = _choose_code(context, row, cut, deployment)
+    if cut > 1 and serving is not None:
         _check_sdk(serving)
+    return _Plan(cut, stays_cancelled, pin, serving)
+
+
+def _make_rerun(
+    context: Context, target: InvocationId, row: Started | Completed, point: Point, deployment: str
+) -> Rerun:
+    cut, stays_cancelled, pin, serving = _plan(context, target, row, point, deployment)
+    spec, key = row.spec, partition_key_of(target)
+    route = context.registry.catalogue.latest(spec.target.service, spec.target.handler)
+    if route is None or serving is None:
+        raise Conflict(f"no deployment serves {spec.target.handler_name()}: register one")
     declared = spec.run.declared_input if spec.run is not None else None
     new_id, interrupts = target, not isinstance(row, Completed)
     if spec.target.kind != HandlerKind.WORKFLOW_RUN and not interrupts:
@@ -388,10 +408,16 @@ def _current_options(
     )
 
 
-def _serving_route(context: Context, target: Target, pin: Pin | None) -> Route | None:
-    if pin is None:
-        return None
-    return context.registry.catalogue.pinned(pin.deployment_id, target.service, target.handler)
+def _choose_code(
+    context: Context, row: Started | Completed, cut: int, deployment: str
+) -> tuple[Pin | None, Route | None]:
+    """Returns the pin of a run that retains ``cut`` entries, and the route that will serve it."""
+    catalogue, target = context.registry.catalogue, row.spec.target
+    pin = _pin_to_restart_with(context, row, cut - 1, deployment)
+    if pin is None and cut > 1:
+        pin = row.progress.pin
+    pinned = catalogue.pinned(pin.deployment_id, target.service, target.handler) if pin else None
+    return pin, pinned or catalogue.latest(target.service, target.handler)
 
 
 def _check_sdk(route: Route) -> None:

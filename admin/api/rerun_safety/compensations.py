@@ -24,14 +24,12 @@ from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType as T
 from perdure.proto.frames import is_command
 from perdure.proto.journal_commands import decode_entry
-from perdure.proto.runs import SAGA_MARKERS, Ending
+from perdure.proto.runs import MARKERS, Ending
 
 SagaState = Literal["done", "resumable", "resumed", "stuck"]
 
 _OPERATIONS = (T.RUN_COMMAND, T.CALL_COMMAND, T.ONE_WAY_CALL_COMMAND)
 _RESULTS = (T.RUN_COMPLETION, T.CALL_COMPLETION)
-# The SDK records these steps for itself, and they have no side effects.
-_BOOKKEEPING = (*SAGA_MARKERS, "saga", "defer cancellation", "keep state", "reload state")
 BUILTIN_PREFIX = "perdure."
 
 
@@ -76,7 +74,7 @@ def read_operations(journal: list[Entry]) -> Iterator[Operation]:
         message: Any = decode_entry(entry.type, entry.payload)
         has_failed = entry.type != T.ONE_WAY_CALL_COMMAND and message.result_completion_id in failed
         if entry.type == T.RUN_COMMAND:
-            if message.name not in _BOOKKEEPING:
+            if message.name not in MARKERS:
                 yield Operation(index, number, has_failed)
         elif not message.service_name.startswith(BUILTIN_PREFIX):
             call = entry.call

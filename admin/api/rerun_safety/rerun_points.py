@@ -1,20 +1,35 @@
-"""Resolves a step name to the journal entry from which an invocation is rerun."""
+"""Resolves a step name or an index to the journal entry from which an invocation is rerun."""
 
 from collections.abc import Iterator, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from perdure.core.errors import BadRequest, Unprocessable
-from perdure.engine.invocations.notifications import is_cancel_signal, output_ending
+from perdure.engine.invocations.notifications import (
+    FIRST_AWAKEABLE,
+    is_cancel_signal,
+    output_ending,
+)
 from perdure.engine.tables.journal import Entry
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType as T
 from perdure.proto.frames import is_command
 from perdure.proto.journal_commands import decode_entry
-from perdure.proto.runs import SAGA_MARKERS
+from perdure.proto.runs import ANNOUNCEMENT_SUFFIX, MARKERS, SAGA_FAILED
 
 _NAMES_SHOWN_MAX = 20
-# The SDK records these steps itself, possibly in the middle of a saga's compensations.
-_MARKERS = {(name,) for name in (*SAGA_MARKERS, "defer cancellation", "keep state", "reload state")}
+# These can appear in the middle of a saga's compensations. ``SAGA_FAILED`` precedes the first one,
+# so it separates the compensations of two sagas, as an ordinary step does.
+_MARKERS = {(name,) for name in MARKERS if name != SAGA_FAILED}
+
+
+class After(NamedTuple):
+    """A starting point that is given as the last journal entry to retain."""
+
+    entry: int
+
+
+Point = str | int | After
+"""Where a rerun starts: at a named step, at the command with this index, or after an entry."""
 
 
 def find_step(journal: Sequence[Entry], selector: str) -> int:
@@ -44,22 +59,32 @@ def find_step(journal: Sequence[Entry], selector: str) -> int:
     )
 
 
-def find_cut(journal: Sequence[Entry], index: int) -> int:
-    """Returns how many entries to retain when rerunning from the command at ``index``.
+def find_cut(journal: Sequence[Entry], point: Point) -> int:
+    """Returns the index of the first command to repeat, or the journal's length if there is none.
 
     Raises:
-        BadRequest: The entry isn't a command.
+        BadRequest: The step doesn't exist, or the entry isn't a command.
         Unprocessable: The retained entries include steps that a saga has compensated.
     """
-    if index == 0:
+    if point == 0:
         return 1
-    if index >= len(journal) or not is_command(journal[index].type):
-        raise BadRequest(f"entry {index} of the journal is not a command")
     commands = [at for at, entry in enumerate(journal) if is_command(entry.type)]
+    drops_signal = False
+    if isinstance(point, After):
+        if point.entry >= commands[-1]:
+            return len(journal)
+        index = next(at for at in commands if at > point.entry)
+        drops_signal = any(map(_is_dropped_signal, journal[point.entry + 1 : index]))
+    else:
+        index = find_step(journal, point) if isinstance(point, str) else point
+        if index not in commands:
+            raise BadRequest(f"entry {index} of the journal is not a command")
     number = _with_announcement(journal, commands, commands.index(index))
     for first, compensation in _undone_blocks(journal):
         undone = next((at for at in commands[first:number] if _names_of(journal[at])), None)
-        if undone is not None and number < compensation:
+        # Without the signal that made it fail, the block would continue instead of compensating.
+        is_in_block = number < compensation or (number == compensation and drops_signal)
+        if undone is not None and is_in_block:
             raise Unprocessable(
                 "a saga has compensated the steps before this one, so their results are no longer "
                 f"valid: rerun from {_select(journal, undone)!r}, where the saga starts"
@@ -98,6 +123,13 @@ def undone_entries(journal: Sequence[Entry]) -> set[int]:
     return undone
 
 
+def _is_dropped_signal(entry: Entry) -> bool:
+    """Returns whether an entry is a signal that, unlike an awakeable's result, a rerun discards."""
+    if entry.type != T.SIGNAL_NOTIFICATION:
+        return False
+    return pb.NotificationMessage.FromString(entry.payload).signal_idx < FIRST_AWAKEABLE
+
+
 def _undone_blocks(journal: Sequence[Entry]) -> Sequence[tuple[int, int]]:
     """Returns the command numbers at which each compensated saga started and began to undo."""
     last = next((entry for entry in reversed(journal) if is_command(entry.type)), None)
@@ -112,7 +144,7 @@ def _marked_blocks(journal: Sequence[Entry]) -> Iterator[tuple[int, int]]:
     compensating: set[int] = set()
     for number, at in enumerate(commands):
         names = _names_of(entry := journal[at])
-        if not names or names in _MARKERS or names[0].endswith(" begins"):
+        if not names or names in _MARKERS or names[0].endswith(ANNOUNCEMENT_SUFFIX):
             continue
         message: Any = decode_entry(entry.type, entry.payload)
         if not message.undoes_from:
@@ -124,16 +156,19 @@ def _marked_blocks(journal: Sequence[Entry]) -> Iterator[tuple[int, int]]:
 
 def _with_announcement(journal: Sequence[Entry], commands: Sequence[int], number: int) -> int:
     """Returns the number of the command that announces a ``once`` step, or else ``number``."""
-    name = next(iter(_names_of(journal[commands[number]])), None)
-    previous = number - 1
+    previous, step = number - 1, number
+    while step + 1 < len(commands) and _names_of(journal[commands[step]]) in _MARKERS:
+        step += 1
+    name = next(iter(_names_of(journal[commands[step]])), None)
     while _names_of(journal[commands[previous]]) in _MARKERS:
         previous -= 1
-    return previous if _names_of(journal[commands[previous]]) == (f"{name} begins",) else number
+    is_announced = _names_of(journal[commands[previous]]) == (f"{name}{ANNOUNCEMENT_SUFFIX}",)
+    return previous if is_announced else number
 
 
 def _select(journal: Sequence[Entry], index: int) -> str:
     """Returns the name that a user would pass to rerun from ``index``, such as ``charge#2``."""
-    name = _names_of(journal[index])[0].removesuffix(" begins")
+    name = _names_of(journal[index])[0].removesuffix(ANNOUNCEMENT_SUFFIX)
     indexes = [at for at, entry in enumerate(journal) if name in _names_of(entry)]
     return f"{name}#{sum(at < index for at in indexes) + 1}" if len(indexes) > 1 else name
 

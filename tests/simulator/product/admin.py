@@ -2,13 +2,15 @@
 
 from datetime import datetime
 from math import inf
-from typing import Any
+from typing import Any, Literal
 from urllib.parse import quote
 
 from tests.simulator.product.backend import Backend
 from tests.simulator.product.ledger import Record
 
 from perdure import TerminalError, Unreachable
+
+RerunParameter = Literal["from_step", "from_entry", "from"]
 
 
 async def call_admin(backend: Backend, method: str, path: str, body: Any = None) -> Any:
@@ -34,6 +36,20 @@ async def list_invocations(backend: Backend, origin_ms: int) -> dict[str, Record
         if not page.get("cursor"):
             return {row["id"]: _to_record(row, origin_ms) for row in reversed(rows)}
         cursor = f"&cursor={quote(page['cursor'])}"
+
+
+async def find_entry(backend: Backend, id: str, step: str) -> int:
+    """Returns the journal index of a step or call, such as ``book#2``."""
+    name, _, occurrence = step.partition("#")
+    detail = await call_admin(backend, "GET", f"/perdure/invocations/{id}?limit=1000")
+    indexes = [
+        entry["index"]
+        for entry in detail["journal"]
+        if name in (entry.get("name"), entry.get("target", "").rpartition("/")[2])
+    ]
+    if len(indexes) < int(occurrence):  # The step's command hasn't been stored.
+        raise TerminalError(f"the journal has no step or call named {step!r}", code=400)
+    return indexes[int(occurrence) - 1]
 
 
 def _to_record(row: dict[str, Any], origin_ms: int) -> Record:

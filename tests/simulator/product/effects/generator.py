@@ -6,6 +6,7 @@ from itertools import count
 from typing import NamedTuple, TypeVar, get_args
 
 from msgspec.structs import replace
+from tests.simulator.product.admin import RerunParameter
 from tests.simulator.product.effects import stories as s
 from tests.simulator.product.effects import tree as t
 from tests.simulator.product.scenario import Action, Deploy, Disrupt
@@ -87,7 +88,16 @@ class _Position(NamedTuple):
 
 def generate(seed: int) -> s.Scenario:
     """Returns the scenario of a seed."""
-    return _Generator(random.Random(seed)).scenario()
+    dice = random.Random(seed)
+    scenario = _Generator(dice).scenario()
+
+    def vary(action: Action) -> Action:
+        if isinstance(action, s.Rerun) and action.from_step is not None:
+            return replace(action, parameter=dice.choice(get_args(RerunParameter)))
+        return action
+
+    stories = (replace(each, actions=(*map(vary, each.actions),)) for each in scenario.stories)
+    return replace(scenario, stories=(*stories,))
 
 
 class _Generator:

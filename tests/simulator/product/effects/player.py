@@ -7,7 +7,7 @@ from itertools import count
 from math import inf
 from typing import Any, NamedTuple, get_args
 
-from tests.simulator.product.admin import call_admin, list_invocations
+from tests.simulator.product.admin import call_admin, find_entry, list_invocations
 from tests.simulator.product.backend import Backend
 from tests.simulator.product.effects import stories as s
 from tests.simulator.product.effects import tree as t
@@ -159,8 +159,21 @@ class Player:
                 *earlier, chosen = steps[: action.from_step % len(steps) + 1]
                 name = f"{chosen.event}#{1 + sum(each.event == chosen.event for each in earlier)}"
                 request.detail = RerunPoint(runs[-1], chosen)
-            started = await self._handle(id).rerun(from_step=name, interrupt=action.interrupt)
-            request.response = started.id
+            if name is None or action.parameter == "from_step":
+                started = await self._handle(id).rerun(from_step=name, interrupt=action.interrupt)
+                request.response = started.id
+            else:
+                request.response = await self._rerun_by_index(action, place, id, name)
+
+    async def _rerun_by_index(self, action: s.Rerun, place: str, id: str, step: str) -> str:
+        index = await find_entry(self._backend, id, step)
+        supports_from = not action.interrupt and self._places.calls[place].target != "workflow"
+        if action.parameter == "from" and supports_from:
+            query = f"from={index - 1}&deployment=latest"
+        else:
+            query = f"from_entry={index}&interrupt={str(action.interrupt).lower()}"
+        path = f"/invocations/{id}/restart-as-new?{query}"
+        return (await call_admin(self._backend, "PATCH", path))["new_invocation_id"]
 
     def _is_awaited(self, place: str, id: str) -> bool:
         """Returns whether an invocation is at work, and its caller is still waiting for it."""

@@ -2,6 +2,7 @@
 
 from typing import Literal
 
+from tests.simulator.product.admin import RerunParameter
 from tests.simulator.product.effects.tree import Call, Target
 from tests.simulator.product.scenario import Action, Value
 
@@ -38,6 +39,7 @@ class Rerun(Action):
     call: int
     from_step: int | None = None  # counts the run's steps and calls, and wraps around
     interrupt: bool = False
+    parameter: RerunParameter = "from_step"  # how the request identifies that step
 
 
 class Signal(Action):
