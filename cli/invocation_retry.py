@@ -95,24 +95,10 @@ def _retry_and_report(
 ) -> None:
     found: dict[str, list[Document]] = {name: [] for name in _LISTS}
     selected: list[str] = []
-    locks = _read_order(context, chosen)
-    # The node doesn't remember between batches which objects have a call that is compensating.
-    held: dict[str, Document] = {}
-    for ids in _batches([*locks]):
-        found["skipped"] += (
-            {**held[locks[id]], "invocation_id": id} for id in ids if locks[id] in held
-        )
-        if not (batch := [id for id in ids if locks[id] not in held]):
-            continue
-        body: Document = {"invocation_ids": batch, "include": [*include]}
-        path = f"{_PATH}/preview" if dry_run else _PATH
-        response = context.client.request("POST", path, body).document
+    for response in _send_batches(context, chosen, include, dry_run):
         selected += cast(list[str], response.get("selected", []))
         for name, rows in found.items():
             rows.extend(rows_of(response, name))
-        for row in rows_of(response, "skipped"):
-            if row.get("code") == "compensating" and (lock := locks.get(str(row["invocation_id"]))):
-                held[lock] = row
     callers = {str(row["caller_id"]) for row in found.pop("pending_callers")}
     unselected = sorted(callers.difference(chosen))
     for row in found["failed"]:
@@ -135,6 +121,35 @@ def _retry_and_report(
     context.emit({"operation": "retry", **found, **advice, **preview}, show)
     if found["failed"]:
         raise click.exceptions.Exit(1)
+
+
+def _send_batches(
+    context: CliContext, chosen: list[str], include: tuple[str, ...], dry_run: bool
+) -> Iterator[Document]:
+    """Sends the invocations as the batches of a single bulk retry, and yields the outcomes."""
+    path = f"{_PATH}/preview" if dry_run else _PATH
+    locks = _read_order(context, chosen)
+    batches = [*_batches([*locks])]
+    cursor: object = None
+    # Nodes before 0.9 return no cursor, and forget which objects have a call that is compensating.
+    held: dict[str, Document] = {}
+    for ids in batches:
+        skipped = [{**held[locks[id]], "invocation_id": id} for id in ids if locks[id] in held]
+        yield {"skipped": skipped}
+        if not (batch := [id for id in ids if locks[id] not in held]):
+            continue
+        body: Document = {"invocation_ids": batch, "include": [*include]}
+        if ids is not batches[-1]:
+            body["has_more"] = True
+        if cursor is not None:
+            body["cursor"] = cursor
+        response = context.client.request("POST", path, body).document
+        yield response
+        if (cursor := response.get("cursor")) is None:
+            for row in rows_of(response, "skipped"):
+                lock = locks.get(str(row["invocation_id"]))
+                if lock and row.get("code") == "compensating":
+                    held[lock] = row
 
 
 def _batches(ids: list[str]) -> Iterator[list[str]]:

@@ -83,7 +83,7 @@ from perdure.admin.api.invocations import (
 )
 from perdure.admin.api.objects import objects, promises, state, state_scan
 from perdure.admin.api.openapi.admin_document import api_document
-from perdure.admin.api.operations import actions, batches, jobs, retries, retry_order
+from perdure.admin.api.operations import actions, batches, jobs, retries, retry_batches, retry_order
 from perdure.admin.api.operations.actions import ACCEPT_ARGUMENTS, FROM_ENTRY, FROM_STEP
 from perdure.admin.api.rerun_safety import descendants, repeated_calls, started_steps, undone_calls
 from perdure.admin.api.triggers import (
@@ -146,6 +146,7 @@ ROUTES: tuple[Route[Endpoint], ...] = (
     *state_scan.ROUTES,
     *actions.ROUTES,
     *batches.ROUTES,
+    *retry_batches.ROUTES,
     *repeated_calls.ROUTES,
     *descendants.ROUTES,
     *retries.ROUTES,

@@ -26,7 +26,8 @@ def test_batches_follow_the_order_of_the_node(
     admin.documents["POST", RETRY] = (200, {})
     terminal.type("invocations", "retry", "inv_1", "inv_2", "--admin-url", admin.url)
     assert admin.bodies[-2:] == [
-        {"invocation_ids": [id], "include": ["handled", "cancelled"]} for id in ("inv_2", "inv_1")
+        {"invocation_ids": ["inv_2"], "include": ["handled", "cancelled"], "has_more": True},
+        {"invocation_ids": ["inv_1"], "include": ["handled", "cancelled"]},
     ]
 
 

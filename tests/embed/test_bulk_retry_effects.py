@@ -1,9 +1,12 @@
 """A bulk retry repeats only what is still wanted, in order, and after any failed compensations."""
 
 import asyncio
+from collections import Counter
 from contextlib import suppress
+from urllib.parse import urlencode
 
 import pytest
+from click.testing import CliRunner
 from tests.embed.admin_requests import admin
 
 from perdure import (
@@ -18,6 +21,8 @@ from perdure import (
     state,
     step,
 )
+from perdure.cli import invocation_retry
+from perdure.cli.admin_client import AdminClient, AdminResponse
 from perdure.engine.invocations import children
 from perdure.sdk.steps.step_options import DeclaredSteps
 
@@ -481,3 +486,56 @@ def test_dry_runs_change_nothing(durable):
     assert [verb(dry_run=True).done for verb in verbs] == [1, 0, 1, 1, 2]
     assert everything.signal("go", dry_run=True).done == 1
     assert [(each.id, each.status) for each in everything] == before
+
+
+@pytest.fixture(params=["job", "command"])
+def retry_in_pairs(request, durable, monkeypatch):
+    """Retries all failures in batches of two, either as a job or from the command line."""
+
+    def send(_client, method, path, body=None, query=None):  # The fixture has no admin port.
+        return AdminResponse(200, admin(durable, method, f"{path}?{urlencode(query or {})}", body))
+
+    def run_command():
+        arguments = ["--status", "failed", "--yes", "--admin-url", "http://127.0.0.1:1"]
+        result = CliRunner().invoke(invocation_retry.retry, arguments, catch_exceptions=False)
+        assert result.exit_code == 0, result.output
+        durable.advance(minutes=1)
+
+    monkeypatch.setattr("perdure.admin.api.http.job_registry.JOB_INVOCATIONS_PER_STEP", 2)
+    monkeypatch.setattr(invocation_retry, "BATCH_INVOCATIONS_MAX", 2)
+    monkeypatch.setattr(AdminClient, "request", send)
+    return run_command if request.param == "command" else lambda: retry(durable)
+
+
+@store.handler
+async def stay(hotel: str) -> None:
+    async with Saga() as saga:
+        saga.undo(do, "unbook")
+        await Task(hotel).run("book")
+        await do("confirm")
+
+
+def test_caller_is_retried_after_an_earlier_batch_resumed_its_saga(durable, retry_in_pairs):
+    for hotel in "abc":
+        fail(durable, "book unbook", stay, hotel)
+    retry_in_pairs()
+    assert Counter(effects) == {"unbook": 3, "book": 3, "confirm": 3}
+
+
+def test_each_order_is_refunded_once_across_batches(durable, retry_in_pairs):
+    for way in ("step", "call", "keyed"):
+        fail(durable, "ship refund", order, way)
+    retry_in_pairs()
+    assert Counter(effects) == {"charge": 6, "refund": 3, "ship": 3}
+
+
+def test_cursor_is_valid_once_and_only_with_the_same_options(durable):
+    durable.run(call, "start the engine")
+    path = "/internal/invocations_batch_operations/retry"
+    cursor = admin(durable, "POST", path, {"invocation_ids": [], "has_more": True})["cursor"]
+    body = {"invocation_ids": [], "cursor": cursor}
+    with pytest.raises(TerminalError, match="can't be continued"):
+        admin(durable, "POST", f"{path}/preview", body)
+    assert "cursor" not in admin(durable, "POST", path, body)
+    with pytest.raises(TerminalError, match="can't be continued"):
+        admin(durable, "POST", path, body)

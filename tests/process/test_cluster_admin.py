@@ -83,6 +83,7 @@ def test_each_node_answers_for_all(tmp_path: Path) -> None:
             await check_callers(cluster.nodes, ids)
             await cluster.wait_balanced()  # A job is lost if its partition gets another leader.
             await check_job(cluster.nodes, ids)
+            await check_retry_cursor(cluster.nodes)
         finally:
             service.close()
             cluster.close()
@@ -127,6 +128,16 @@ async def check_callers(nodes: list[ClusterNode], ids: list[str]) -> None:
         (await request(node.ingress_port, "GET", f"/restate/output/{own}")).status for node in nodes
     ]
     assert statuses == [401] * len(nodes)
+
+
+async def check_retry_cursor(nodes: list[ClusterNode]) -> None:
+    """Sends each batch of a bulk retry to a different node, as a load balancer might."""
+    path, cursor = "/internal/invocations_batch_operations/retry", None
+    for node in nodes:
+        body = json.dumps({"invocation_ids": [], "has_more": True, "cursor": cursor}).encode()
+        response = await request(node.admin_port, "POST", path, body, _JSON)
+        assert response.status == 200, response
+        cursor = response.json()["cursor"]
 
 
 async def check_job(nodes: list[ClusterNode], ids: list[str]) -> None:

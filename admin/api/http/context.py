@@ -1,6 +1,6 @@
 """The context that is passed to every endpoint, and the decorator that declares routes."""
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Hashable, Sequence
 from typing import Any, TypeVar, Unpack
 
 import msgspec
@@ -37,6 +37,10 @@ class Context(NodeComponents, frozen=True, kw_only=True):
     scans: BackgroundScans = msgspec.field(default_factory=BackgroundScans)
     totals: TotalsHistory = msgspec.field(default_factory=TotalsHistory)
     jobs: JobRegistry = msgspec.field(default_factory=JobRegistry)
+    # The ``run`` method of each bulk retry whose client has more batches to send, oldest first.
+    open_retries: dict[Hashable, Callable[[Sequence[str]], Awaitable[list[Any]]]] = msgspec.field(
+        default_factory=dict
+    )
     # For recently examined runs, by ID and LSN, the call from which a bulk retry resumes the saga.
     resumable_calls: dict[tuple[InvocationId, int], InvocationId | None] = msgspec.field(
         default_factory=dict

@@ -25,15 +25,6 @@ from perdure.admin.api.operations.actions import (
     resume,
     start,
 )
-from perdure.admin.api.operations.bulk_retry import BulkRetry
-from perdure.admin.api.operations.retries import RetryVerdict
-from perdure.admin.api.operations.retry_decision import (
-    INCLUDED_BY,
-    NEEDS_REVIEW,
-    SKIP_REASONS,
-    WARNINGS,
-    Includable,
-)
 from perdure.core.errors import BadRequest, NotImplementedHere, PerdureError, Unprocessable
 from perdure.core.ids import (
     InvocationId,
@@ -43,7 +34,7 @@ from perdure.core.ids import (
     partition_of,
 )
 from perdure.core.limits import BATCH_INVOCATIONS_MAX
-from perdure.engine.commands.apply_version import ACCOUNTED_CALLS, RUNS
+from perdure.engine.commands.apply_version import ACCOUNTED_CALLS
 from perdure.engine.commands.commands import SignalOnce
 from perdure.node.access.caller import Caller
 from perdure.node.access.permissions import Permission
@@ -93,64 +84,6 @@ class BatchRestarts(msgspec.Struct):
     failed: list[FailedInvocation]
 
 
-class RetryBatch(InvocationBatch):
-    """The invocations to retry, and the deployment to retry them on.
-
-    `include` lists the kinds of invocations to retry that would otherwise be skipped. It defaults
-    to `handled` and `cancelled`, because the invocations were chosen by ID.
-    """
-
-    include: tuple[Includable, ...] = ("handled", "cancelled")
-
-
-class SkippedInvocation(msgspec.Struct, omit_defaults=True):
-    """An invocation that was skipped by a retry.
-
-    `needs_review` is true if the skip leaves work undone. If `include` is set, a request that lists
-    this value retries the invocation anyway.
-    """
-
-    invocation_id: str
-    reason: str
-    code: str = ""
-    needs_review: bool = False
-    include: Includable | None = None
-
-
-class RetryWarning(msgspec.Struct):
-    """A risk in retrying an invocation."""
-
-    invocation_id: str
-    target: str
-    reason: str
-    code: str
-
-
-class PendingCaller(msgspec.Struct):
-    """A failed caller that still has to be retried.
-
-    Its call to `invocation_id` was not retried directly, because retrying `caller_id` will make
-    that call again.
-    """
-
-    invocation_id: str
-    caller_id: str
-
-
-class BatchRetries(BatchRestarts):
-    """The outcome of a batch retry, including the new runs and the skipped invocations."""
-
-    skipped: list[SkippedInvocation]
-    pending_callers: list[PendingCaller] = []
-    warnings: list[RetryWarning] = []
-
-
-class RetryPreview(BatchRetries):
-    """What a batch retry would do. `selected` lists the invocations that it would retry."""
-
-    selected: list[str] = []
-
-
 Outcome = BatchOutcome | BatchRestarts
 _OUTCOMES: dict[str, type[Outcome]] = {_RESTART: BatchRestarts}
 
@@ -175,72 +108,12 @@ def _add_verb(verb: str) -> None:
         warn_about_deployment(request, verb, body.deployment)
         viewer = acting_viewer(request.caller)
         return json_response(
-            200, await apply_verb(context, verb, body.deployment, _parse_targets(body), viewer)
+            200, await apply_verb(context, verb, body.deployment, parse_targets(body), viewer)
         )
 
 
 for _verb in (*VERBS, _RESUME, _RESTART, _START):
     _add_verb(_verb)
-
-
-@ROUTES.add(
-    "POST",
-    f"{_PATH}/{_RETRY}",
-    permission=Permission.ACT,
-    is_filtered=True,
-    body=RetryBatch,
-    errors=(400, 415, 422, 501, 503),
-)
-async def batch_retry_invocations(context: Context, request: Request) -> BatchRetries:
-    """Apply retry to up to 1000 invocations. Each succeeds or fails independently."""
-    outcome = BatchRetries([], [], [])
-    started = await _retry(context, request, outcome, dry_run=False)
-    outcome.succeeded = [RestartedInvocation(each.id, each.run_id) for each in started]
-    return outcome
-
-
-# This is a route rather than an option, which an older node would ignore and start the retries.
-@ROUTES.add(
-    "POST",
-    f"{_PATH}/{_RETRY}/preview",
-    permission=Permission.ACT,
-    is_filtered=True,
-    body=RetryBatch,
-    errors=(400, 415, 422, 501, 503),
-)
-async def preview_batch_retry(context: Context, request: Request) -> RetryPreview:
-    """Report which invocations a batch retry would retry or skip, without changing any."""
-    preview = RetryPreview([], [], [])
-    preview.selected = [each.id for each in await _retry(context, request, preview, dry_run=True)]
-    return preview
-
-
-async def _retry(
-    context: Context, request: Request, outcome: BatchRetries, *, dry_run: bool
-) -> list[RetryVerdict]:
-    """Returns the verdicts of the retried invocations, and adds the rest to ``outcome``."""
-    body = request.json(RetryBatch)
-    ids = dict.fromkeys(map(format_invocation_id, _parse_targets(body)))
-    deployment, viewer = choose(body.deployment, LATEST), acting_viewer(request.caller)
-    context.gateway.check_version(RUNS, "reruns and retries")
-    retry = BulkRetry(context, deployment, body.include, viewer, dry_run=dry_run)
-    started = []
-    for each in await retry.run([*ids]):
-        id, code = each.id, each.skip
-        if each.error:
-            outcome.failed.append(FailedInvocation(id, each.error))
-        elif code is not None:
-            reason, include = each.explain(SKIP_REASONS[code]), INCLUDED_BY.get(code)
-            outcome.skipped.append(
-                SkippedInvocation(id, reason, code, code in NEEDS_REVIEW, include)
-            )
-        else:
-            started.append(each)
-        outcome.pending_callers += (PendingCaller(id, caller) for caller in each.caller_ids)
-        outcome.warnings += (
-            RetryWarning(id, each.target, WARNINGS[risk], risk) for risk in each.warnings
-        )
-    return started
 
 
 def warn_about_deployment(request: Request, verb: str, deployment: str | None) -> None:
@@ -321,7 +194,7 @@ async def apply_verb(
     return BatchOutcome(done, [*chain.from_iterable(outcome.failed for outcome in outcomes)])
 
 
-def _parse_targets(body: InvocationBatch) -> list[InvocationId]:
+def parse_targets(body: InvocationBatch) -> list[InvocationId]:
     if len(body.invocation_ids) > BATCH_INVOCATIONS_MAX:
         raise BadRequest(f"invocation_ids: at most {BATCH_INVOCATIONS_MAX} are allowed per request")
     try:

@@ -28,7 +28,7 @@ from perdure.core.retry import Backoff
 from perdure.node.access.caller import Caller
 
 # How long each batch waits for compensations. This is well within the command line's timeout.
-_CLEANUP_WAIT_S = 30
+CLEANUP_WAIT_S = 30
 # The test fixture skips only those waits that are shorter than half a second.
 _POLL_MS_MIN, _POLL_MS_MAX = 20, 400
 # A caller that is skipped for one of these reasons doesn't hold back the retries of its children.
@@ -80,7 +80,7 @@ class BulkRetry:
             verdicts += (RetryVerdict(id, error=f"there is no invocation {id}") for id in unknown)
             ids = [*known]
         self._options = replace(self._options, uses_at_most_once=await uses_at_most_once(context))
-        self._deadline = asyncio.get_running_loop().time() + _CLEANUP_WAIT_S
+        self._deadline = asyncio.get_running_loop().time() + CLEANUP_WAIT_S
         selected = await read_positions(context, ids)
         self._selects_stopped |= any(each.is_stopped for each in selected)
         for positions in split_into_rounds(selected):

@@ -204,7 +204,7 @@ _by_job = Routing(_job_partition)
 async def create_job(context: Context, request: Request) -> Response:
     """Start a job, or preview its effect with `dry_run`."""
     body = request.json(JobRequest)
-    partition = _own_partition(context)
+    partition = own_partition(context)
     # A job's ID contains a partition that its node leads, so this node can't run the job.
     if partition is None:
         caller = to_message(request.caller)
@@ -330,7 +330,7 @@ def _find(context: Context, request: Request, permission: Permission) -> Job:
     return job
 
 
-def _own_partition(context: Context) -> PartitionId | None:
+def own_partition(context: Context) -> PartitionId | None:
     """Returns the first partition led by this node, or None if there isn't one."""
     partitions = map(PartitionId, range(context.gateway.partition_count))
     return next((each for each in partitions if context.forwarder.is_local(each)), None)
