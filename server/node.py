@@ -18,6 +18,7 @@ from perdure.node.ingress.application import IngressApplication
 from perdure.node.ingress.node_health import NodeHealth, WorkerHealth
 from perdure.node.partition.gateway import LocalPartition
 from perdure.node.runtime.base import Runtime
+from perdure.node.runtime.modes import as_cluster
 from perdure.server.host_process import HostProcess
 from perdure.server.listeners import HttpListeners
 from perdure.server.preloading import ADMIN_MODULES, preload
@@ -250,7 +251,7 @@ class Node:
         """Waits for a standalone machine's other engine processes, and for their final set."""
         if (joint_stop := self._host_process.joint_stop) is None:
             return
-        cluster, snapshots = self.components.runtime.as_cluster(), self.components.snapshots
+        cluster, snapshots = as_cluster(self.components.runtime), self.components.snapshots
         assert cluster is not None and snapshots is not None
         scheduler, settings = snapshots.scheduler, self.config.snapshots
         is_manual = settings.interval_ms is None and settings.records is None

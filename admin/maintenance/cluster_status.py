@@ -41,6 +41,7 @@ from perdure.core.invariant import invariant
 from perdure.core.limits import HAND_OVER_MS
 from perdure.node.runtime.base import PartitionStatistics, Runtime, partition_statistics
 from perdure.node.runtime.identity import Identity
+from perdure.node.runtime.modes import as_cluster
 from perdure.node.snapshots.status import BackupStatistics
 
 if TYPE_CHECKING:  # a single node starts faster without this import
@@ -229,7 +230,7 @@ def read_cluster_status(
     metadata store, so the caller passes them as ``addresses``.
     """
     own = {int(part.partition): part for part in map(partition_statistics, runtime.partitions)}
-    cluster = runtime.as_cluster()
+    cluster = as_cluster(runtime)
     if cluster is None:
         seen = single_node_status(
             runtime.identity, own, runtime.metas, addresses, runtime.is_disk_unfit

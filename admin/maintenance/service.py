@@ -27,6 +27,7 @@ from perdure.core.task_set import TaskSet
 from perdure.node.access.register import expiring_keys
 from perdure.node.partition.leader_directory import LeaderDirectory
 from perdure.node.runtime.base import Runtime
+from perdure.node.runtime.modes import as_cluster
 from perdure.node.snapshots.status import BackupStatistics
 
 # Continuous backup is reported as a problem once an upload is this overdue.
@@ -41,7 +42,7 @@ class MaintenanceService:
         config, clock = node.config, node.machine_clock
         self._node = node
         self._runtime = runtime
-        self._cluster = runtime.as_cluster()
+        self._cluster = as_cluster(runtime)
         self._read_handlers = read_handlers
         self._transport = transport
         self._addresses = Addresses(
@@ -139,7 +140,7 @@ class MaintenanceService:
 
 
 def _table_check(runtime: Runtime) -> CompareTables | None:
-    cluster = runtime.as_cluster()
+    cluster = as_cluster(runtime)
     if cluster is None:
         return None
     from perdure.node.runtime.table_comparison import compare_now

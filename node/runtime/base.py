@@ -8,7 +8,6 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -32,9 +31,6 @@ from perdure.node.runtime.upgrade_hold import UpgradeHold
 from perdure.node.schedules.statistics import NO_SCHEDULES, ScheduleStatistics
 from perdure.node.sources.statistics import NO_SOURCES, SourceStatistics
 from perdure.storage.wal import Wal, WalStatistics
-
-if TYPE_CHECKING:
-    from perdure.node.runtime.cluster_runtime import ClusterRuntime
 
 _FLUSH_POLL_S = 0.1  # A failed flush doesn't invoke its callback, so we poll for failures.
 
@@ -86,10 +82,6 @@ class Runtime(ABC):
     @abstractmethod
     def metas(self) -> Mapping[int, PartitionMeta]:
         """The latest known metadata of each partition, such as its replicas and log segments."""
-
-    def as_cluster(self) -> "ClusterRuntime | None":
-        """Returns this runtime if the node is part of a cluster, or None on a single node."""
-        return None
 
     @property
     def is_read_only(self) -> bool:

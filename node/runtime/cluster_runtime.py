@@ -305,9 +305,6 @@ class ClusterRuntime(Runtime):
 
     # --- Running --------------------------------------------------------------------------------
 
-    def as_cluster(self) -> "ClusterRuntime":
-        return self
-
     def snapshot_coordinator(self) -> ClusterSnapshots | None:
         """Creates a snapshot coordinator, or returns None if no snapshot destination is set."""
         if self._snapshot_barrier is None:

@@ -26,6 +26,7 @@ from perdure.engine.tables.scrubs import NO_SCRUB, SCRUB_KEY, Scrub
 from perdure.node.partition.gateway import Gateway, propose_and_wait
 from perdure.node.partition.processor import Processor
 from perdure.node.runtime.base import Runtime
+from perdure.node.runtime.modes import as_cluster
 from perdure.storage.data_directory import PARTITIONS_FOLDER
 
 if TYPE_CHECKING:
@@ -81,7 +82,7 @@ class Scrubber:
         # The start time of each running scrub.
         self.began_ms: dict[ScrubTarget, int] = {}
         self._runtime = runtime
-        self._cluster = runtime.as_cluster()
+        self._cluster = as_cluster(runtime)
         self._snapshots = snapshots
         self._supervisor = supervisor
         self._tasks: dict[ScrubTarget, asyncio.Task[None]] = {}

@@ -33,6 +33,7 @@ from perdure.node.partition.processor import Processor
 from perdure.node.runtime.base import Runtime
 from perdure.node.runtime.compaction_policy import reserve_bytes
 from perdure.node.runtime.identity import Identity
+from perdure.node.runtime.modes import as_cluster
 from perdure.node.snapshots.continuous_backup import ContinuousBackup, ContinuousBackupPorts
 from perdure.node.snapshots.generations import OwnGeneration, open_folder
 from perdure.node.snapshots.policy import SnapshotPolicy
@@ -277,7 +278,7 @@ class NodeSnapshots:
         """
         if self._writer is None:
             return
-        cluster = runtime.as_cluster()
+        cluster = as_cluster(runtime)
 
         def processors() -> list[Processor]:
             # On a single node halted partitions are included, so that no set is taken without them.

@@ -19,6 +19,7 @@ from perdure.node.ingress.streams import StreamOptions
 from perdure.node.registry.registry_store import RegistryStore
 from perdure.node.ruleset.store import RuleStore
 from perdure.node.runtime.base import Runtime
+from perdure.node.runtime.modes import as_cluster
 from perdure.node.streams.append_handler import AppendHandler
 from perdure.node.streams.notifier import WakeDelivery, WebhookGuard
 from perdure.node.streams.partition_streams import StreamLimits
@@ -115,7 +116,7 @@ def _open_access(
 ) -> StreamAccess:
     limits = StreamLimits(bytes_max=config.bytes_max, drops_oldest=config.keep is StreamKeep.LATEST)
     partitions, count = runtime.partitions, runtime.identity.partition_count
-    cluster = runtime.as_cluster()
+    cluster = as_cluster(runtime)
     if transport is None or cluster is None:
         return StreamAccess(partitions, count, runtime.clock, limits, notify=notify)
     from perdure.node.streams.stream_messages import AskStream, StreamAnswered

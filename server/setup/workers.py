@@ -31,6 +31,7 @@ from perdure.node.registry.registry_store import RegistryStore
 from perdure.node.registry.versions import PROGRAM, VERSION
 from perdure.node.ruleset.store import RuleStore, StartTask
 from perdure.node.runtime.base import Runtime
+from perdure.node.runtime.modes import as_cluster
 from perdure.node.runtime.service_registration import check_discovered, prepare_hooks
 from perdure.node.workers.connections import ConnectedWorkers, WorkerInfo
 from perdure.node.workers.credentials import check_connect
@@ -111,7 +112,7 @@ class ConnectedPrograms:
         if others is not None:
             others.watch(self.processes.inform)
             others.on_heartbeat = self.processes.on_heartbeat
-        if (cluster_runtime := runtime.as_cluster()) is not None:
+        if (cluster_runtime := as_cluster(runtime)) is not None:
             workers.is_node_dead = cluster_runtime.is_node_dead
 
     def accept(self, process: WorkerInfo, is_local: bool) -> Callable[[asyncio.Transport], None]:

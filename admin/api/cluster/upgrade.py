@@ -13,6 +13,7 @@ from perdure.admin.api.http.requests import Request
 from perdure.admin.maintenance.pending_features import check_finalizable, features_after
 from perdure.engine.commands.apply_version import APPLY_VERSION
 from perdure.node.access.permissions import Permission
+from perdure.node.runtime.modes import as_cluster
 
 DRY_RUN = parameters.flag("dry_run", "Only check that the upgrade can be finalized.")
 ROUTES = Routes("cluster")
@@ -61,7 +62,7 @@ async def finalize_upgrade(context: Context, request: Request) -> Upgrade:
 
 def _upgrade(context: Context) -> Upgrade:
     runtime = context.runtime
-    held, cluster = runtime.upgrade.held_version, runtime.as_cluster()
+    held, cluster = runtime.upgrade.held_version, as_cluster(runtime)
     is_agreed = cluster is None or not cluster.older_nodes(APPLY_VERSION)
     is_applied = all(
         local.processor.store.apply_version >= APPLY_VERSION
