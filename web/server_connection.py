@@ -7,7 +7,7 @@ limits, reading pauses if too many requests are pipelined, and stalled clients a
 
 import asyncio
 from math import inf
-from typing import Any, cast
+from typing import Any, Protocol, cast
 
 from perdure.core import limits
 from perdure.core.limits import KIB
@@ -44,8 +44,16 @@ _BODILESS = frozenset((204, 304))
 _STATUS_MIN, _STATUS_MAX = 200, 999
 
 
+class Server(ServerState, Protocol):
+    """The part of ``HttpServer`` that its connections use."""
+
+    connections: set["ServerConnection"]
+
+    def remove(self, connection: "ServerConnection") -> None: ...
+
+
 class ServerConnection(asyncio.Protocol):
-    def __init__(self, server: ServerState) -> None:
+    def __init__(self, server: Server) -> None:
         self._server = server
         self._limits = server.limits
         self._loop = asyncio.get_running_loop()
@@ -556,7 +564,7 @@ class _UnsentBytes:
 
     __slots__ = ("_is_waiting_since", "_sent", "_server", "size", "written")
 
-    def __init__(self, server: ServerState) -> None:
+    def __init__(self, server: Server) -> None:
         self._server = server
         self.size = 0
         self.written = 0  # total bytes written to the transport

@@ -2,7 +2,7 @@
 
 import resource
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 import msgspec
 from msgspec.structs import force_setattr
@@ -10,9 +10,6 @@ from msgspec.structs import force_setattr
 from perdure.core import limits
 from perdure.web.codec_interface import ServerCodec
 from perdure.web.exchange import Application, Exchange
-
-if TYPE_CHECKING:
-    from perdure.web.server_connection import ServerConnection
 
 # Timeout for a complete request head, from its first byte.
 REQUEST_HEAD_MS = 30_000
@@ -60,13 +57,12 @@ class ServerLimits(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ServerState(Protocol):
-    """The part of ``HttpServer`` that its connections use."""
+    """The settings and memory accounting of an ``HttpServer``."""
 
     application: Application
     on_head: Callable[[Exchange], None] | None
     limits: ServerLimits
     make_codec: Callable[[str], ServerCodec]
-    connections: set["ServerConnection"]
     receiving_bytes: int
     unsent_bytes: int
     aborted_count: int
@@ -74,8 +70,6 @@ class ServerState(Protocol):
     is_retiring: bool
 
     def date(self) -> tuple[bytes, bytes]: ...
-
-    def remove(self, connection: "ServerConnection") -> None: ...
 
     def shed_slow_readers(self, size: int) -> None: ...
 
