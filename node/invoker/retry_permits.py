@@ -4,6 +4,8 @@ A worker retries a failed step without starting a new attempt of the invocation,
 for a *permit* first.
 """
 
+import msgspec
+
 from perdure.core.timer import Timer
 from perdure.engine.commands.effects import RequestPermit
 from perdure.engine.pools.rules import has_rate_limit
@@ -12,12 +14,24 @@ from perdure.engine.tables.invocations import FlowControl
 from perdure.engine.tables.pools import innermost_pools
 from perdure.node.invoker.attempt_stream import AttemptStream
 from perdure.node.invoker.interfaces import Session
-from perdure.node.invoker.session_statistics import AwaitedPermit
 
 # Requests are repeated at this interval, because a pool may forget them after data loss.
 REPEAT_MS = 60_000
 # The delay before repeating a request that the log has rejected.
 REJECTED_MS = 1_000
+
+
+class AwaitedPermit(msgspec.Struct, frozen=True):
+    """Describes a failed step that is waiting for a pool's permission to retry.
+
+    A pool delays retries to enforce its rate limit, or because it is temporarily paused. If
+    ``has_rate_limit`` is false, a pause is the only possible cause.
+    """
+
+    step: str
+    pool: str
+    has_rate_limit: bool
+    since_ms: int
 
 
 class RetryPermits:

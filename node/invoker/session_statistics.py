@@ -11,6 +11,7 @@ from perdure.engine.tables.futures import Future
 from perdure.engine.tables.invocations import RunningSteps
 from perdure.engine.tables.journal import AttemptFailure
 from perdure.engine.tables.partition_store import PartitionStore
+from perdure.node.invoker.retry_permits import AwaitedPermit
 from perdure.node.invoker.session_states import (
     AwaitingHost,
     AwaitingLimiter,
@@ -26,19 +27,6 @@ if TYPE_CHECKING:
 
 _RECOVERED_MS = 300_000
 """An invocation no longer counts as failing once a retry has run for this long."""
-
-
-class AwaitedPermit(msgspec.Struct, frozen=True):
-    """Describes a failed step that is waiting for a pool's permission to retry.
-
-    A pool delays retries to enforce its rate limit, or because it is temporarily paused. If
-    ``has_rate_limit`` is false, a pause is the only possible cause.
-    """
-
-    step: str
-    pool: str
-    has_rate_limit: bool
-    since_ms: int
 
 
 class SessionStatistics(msgspec.Struct, frozen=True, kw_only=True):
