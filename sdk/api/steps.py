@@ -50,9 +50,8 @@ from perdure.sdk.source_location import find_user_code
 from perdure.sdk.steps.current_step import DirectCall, check_not_repeatable, check_not_stubbed
 from perdure.sdk.steps.once.transactions import in_transaction
 from perdure.sdk.steps.process_functions import declare
-from perdure.sdk.steps.runners import choose_runner
 from perdure.sdk.steps.start_guard import StartGuard
-from perdure.sdk.steps.step_call import StepCall, StepResult
+from perdure.sdk.steps.step_call import StepCall, StepResult, choose_runner
 from perdure.sdk.steps.step_execution import StepExecution
 from perdure.sdk.steps.step_options import StepOptions as StepOptions
 from perdure.sdk.steps.step_threads import track_threads

@@ -28,17 +28,6 @@ def is_django_set_up() -> bool:
     return registry is not None and registry.ready and "DJANGO_SETTINGS_MODULE" in os.environ
 
 
-def isolate_in_test(attempt: Any) -> None:
-    """Gives a step's attempt its own database connections, if a Django test is running."""
-    from perdure.sdk.steps.django_tests import is_django_test
-
-    if is_django_test():
-        from perdure.sdk.steps.django_test_connections import install, release_connections
-
-        install()
-        attempt.on_close = release_connections
-
-
 def close_connections(*, only_old: bool = False) -> None:
     """Closes the current thread's Django database connections. Errors are logged, not raised.
 

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from functools import cache, partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from weakref import WeakKeyDictionary, WeakSet
 
 from django.db import Error, connections
@@ -24,17 +24,22 @@ from django.db.backends.signals import connection_created
 
 from perdure.sdk.steps.current_step import find_starter, running_step
 from perdure.sdk.steps.django_tests import is_django_test, refuse
-
-if TYPE_CHECKING:
-    from perdure.sdk.steps.step_attempt import StepAttempt
+from perdure.sdk.steps.step_attempt import StepAttempt
 
 WAIT_S = 20.0
 """How long a query waits for another step's transaction before it is treated as a deadlock."""
 _SAVEPOINT = "perdure_step"
 
 _opened = WeakSet[Any]()  # connections opened outside steps
-_by_attempt = WeakKeyDictionary["StepAttempt", dict[tuple[int, str], Any]]()  # by thread and alias
+_by_attempt = WeakKeyDictionary[StepAttempt, dict[tuple[int, str], Any]]()  # by thread and alias
 _lock = threading.RLock()
+
+
+def isolate_in_test(attempt: StepAttempt) -> None:
+    """Gives a step's attempt its own database connections, if a Django test is running."""
+    if is_django_test():
+        install()
+        attempt.on_close = release_connections
 
 
 @cache
@@ -235,7 +240,7 @@ class _BufferedCursor:
         return [*self._rows]
 
 
-def _find_attempt() -> "StepAttempt | None":
+def _find_attempt() -> StepAttempt | None:
     attempt: Any = running_step.get() or find_starter()
     if getattr(attempt, "on_close", None) is not release_connections:
         return None
@@ -252,11 +257,11 @@ def _check_attempt() -> None:
         refuse("a step that has crashed or been abandoned can't use the test's database")
 
 
-def _connections_of(attempt: "StepAttempt") -> dict[tuple[int, str], Any]:
+def _connections_of(attempt: StepAttempt) -> dict[tuple[int, str], Any]:
     return _by_attempt.setdefault(attempt, {})
 
 
-def release_connections(attempt: "StepAttempt") -> None:
+def release_connections(attempt: StepAttempt) -> None:
     """Closes an attempt's connections, so that the test database can be dropped.
 
     If the step's function is still running, the connections stay open. In that case, this only

@@ -1,47 +1,22 @@
-"""Chooses where a step's function runs, and calls it there.
+"""Calls a step's function on the event loop, in a thread or in a process.
 
-The choice is made when the step is declared, and again if a test replaces the function.
+The runner is chosen when the step is declared, and again if a test replaces the function.
 """
 
 import asyncio
 import inspect
 from collections.abc import Callable, Coroutine
-from enum import Enum, auto
 from functools import partial
-from typing import TYPE_CHECKING, Any, assert_never
+from typing import Any, assert_never
 
 from perdure.sdk.steps.django_connections import is_django_used, run_like_request
 from perdure.sdk.steps.step_attempt import StepAttempt
+from perdure.sdk.steps.step_call import Runner, StepCall
 from perdure.sdk.steps.step_loops import run_on, step_loops
-from perdure.sdk.steps.step_options import StepOptions
-
-if TYPE_CHECKING:
-    from perdure.sdk.steps.step_call import StepCall
-
-
-class Runner(Enum):
-    # On the event loop, without a task unless the step has to wait for something.
-    INLINE = auto()
-    # On the event loop, in the step's task.
-    TASK = auto()
-    THREAD = auto()
-    PROCESS = auto()
-
-
-def choose_runner(function: Callable[..., Any], options: StepOptions, has_process: bool) -> Runner:
-    """Returns the runner for a function. ``has_process`` is false for a process step's stub."""
-    if has_process:
-        return Runner.PROCESS
-    if inspect.iscoroutinefunction(function):
-        return Runner.TASK
-    if options.thread:
-        return Runner.THREAD
-    needs = options.timeout, options.stall_timeout, options.retry.total, options.once
-    return Runner.INLINE if all(each is None for each in needs) else Runner.TASK
 
 
 async def run_attempt(
-    call: "StepCall", attempt: StepAttempt, inline: Callable[[], Any] | None
+    call: StepCall, attempt: StepAttempt, inline: Callable[[], Any] | None
 ) -> Any:
     """Calls the step's function once, within its middleware and timeouts.
 

@@ -7,7 +7,6 @@ limits this wait.
 
 import asyncio
 import inspect
-import sys
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import copy_context
@@ -19,7 +18,7 @@ from perdure.core.limits import STEP_PROCESS_EXIT_MS
 from perdure.sdk.options import Duration, to_seconds
 from perdure.sdk.runtime.slots import thread_limit
 from perdure.sdk.steps.current_step import CurrentStep, lock
-from perdure.sdk.steps.django_connections import close_connections, isolate_in_test
+from perdure.sdk.steps.django_connections import close_connections
 
 if TYPE_CHECKING:
     from perdure.sdk.runtime.handler_attempt import HandlerAttempt
@@ -89,8 +88,6 @@ class StepAttempt(CurrentStep):
         self._last_progress = execution.progress
         self.attempt = attempt
         self._is_repeatable = is_repeatable
-        if "django.test.utils" in sys.modules:
-            isolate_in_test(self)
 
     @property
     def handler_attempt(self) -> "HandlerAttempt":

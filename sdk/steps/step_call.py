@@ -1,6 +1,8 @@
-"""The data of one call of a step: its function, its arguments and its result."""
+"""The data of one call of a step: its function, runner, arguments and result."""
 
+import inspect
 from collections.abc import Callable
+from enum import Enum, auto
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
@@ -12,12 +14,20 @@ from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.serialization.codec_interface import ONE_TYPE, Ambiguous, Codec
 from perdure.sdk.serialization.copies import copy_call, find_change
 from perdure.sdk.serialization.signature import advise
-from perdure.sdk.steps.runners import Runner
 from perdure.sdk.steps.step_attempt import StepAttempt
 from perdure.sdk.steps.step_options import StepOptions
 
 R = TypeVar("R")
 _NOTHING: Any = object()
+
+
+class Runner(Enum):
+    # On the event loop, without a task unless the step has to wait for something.
+    INLINE = auto()
+    # On the event loop, in the step's task.
+    TASK = auto()
+    THREAD = auto()
+    PROCESS = auto()
 
 
 class Declaration(Protocol):
@@ -129,3 +139,15 @@ class StepResult(DurableFuture[R]):
             if handler_attempt.loop.sagas is not None:
                 handler_attempt.loop.sagas.tree.end_command(self.completion)
         return True
+
+
+def choose_runner(function: Callable[..., Any], options: StepOptions, has_process: bool) -> Runner:
+    """Returns the runner for a function. ``has_process`` is false for a process step's stub."""
+    if has_process:
+        return Runner.PROCESS
+    if inspect.iscoroutinefunction(function):
+        return Runner.TASK
+    if options.thread:
+        return Runner.THREAD
+    needs = options.timeout, options.stall_timeout, options.retry.total, options.once
+    return Runner.INLINE if all(each is None for each in needs) else Runner.TASK

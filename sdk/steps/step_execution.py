@@ -4,6 +4,7 @@
 """
 
 import asyncio
+import sys
 from collections.abc import Callable
 from contextvars import copy_context
 from functools import partial
@@ -61,9 +62,9 @@ from perdure.sdk.steps.retry_decisions import (
     is_exhausted,
     lose_outcome,
 )
-from perdure.sdk.steps.runners import Runner, run_attempt
+from perdure.sdk.steps.runners import run_attempt
 from perdure.sdk.steps.step_attempt import StepAttempt
-from perdure.sdk.steps.step_call import StepCall, StepResult
+from perdure.sdk.steps.step_call import Runner, StepCall, StepResult
 
 if TYPE_CHECKING:
     from perdure.sdk.steps.start_guard import StartGuard
@@ -381,6 +382,10 @@ class StepExecution:
         step_pieces.set(self._pieces)
         self._pieces.begin_try()
         attempt = StepAttempt(self, tries, is_repeatable=self._guard is None)
+        if "django.test.utils" in sys.modules:
+            from perdure.sdk.steps.django_test_connections import isolate_in_test  # needs Django
+
+            isolate_in_test(attempt)
         running_step.set(attempt)
         if self._step.is_once:
             id = f"{self._start.name}/{self._start.seed:x}/{self.completion}"

@@ -34,7 +34,7 @@ from perdure import (
     step,
 )
 from perdure.sdk.serving import connecting
-from perdure.sdk.steps.runners import Runner
+from perdure.sdk.steps.step_call import Runner
 
 pytestmark = pytest.mark.slow
 HOPS = ("call", "send", "keyed", "unique", "object", "workflow", "continue", "sleep")
