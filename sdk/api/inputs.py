@@ -21,9 +21,9 @@ from perdure.sdk.api.former_inputs import read_former
 from perdure.sdk.errors import RetryLater, TerminalError, UndecodablePayload
 from perdure.sdk.runtime.payloads import refuse
 from perdure.sdk.serialization.compatibility import encode_names
+from perdure.sdk.serialization.input_advice import explain_input
 from perdure.sdk.serialization.payloads import ENCRYPTED
 from perdure.sdk.serialization.signature import Signature
-from perdure.sdk.serialization.signature_advice import explain_input
 from perdure.sdk.source_location import describe_function
 
 if TYPE_CHECKING:
