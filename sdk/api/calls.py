@@ -16,7 +16,7 @@ from perdure.sdk.api.unique import Unique
 from perdure.sdk.errors import OutsideHandler, TerminalError
 from perdure.sdk.options import Duration, check_delay
 from perdure.sdk.protocol import commands
-from perdure.sdk.protocol.journal import Notification
+from perdure.sdk.protocol.notifications import Notification
 from perdure.sdk.runtime.awaited import watch_future
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt, current, is_in_handler
 from perdure.sdk.runtime.loop import DurableFuture

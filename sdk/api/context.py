@@ -15,7 +15,7 @@ from perdure.core.ids import IdError, parse_awakeable_id
 from perdure.sdk.api.calls import Call, Sent
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.protocol import commands
-from perdure.sdk.protocol.journal import Notification
+from perdure.sdk.protocol.notifications import Notification
 from perdure.sdk.protocol.wire import FAILURE
 from perdure.sdk.runtime.awaited import guard_future, watch_condition, watch_value
 from perdure.sdk.runtime.change_guards import ChangeGuards

@@ -15,7 +15,7 @@ from perdure.sdk.api.states import (
     states_of,
 )
 from perdure.sdk.protocol import commands, wire
-from perdure.sdk.protocol.journal import Notification
+from perdure.sdk.protocol.notifications import Notification
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.pending import guarded
 from perdure.sdk.serialization.codec_interface import Codec

@@ -21,7 +21,7 @@ from perdure.proto.runs import KEEP_STATE, RELOAD_STATE, Run
 from perdure.sdk.api.states import StateField, States, read_state
 from perdure.sdk.errors import NeedsCorrection
 from perdure.sdk.protocol import commands
-from perdure.sdk.protocol.journal import Notification
+from perdure.sdk.protocol.notifications import Notification
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 
 T = TypeVar("T")

@@ -20,7 +20,7 @@ from perdure.sdk import strict_mode
 from perdure.sdk.errors import OutsideHandler
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol import commands
-from perdure.sdk.protocol.journal import Notification
+from perdure.sdk.protocol.notifications import Notification
 from perdure.sdk.protocol.wire import VALUE, read_value
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.serialization.codec_interface import Codec

@@ -28,7 +28,7 @@ from perdure.sdk.errors import (
 from perdure.sdk.options import Duration, make_options, to_seconds
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.fingerprints import find_bound_values, find_origin, take_fingerprint
-from perdure.sdk.protocol.journal import Notification
+from perdure.sdk.protocol.notifications import Notification
 from perdure.sdk.retries import Retry
 from perdure.sdk.runtime.awaited import watch_future
 from perdure.sdk.runtime.coroutines import mark_as_coroutine_function

@@ -7,7 +7,7 @@ Arguments that have moved to another command may be a mix-up (see ``mix_ups.py``
 import json
 from collections.abc import Iterable
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 import msgspec
 
@@ -15,9 +15,7 @@ from perdure.sdk.protocol import commands, wire
 from perdure.sdk.protocol.commands import Command
 from perdure.sdk.protocol.fingerprints import FINGERPRINT_BITS
 from perdure.sdk.protocol.mix_ups import Change, MixUp, MixUpDetector
-
-if TYPE_CHECKING:
-    from perdure.sdk.protocol.journal import Notification
+from perdure.sdk.protocol.notifications import Notification
 
 _DIGEST_BYTES = 16
 
@@ -71,7 +69,7 @@ class ArgumentComparison:
         codec: ArgumentCodec | None,
         last_retained: int,
         last_accepted: int,
-        notifications: "Iterable[Notification]",
+        notifications: Iterable[Notification],
         unchanged: list[Command],
     ) -> None:
         self.differences: list[ArgumentDifference] = []

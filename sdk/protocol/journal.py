@@ -31,6 +31,7 @@ from perdure.sdk.protocol.commands import (
     fits,
     has_arguments,
 )
+from perdure.sdk.protocol.notifications import Notification
 from perdure.sdk.protocol.sizes import check_size
 from perdure.sdk.protocol.wire import VOID, InvalidMessage
 from perdure.sdk.source_location import find_user_code
@@ -91,24 +92,6 @@ class Start(msgspec.Struct, frozen=True, gc=False):
         """Returns a step's idempotency key. ``digest`` is the one in its command, if any."""
         # Some providers limit keys to 64 characters, so the digest must not make them longer.
         return f"{self.name}-{self.seed ^ int.from_bytes(digest):x}-{completion}"
-
-
-class Notification(msgspec.Struct, frozen=True, gc=False):
-    """A message from the server that delivers either a command's result or a signal.
-
-    A result is identified by its completion ID, and a signal by its number or name.
-    """
-
-    completion: int | None
-    signal: int | str | None
-    # The protobuf field number of the result. None if this only acknowledges a result that the
-    # current attempt proposed.
-    kind: int | None
-    content: bytes
-
-
-Read = Callable[[Notification], Any]
-"""A function that decodes a notification, and returns its value or raises its error."""
 
 
 class Journal:

@@ -28,7 +28,8 @@ from perdure.sdk.errors import (
 )
 from perdure.sdk.protocol import commands, wire
 from perdure.sdk.protocol.commands import CANCEL_SIGNAL
-from perdure.sdk.protocol.journal import Journal, Notification, Read, Start
+from perdure.sdk.protocol.journal import Journal, Start
+from perdure.sdk.protocol.notifications import Notification, Read
 from perdure.sdk.protocol.output import ClosedOutput, Output
 from perdure.sdk.runtime.asyncio_internals import error_of
 from perdure.sdk.runtime.attempt_reports import send_handler_report

@@ -5,7 +5,7 @@ from typing import Any, Protocol
 
 from perdure.sdk.errors import JournalMismatch
 from perdure.sdk.protocol import wire
-from perdure.sdk.protocol.journal import Notification
+from perdure.sdk.protocol.notifications import Notification
 from perdure.sdk.protocol.wire import FAILURE, INVOCATION_ID, VALUE
 from perdure.sdk.runtime.handler_attempt import running_handler_attempt
 from perdure.sdk.runtime.loop import DurableFuture

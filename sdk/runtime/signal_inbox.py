@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from perdure.sdk import strict_mode
-from perdure.sdk.protocol.journal import Notification, Read
+from perdure.sdk.protocol.notifications import Notification, Read
 from perdure.sdk.runtime.abandoned_waits import (
     IdleWait,
     find_idle_wait,

@@ -10,7 +10,8 @@ from perdure.proto.step_marks import MARK_BASE
 from perdure.proto.step_reports import FailedAttempts, StepCrash, StepProgress
 from perdure.sdk.errors import Failure
 from perdure.sdk.protocol import commands, wire
-from perdure.sdk.protocol.journal import Journal, Notification
+from perdure.sdk.protocol.journal import Journal
+from perdure.sdk.protocol.notifications import Notification
 from perdure.sdk.protocol.wire import FAILURE, VALUE
 from perdure.sdk.runtime.live_steps import LiveSteps
 from perdure.sdk.runtime.loop import DurableFuture

@@ -19,7 +19,7 @@ from tests.sdk.simulated_server import LocalStep, SimulatedServer
 
 from perdure import Service, now, rng, signal
 from perdure.sdk.protocol import commands
-from perdure.sdk.protocol.journal import Notification
+from perdure.sdk.protocol.notifications import Notification
 from perdure.sdk.protocol.wire import read_value
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.steps.step_call import StepResult

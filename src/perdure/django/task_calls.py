@@ -17,7 +17,7 @@ from perdure.sdk.api.calls import Call
 from perdure.sdk.api.context import sleep_until
 from perdure.sdk.api.sync import Pending
 from perdure.sdk.errors import OutsideHandler
-from perdure.sdk.protocol.journal import Notification
+from perdure.sdk.protocol.notifications import Notification
 from perdure.sdk.runtime.handler_attempt import current, is_in_handler
 from perdure.sdk.runtime.pending import is_in_sync_handler
 from perdure.sdk.runtime.results import read_result

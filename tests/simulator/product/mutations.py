@@ -45,7 +45,7 @@ from perdure.node.partition import pending_admissions
 from perdure.node.registry import call_options, calls
 from perdure.node.workers import registration
 from perdure.sdk.protocol.arguments import ArgumentComparison
-from perdure.sdk.protocol.journal import Notification
+from perdure.sdk.protocol.notifications import Notification
 from perdure.sdk.runtime import handler_attempt
 from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.runtime.retry_delays import RetryDelays, WaitingStep
