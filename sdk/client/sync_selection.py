@@ -1,13 +1,11 @@
 """The blocking counterpart of ``Selection``, for ``SyncClient``."""
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from perdure.sdk.client.selection import PAGE_ROWS, BulkResult, Page, Selection
 from perdure.sdk.client.started import Listed
-
-if TYPE_CHECKING:
-    from perdure.sdk.client.sync_client import Runner, SyncListed
+from perdure.sdk.client.sync_started import Runner, SyncListed
 
 
 class SyncSelection:
@@ -17,20 +15,20 @@ class SyncSelection:
     """
 
     def __init__(
-        self, selection: Selection, runner: "Runner", bind: "Callable[[Listed, Runner], SyncListed]"
+        self, selection: Selection, runner: Runner, bind: Callable[[Listed, Runner], SyncListed]
     ) -> None:
         self._selection = selection
         self._runner = runner
         self._bind = bind
 
-    def __iter__(self) -> "Iterator[SyncListed]":
+    def __iter__(self) -> Iterator[SyncListed]:
         page = self.page(PAGE_ROWS)
         yield from page.items
         while page.cursor is not None:
             page = self.page(PAGE_ROWS, page.cursor)
             yield from page.items
 
-    def page(self, limit: int = 50, cursor: str | None = None) -> "Page[SyncListed]":
+    def page(self, limit: int = 50, cursor: str | None = None) -> Page[SyncListed]:
         """Fetches one page of invocations. See ``Selection.page``."""
         page = self._runner.run(self._selection.page(limit, cursor))
         return Page([self._bind(item, self._runner) for item in page.items], page.cursor)
