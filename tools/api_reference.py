@@ -151,6 +151,7 @@ _INTERNAL = {
 }
 # Undocumented bases, whose methods are listed with these classes.
 _MIXINS = {
+    "App": "BaseApp",
     "Durable": "EngineDriver",
     "Started": "Handle",
     "SyncStarted": "SyncHandle",

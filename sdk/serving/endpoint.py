@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import cached_property, lru_cache, partial
 from math import inf
-from typing import TYPE_CHECKING, Any, Protocol, cast
+from typing import TYPE_CHECKING
 
 import perdure
 from perdure.core.batcher import Batcher
@@ -24,17 +24,13 @@ from perdure.proto.worker_slots import (
     STATUS_PATH,
     encode,
 )
-from perdure.sdk.api.handlers import Handler, ServiceLike
 from perdure.sdk.own_log import log as _log
-from perdure.sdk.protocol.output import Output
 from perdure.sdk.runtime.failures import describe_error
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
-from perdure.sdk.runtime.live_steps import Registry
 from perdure.sdk.runtime.shutdown import watch_signals
-from perdure.sdk.runtime.slots import HandlerSlots, Slots
 from perdure.sdk.runtime.step_hooks import DEFAULT_HOOKS
 from perdure.sdk.runtime.stream_address import HEADER
-from perdure.sdk.serving.identity import RequestVerifier
+from perdure.sdk.serving.base_app import BaseApp
 from perdure.sdk.serving.manifest import PROTOCOL_MAX, PROTOCOL_MIN, find_sticky
 from perdure.sdk.serving.slot_offers import SlotOffers, read_status
 from perdure.sdk.serving.step_moves import Reservations, recall
@@ -42,7 +38,6 @@ from perdure.web.codec_interface import Headers
 from perdure.web.exchange import Exchange
 
 if TYPE_CHECKING:
-    from perdure.sdk.serving.app import App
     from perdure.sdk.serving.inspection.route import InspectionRoute
     from perdure.web.server import HttpServer
     from perdure.web.server_connection import ServerConnection
@@ -68,24 +63,6 @@ _RESPONSE_HEADERS: dict[int, Headers] = {
 }
 
 
-class Services(Protocol):
-    """The part of an ``App`` that an endpoint uses."""
-
-    services: dict[str, ServiceLike]
-    verifier: RequestVerifier | None
-    live_steps: Registry
-    slots: Slots
-    handler_slots: dict[str, HandlerSlots]
-
-    def discover(self, accept: str, *, is_streaming: bool) -> tuple[str, bytes]: ...
-
-    def find(self, service: str, handler: str) -> Handler[..., Any] | None: ...
-
-    def invoke(
-        self, handler: Handler[..., Any], version: int, output: Output, clock: Clock
-    ) -> HandlerAttempt: ...
-
-
 class Endpoint:
     """Serves one ``App`` over HTTP, handling discovery, invocation and health requests.
 
@@ -95,7 +72,7 @@ class Endpoint:
     body_bytes_max = FRAME_BYTES_MAX
 
     def __init__(
-        self, app: Services, clock: Clock | None = None, streams_max: int | None = None
+        self, app: BaseApp, clock: Clock | None = None, streams_max: int | None = None
     ) -> None:
         watch_signals()  # the host program has installed its signal handlers by now
         self._app = app
@@ -134,7 +111,7 @@ class Endpoint:
         from perdure.sdk.serving.inspection.route import InspectionRoute  # rarely needed
 
         return InspectionRoute(
-            cast("App", self._app),
+            self._app,
             self._clock,
             is_worker=self.is_worker,
             is_embedded=self.is_embedded,

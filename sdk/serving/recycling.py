@@ -6,7 +6,8 @@ from perdure.core.limits import MIB
 from perdure.core.memory import resident_bytes
 from perdure.core.supervisor_link import request_replacement
 from perdure.core.worker_group import WorkerOptions
-from perdure.sdk.serving.endpoint import Endpoint, Services
+from perdure.sdk.serving.base_app import BaseApp
+from perdure.sdk.serving.endpoint import Endpoint
 from perdure.web.exchange import Exchange
 
 # How often a worker compares its memory with the limit.
@@ -19,7 +20,7 @@ class RecyclingEndpoint(Endpoint):
     When either limit is reached, the endpoint requests a replacement for this worker process.
     """
 
-    def __init__(self, app: Services, options: WorkerOptions, streams_max: int | None) -> None:
+    def __init__(self, app: BaseApp, options: WorkerOptions, streams_max: int | None) -> None:
         super().__init__(app, streams_max=streams_max)
         self._worker_options = options
         self._invocation_count = 0

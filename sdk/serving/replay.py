@@ -4,7 +4,7 @@ The replay stops at the end of the journal, so any later code goes unchecked.
 """
 
 import asyncio
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
@@ -23,15 +23,13 @@ from perdure.sdk.runtime.failures import MISMATCH
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.wait_comparison import WaitComparison, WaitWatcher
 from perdure.sdk.serialization.payloads import decode_text
+from perdure.sdk.serving.base_app import BaseApp
 from perdure.sdk.serving.check import problems, remedies
 from perdure.sdk.serving.check.edits import Divergence
 from perdure.sdk.serving.check.isolation import Isolation
 from perdure.sdk.serving.check.older_code import find_older_code
 from perdure.sdk.serving.check.problems import ReplayProblem
 from perdure.sdk.serving.manifest import PROTOCOL_MAX, PROTOCOL_MIN
-
-if TYPE_CHECKING:  # avoids an import cycle
-    from perdure.sdk.serving.app import App
 
 
 class Recording(NamedTuple):
@@ -85,12 +83,12 @@ class ReplayResult(msgspec.Struct, frozen=True):
     older_code: str = ""
 
 
-async def check_replay(app: "App", recording: Recording) -> ReplayProblem | None:
+async def check_replay(app: BaseApp, recording: Recording) -> ReplayProblem | None:
     """Replays a journal, and returns the problem found, or None if ``app`` is compatible."""
     return (await replay(app, recording)).problem
 
 
-async def replay(app: "App", recording: Recording, *, is_isolated: bool = False) -> ReplayResult:
+async def replay(app: BaseApp, recording: Recording, *, is_isolated: bool = False) -> ReplayResult:
     """Checks whether an application's code can replay a journal.
 
     No steps run. If the invocation hasn't started, its input is checked without running the
@@ -145,7 +143,7 @@ class _Output:
 
 
 async def _replay(
-    app: "App",
+    app: BaseApp,
     handler: Handler[..., object],
     recording: Recording,
     *,

@@ -5,7 +5,7 @@ one is assembled only from names and source locations, so it may leave the worke
 """
 
 import re
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal
 
 import msgspec
 
@@ -14,12 +14,10 @@ from perdure.sdk.api.handlers import Handler
 from perdure.sdk.api.states import TYPE_MISMATCH
 from perdure.sdk.protocol.commands import Command, describe
 from perdure.sdk.runtime.causes import find_fault
+from perdure.sdk.serving.base_app import BaseApp
 from perdure.sdk.serving.check import remedies
 from perdure.sdk.serving.check.edits import Divergence, suggest_remedy
 from perdure.sdk.source_location import describe_function
-
-if TYPE_CHECKING:  # avoids an import cycle
-    from perdure.sdk.serving.app import App
 
 ProblemKind = Literal[
     "arguments",  # a step's arguments differ
@@ -112,7 +110,7 @@ def explain_input(handler: Handler[..., Any], reason: BaseException | None) -> R
     return ReplayProblem("input", f"{text}: {reason}", remedies.accept_old_input(handler), redacted)
 
 
-def explain_missing_handler(app: "App", service: str, handler: str) -> ReplayProblem:
+def explain_missing_handler(app: BaseApp, service: str, handler: str) -> ReplayProblem:
     """Explains that the application lacks a handler, or its whole service."""
     text = f"  now          {service}/{handler} doesn't exist, so no worker would run it"
     if service not in app.services:

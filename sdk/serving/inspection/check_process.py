@@ -1,18 +1,15 @@
 """The worker's side of the background check: passes the nodes' items to a separate process."""
 
 import asyncio
-from typing import TYPE_CHECKING
 
 from perdure.core import limits
 from perdure.core.timer import Timer
 from perdure.proto.check import Finding, Item
 from perdure.proto.check_exchange import ABORTED, CheckReply, CheckRequest, unchecked
+from perdure.sdk.serving.base_app import BaseApp
 from perdure.sdk.serving.inspection.description import describe_program, list_handlers
 from perdure.sdk.serving.inspection.messages import CheckSetup
 from perdure.sdk.serving.inspection.process import ProcessDied, ReplayProcess, describe_codec
-
-if TYPE_CHECKING:  # avoids an import cycle
-    from perdure.sdk.serving.app import App
 
 # A request returns early after this long, so that the node can pace the work.
 _TURN_S = 0.05
@@ -25,7 +22,7 @@ _IDLE_S = 30
 class CheckProcesses:
     """Keeps one process for the worker's own code, and one for the latest trial of new code."""
 
-    def __init__(self, app: "App") -> None:
+    def __init__(self, app: BaseApp) -> None:
         self._own, self._on_disk = _CheckProcess(app), _CheckProcess(app)
 
     async def check(self, request: CheckRequest) -> CheckReply:
@@ -44,7 +41,7 @@ class CheckProcesses:
 class _CheckProcess:
     """A process that is started on demand, and that serves one request at a time."""
 
-    def __init__(self, app: "App") -> None:
+    def __init__(self, app: BaseApp) -> None:
         self._app = app
         self._process: ReplayProcess | None = None
         self._trial = ""

@@ -8,18 +8,18 @@ import msgspec
 from perdure.core.clock import Clock, SystemClock
 from perdure.core.task_set import TaskSet
 from perdure.proto.check_exchange import CHECK_MEDIA_TYPE, CheckReply, CheckRequest
+from perdure.sdk.serving.base_app import BaseApp
 from perdure.sdk.steps.django_tests import is_django_test
 from perdure.web.exchange import Exchange
 
-if TYPE_CHECKING:  # avoids an import cycle
-    from perdure.sdk.serving.app import App
+if TYPE_CHECKING:
     from perdure.sdk.serving.inspection.check_process import CheckProcesses
 
 
 class CheckRoute:
     """Handles a node's requests to check stored work against a worker's code."""
 
-    def __init__(self, app: "App", clock: Clock) -> None:
+    def __init__(self, app: BaseApp, clock: Clock) -> None:
         self._app = app
         self._clock = clock
         self._tasks = TaskSet()

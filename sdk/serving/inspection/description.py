@@ -5,16 +5,14 @@ import marshal
 import sys
 from importlib.machinery import SourceFileLoader
 from types import CodeType
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from perdure.sdk import strict_mode
 from perdure.sdk.api.handlers import Handler
 from perdure.sdk.serving import loaded_code
+from perdure.sdk.serving.base_app import BaseApp
 from perdure.sdk.serving.loaded_code import Source
 from perdure.sdk.steps.django_connections import is_django_set_up
-
-if TYPE_CHECKING:  # avoids an import cycle
-    from perdure.sdk.serving.app import App
 
 
 class CannotLoad(Exception):
@@ -43,7 +41,7 @@ class HandlerName(NamedTuple):
     handler: str
 
 
-def describe_program(app: "App") -> Program:
+def describe_program(app: BaseApp) -> Program:
     return Program(
         sys_path=sys.path,
         argv=sys.argv,
@@ -62,7 +60,7 @@ def name_handler(handler: Handler[..., Any]) -> HandlerName:
     return HandlerName(module_of(handler), handler.service_name, handler.name)
 
 
-def list_handlers(app: "App") -> list[HandlerName]:
+def list_handlers(app: BaseApp) -> list[HandlerName]:
     services = app.services.values()
     return [name_handler(each) for service in services for each in service.handlers.values()]
 

@@ -6,7 +6,7 @@ No steps run. The handler's stack frames and local variables stay intact until t
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 import msgspec
 
@@ -15,14 +15,12 @@ from perdure.sdk.errors import Failure
 from perdure.sdk.protocol.output import ClosedOutput
 from perdure.sdk.protocol.wire import InvalidMessage
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
+from perdure.sdk.serving.base_app import BaseApp
 from perdure.sdk.serving.inspection.frames import ProgramFrames
 from perdure.sdk.serving.inspection.recorder import Recorder, ReplayedCommand
 from perdure.sdk.serving.inspection.stacks import HaltedStack, find_stacks, find_task_error
 from perdure.sdk.serving.manifest import PROTOCOL_MAX, PROTOCOL_MIN
 from perdure.sdk.serving.replay import Recording, name_definition
-
-if TYPE_CHECKING:  # avoids an import cycle
-    from perdure.sdk.serving.app import App
 
 T = TypeVar("T")
 
@@ -58,7 +56,7 @@ class Halted(msgspec.Struct, frozen=True, kw_only=True):
 
 
 async def replay_and_halt(
-    app: "App",
+    app: BaseApp,
     recording: Recording,
     on_halt: Callable[[Halted], Awaitable[T] | T],
     *,
@@ -131,7 +129,7 @@ class _Output(ClosedOutput):
 
 
 def _prepare(
-    app: "App", recording: Recording, output: _Output
+    app: BaseApp, recording: Recording, output: _Output
 ) -> tuple[HandlerAttempt, ProgramFrames]:
     handler = app.find(recording.service, recording.handler)
     if handler is None:

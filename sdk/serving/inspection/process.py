@@ -10,7 +10,7 @@ import sys
 from contextlib import suppress
 from functools import partial
 from subprocess import DEVNULL
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from perdure.core import limits
 from perdure.core.child_process import describe_exit, start_child
@@ -18,6 +18,7 @@ from perdure.core.executor import start_thread
 from perdure.proto.inspection_exchange import STILL_LOADING, InspectionRequest, WorkerReply
 from perdure.sdk.api.handlers import Handler
 from perdure.sdk.serialization.aes_gcm import AesGcmCodec
+from perdure.sdk.serving.base_app import BaseApp
 from perdure.sdk.serving.inspection.description import (
     CannotLoad,
     describe_program,
@@ -27,9 +28,6 @@ from perdure.sdk.serving.inspection.description import (
 from perdure.sdk.serving.inspection.messages import LENGTH, CodecSetup, Message, Replay, pack
 from perdure.sdk.serving.inspection.replies import failed, timed_out
 from perdure.sdk.steps.process_errors import pack_error
-
-if TYPE_CHECKING:  # avoids an import cycle
-    from perdure.sdk.serving.app import App
 
 _MAIN = "from perdure.sdk.serving.inspection.{} import main; main()"
 # After the time limit, the process has this long to report where the replay is stuck.
@@ -45,7 +43,7 @@ class ReplayProcesses:
     Otherwise, a program that loads slowly could never be inspected.
     """
 
-    def __init__(self, app: "App") -> None:
+    def __init__(self, app: BaseApp) -> None:
         self._app = app
         self._spare: tuple[_Process, asyncio.TimerHandle] | None = None
 
@@ -92,7 +90,7 @@ class ProcessDied(Exception):
 class ReplayProcess:
     """The worker's handle on a process that runs ``module``, which first receives ``setup``."""
 
-    def __init__(self, app: "App", module: str, setup: object) -> None:
+    def __init__(self, app: BaseApp, module: str, setup: object) -> None:
         self._app = app
         program = pack(setup)
         self._socket, theirs = socket.socketpair()
@@ -166,7 +164,7 @@ class ReplayProcess:
 class _Process(ReplayProcess):
     """The process of one inspection."""
 
-    def __init__(self, app: "App", handler: Handler[..., Any]) -> None:
+    def __init__(self, app: BaseApp, handler: Handler[..., Any]) -> None:
         super().__init__(app, "child", (describe_program(app), name_handler(handler)))
         self.handler = handler
 
@@ -184,7 +182,7 @@ class _Process(ReplayProcess):
         return reply
 
 
-def describe_codec(app: "App") -> CodecSetup | None:
+def describe_codec(app: BaseApp) -> CodecSetup | None:
     if (codec := app.payloads.codec) is None:
         return None
     return CodecSetup(app.payloads.covers_text, _describe_built_in(codec))

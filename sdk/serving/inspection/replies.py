@@ -5,7 +5,6 @@ import os
 from collections.abc import Iterable, Iterator
 from concurrent.futures import Future
 from contextlib import closing, suppress
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -18,16 +17,14 @@ from perdure.proto.inspection_exchange import (
     WorkerReply,
     suggest_debugger,
 )
+from perdure.sdk.serving.base_app import BaseApp
 from perdure.sdk.serving.inspection.reporting import inspect_recording
 from perdure.sdk.serving.replay import Recording
 from perdure.sdk.source_location import find_raising_line
 
-if TYPE_CHECKING:  # avoids an import cycle
-    from perdure.sdk.serving.app import App
-
 
 def start_replay(
-    app: "App", request: InspectionRequest, warnings: Iterable[str] = ()
+    app: BaseApp, request: InspectionRequest, warnings: Iterable[str] = ()
 ) -> Future[WorkerReply]:
     """Replays a journal in a new thread, which has no time limit.
 
@@ -56,7 +53,7 @@ def name_failure(error: BaseException) -> str:
     return type(error).__name__ + (f" at {line}" if line else "")
 
 
-def _replay(app: "App", request: InspectionRequest, warnings: Iterable[str]) -> WorkerReply:
+def _replay(app: BaseApp, request: InspectionRequest, warnings: Iterable[str]) -> WorkerReply:
     recording = Recording(
         request.service, request.handler, request.protocol_version, request.frames, request.failure
     )

@@ -5,7 +5,6 @@ The report shows the arguments of each step and call, and where the handler fail
 
 import sys
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from perdure.core import limits
 from perdure.proto.inspection import (
@@ -17,6 +16,7 @@ from perdure.proto.inspection import (
 from perdure.sdk.runtime import guard
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.profile_function import set_profile
+from perdure.sdk.serving.base_app import BaseApp
 from perdure.sdk.serving.inspection.discrepancies import find_discrepancies
 from perdure.sdk.serving.inspection.halting import CannotReplay, Halted, replay_and_halt
 from perdure.sdk.serving.inspection.parameters import name_arguments
@@ -26,9 +26,6 @@ from perdure.sdk.serving.inspection.stacks import HaltedStack
 from perdure.sdk.serving.inspection.values import format_value, shorten
 from perdure.sdk.serving.inspection.whole_values import to_json
 from perdure.sdk.serving.replay import Recording
-
-if TYPE_CHECKING:  # avoids an import cycle
-    from perdure.sdk.serving.app import App
 
 # A page ends early once its arguments exceed this.
 PAGE_CHARACTERS_MAX = 500_000
@@ -43,7 +40,7 @@ WATCHED_COMMANDS_MAX = 2_000
 
 
 async def inspect_recording(
-    app: "App", recording: Recording, first: int = 0, limit: int = 100, *, is_whole: bool = False
+    app: BaseApp, recording: Recording, first: int = 0, limit: int = 100, *, is_whole: bool = False
 ) -> InspectionReport:
     """Replays a journal, and returns a report with one page of steps and calls.
 

@@ -20,14 +20,14 @@ from perdure.proto.inspection_exchange import (
     WorkerReply,
     suggest_debugger,
 )
+from perdure.sdk.serving.base_app import BaseApp
 from perdure.sdk.serving.inspection.check_route import CheckRoute
 from perdure.sdk.serving.inspection.description import CannotLoad
 from perdure.sdk.serving.inspection.replies import start_replay, timed_out
 from perdure.sdk.steps.django_tests import is_django_test
 from perdure.web.exchange import Exchange
 
-if TYPE_CHECKING:  # avoids an import cycle
-    from perdure.sdk.serving.app import App
+if TYPE_CHECKING:
     from perdure.sdk.serving.inspection.process import ReplayProcesses
 
 _MINUTE_S = 60
@@ -56,7 +56,7 @@ class InspectionRoute:
     can't load is replayed in this one.
     """
 
-    def __init__(self, app: "App", clock: Clock, *, is_worker: bool, is_embedded: bool) -> None:
+    def __init__(self, app: BaseApp, clock: Clock, *, is_worker: bool, is_embedded: bool) -> None:
         self._app = app
         self._clock = clock
         self._is_worker = is_worker
