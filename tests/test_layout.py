@@ -22,6 +22,27 @@ FORMER_NAMES = {
     "sdk/stream_requests.py": "perdure.sdk.api.stream_requests",
 }
 
+# The import cycles that have no obvious direction, as a package and its modules. Imports inside
+# functions and for type checking count. Before adding one, try passing a part what it needs.
+CYCLES = [
+    # These are one state machine: the session consults its parts, which read or change its state.
+    ("node.invoker", "failure_facts invocation_session placement session_statistics"),
+    # A handler creates calls that refer to it, and an object has fields that are bound to it.
+    (
+        "sdk.api",
+        "calls continuation definitions encoded_inputs handlers input_templates inputs mappings "
+        "members promises rerun_states server_options states",
+    ),
+    # A client returns handles and selections, which make their requests through that client.
+    ("sdk.client", "async_client bulk_sends erasure inspection selection signals started"),
+    # A step adds itself to the registry, through which supervisors and tests list and stop it.
+    ("sdk.steps", "running step_execution"),
+    # An adapter reports statements to the guard, which asks the adapter about its transaction.
+    ("sdk.steps.once", "database guard"),
+]
+# An attempt, its event loop and its steps call each other. Any module in their package may join.
+ATTEMPT_MODULE = "sdk.runtime.handler_attempt"
+
 
 def test_root_package_links_to_every_package() -> None:
     for package in PACKAGES:
@@ -60,6 +81,45 @@ def test_packages_are_imported_by_their_full_name() -> None:
             # An example may have a module of the same name, such as web.py.
             bare = {name for name in bare if not path.with_name(f"{name}.py").exists()}
             assert not bare, f"{path}: import perdure.{min(bare)}"
+
+
+def test_import_cycles_are_exactly_those_listed() -> None:
+    cycles = _find_cycles(_read_import_graph())
+    (attempt_cycle,) = (cycle for cycle in cycles if ATTEMPT_MODULE in cycle)
+    assert not [name for name in attempt_cycle if not name.startswith("sdk.runtime.")]
+    assert cycles - {attempt_cycle} == {
+        frozenset(f"{package}.{name}" for name in names.split()) for package, names in CYCLES
+    }
+
+
+def _read_import_graph() -> dict[str, set[str]]:
+    """Maps each module to those that it imports, except ``perdure``, which only exports names."""
+    imports = {}
+    for path in python_files(*PACKAGES, "src/perdure/django"):
+        parts = path.relative_to(ROOT).with_suffix("").parts
+        module = ".".join(parts).removeprefix("src.perdure.").removesuffix(".__init__")
+        names = (name.partition(".") for name in outline(path).imports)
+        imports[module] = [rest for top, _, rest in names if top == "perdure"]
+    return {
+        module: {name if name in imports else name.rpartition(".")[0] for name in names}
+        & imports.keys()
+        for module, names in imports.items()
+    }
+
+
+def _find_cycles(graph: dict[str, set[str]]) -> set[frozenset[str]]:
+    """Returns the groups of modules that all import each other, directly or indirectly."""
+    reachable = {module: set() for module in graph}
+    for module, seen in reachable.items():
+        frontier = graph[module]
+        while frontier:
+            seen |= frontier
+            frontier = set().union(*(graph[name] for name in frontier)) - seen
+    return {
+        frozenset(name for name in seen if module in reachable[name])
+        for module, seen in reachable.items()
+        if module in seen
+    }
 
 
 def test_sdk_has_no_import_cycles_at_run_time() -> None:
