@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Coroutine, Generator, Mapping
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypedDict, TypeVar
 
 from perdure.core.host_names import HOST_HEADER, HOSTS_NEED_UPGRADE, format_host
 from perdure.sdk import strict_mode
@@ -186,6 +186,20 @@ class Sent(Generic[R]):
 def _record(attempt: HandlerAttempt, command: commands.Command) -> None:
     attempt.check_open()
     attempt.journal.add(command)
+
+
+class CallKeywords(TypedDict, total=False):
+    """The options of ``Handler.using``, for the methods that pass them on."""
+
+    delay: Duration | datetime
+    headers: Mapping[str, str] | None
+    idempotency_key: str | None
+    scope: str | None
+    limit_key: str | None
+    labels: LabelValues | None
+    deadline: Duration | datetime | None
+    unique: Unique | str | None
+    host: str | None
 
 
 class CallOptions(Generic[P, R]):

@@ -17,11 +17,12 @@ from typing import (
     Protocol,
     Self,
     TypeVar,
+    Unpack,
     cast,
     overload,
 )
 
-from perdure.sdk.api.calls import Call, CallOptions, Sent
+from perdure.sdk.api.calls import Call, CallKeywords, CallOptions, Sent
 from perdure.sdk.api.continuation import check_is_running, continue_as_new
 from perdure.sdk.api.handler_options import HandlerOptions, ServiceOptions
 from perdure.sdk.api.inputs import read_input
@@ -464,33 +465,9 @@ class BoundHandler(Generic[P, R]):
         check_is_running(*self.target)
         continue_as_new(*args, **kwargs)
 
-    def using(
-        self,
-        *,
-        delay: Duration | datetime = 0,
-        headers: Mapping[str, str] | None = None,
-        idempotency_key: str | None = None,
-        scope: str | None = None,
-        limit_key: str | None = None,
-        labels: LabelValues | None = None,
-        deadline: Duration | datetime | None = None,
-        unique: Unique | str | None = None,
-        host: str | None = None,
-    ) -> CallOptions[P, R]:
+    def using(self, **options: Unpack[CallKeywords]) -> CallOptions[P, R]:
         """Returns the handler with options applied. See ``Handler.using``."""
-        return CallOptions(
-            self._handler,
-            self._instance.key,
-            delay=delay,
-            headers=headers,
-            idempotency_key=idempotency_key,
-            scope=scope,
-            limit_key=limit_key,
-            labels=labels,
-            deadline=deadline,
-            unique=unique,
-            host=host,
-        )
+        return CallOptions(self._handler, self._instance.key, **options)
 
 
 class Method(Generic[S, P, R]):

@@ -9,11 +9,11 @@ from typing import (
     Any,
     Concatenate,
     Generic,
-    Literal,
     ParamSpec,
     Protocol,
     Self,
     TypeVar,
+    Unpack,
     overload,
 )
 
@@ -53,6 +53,7 @@ from perdure.sdk.steps.process_functions import declare
 from perdure.sdk.steps.start_guard import StartGuard
 from perdure.sdk.steps.step_call import StepCall, StepResult, choose_runner
 from perdure.sdk.steps.step_execution import StepExecution
+from perdure.sdk.steps.step_options import OnceKeywords, StepKeywords
 from perdure.sdk.steps.step_options import StepOptions as StepOptions
 from perdure.sdk.steps.step_threads import track_threads
 from perdure.sdk.steps.unrecorded_steps import check_not_delegated
@@ -284,82 +285,23 @@ def step(function: Callable[P, Coroutine[Any, Any, R]], /) -> Step[P, R]: ...
 def step(function: Callable[P, R], /) -> Step[P, R]: ...
 @overload
 def step(
-    function: Callable[P, Coroutine[Any, Any, R]],
-    /,
-    *,
-    name: str | None = None,
-    retry: Retry = ...,
-    final: tuple[type[BaseException], ...] = (),
-    timeout: Duration | None = None,
-    stall_timeout: Duration | None = None,
-    stop_grace: Duration = ...,
-    at_most_once: bool = False,
-    thread: bool = True,
-    process: bool | Literal["fork"] = False,
+    function: Callable[P, Coroutine[Any, Any, R]], /, **options: Unpack[StepKeywords]
 ) -> Step[P, R]: ...
 @overload
-def step(
-    function: Callable[P, R],
-    /,
-    *,
-    name: str | None = None,
-    retry: Retry = ...,
-    final: tuple[type[BaseException], ...] = (),
-    timeout: Duration | None = None,
-    stall_timeout: Duration | None = None,
-    stop_grace: Duration = ...,
-    at_most_once: bool = False,
-    thread: bool = True,
-    process: bool | Literal["fork"] = False,
-) -> Step[P, R]: ...
+def step(function: Callable[P, R], /, **options: Unpack[StepKeywords]) -> Step[P, R]: ...
 @overload
-def step(
-    *,
-    name: str | None = None,
-    retry: Retry = ...,
-    final: tuple[type[BaseException], ...] = (),
-    timeout: Duration | None = None,
-    stall_timeout: Duration | None = None,
-    stop_grace: Duration = ...,
-    at_most_once: bool = False,
-    thread: bool = True,
-    process: bool | Literal["fork"] = False,
-) -> _Decorator: ...
+def step(**options: Unpack[StepKeywords]) -> _Decorator: ...
 @overload
 def step(  # type: ignore[overload-overlap]  # for Django, whose models find their connection
-    *,
-    once: Callable[[], AbstractContextManager[None]],
-    name: str | None = None,
-    retry: Retry = ...,
-    final: tuple[type[BaseException], ...] = (),
-    timeout: Duration | None = None,
-    stall_timeout: Duration | None = None,
-    stop_grace: Duration = ...,
-    at_most_once: bool = False,
+    *, once: Callable[[], AbstractContextManager[None]], **options: Unpack[OnceKeywords]
 ) -> _Decorator: ...
 @overload
 def step(
-    *,
-    once: Callable[[], AbstractAsyncContextManager[S]],
-    name: str | None = None,
-    retry: Retry = ...,
-    final: tuple[type[BaseException], ...] = (),
-    timeout: Duration | None = None,
-    stall_timeout: Duration | None = None,
-    stop_grace: Duration = ...,
-    at_most_once: bool = False,
+    *, once: Callable[[], AbstractAsyncContextManager[S]], **options: Unpack[OnceKeywords]
 ) -> Callable[[Callable[Concatenate[S, P], Coroutine[Any, Any, R]]], Step[P, R]]: ...
 @overload
 def step(
-    *,
-    once: Callable[[], AbstractContextManager[S]],
-    name: str | None = None,
-    retry: Retry = ...,
-    final: tuple[type[BaseException], ...] = (),
-    timeout: Duration | None = None,
-    stall_timeout: Duration | None = None,
-    stop_grace: Duration = ...,
-    at_most_once: bool = False,
+    *, once: Callable[[], AbstractContextManager[S]], **options: Unpack[OnceKeywords]
 ) -> Callable[[Callable[Concatenate[S, P], R]], Step[P, R]]: ...
 def step(function: Any = None, /, **options: Any) -> Any:
     """Decorator that makes a function a step, whose result is recorded in the journal.

@@ -7,7 +7,7 @@ until the operation completes.
 import asyncio
 import inspect
 import warnings
-from collections.abc import Awaitable, Callable, Generator, Mapping
+from collections.abc import Awaitable, Callable, Generator
 from contextlib import AbstractContextManager
 from datetime import datetime
 from types import TracebackType
@@ -16,25 +16,22 @@ from typing import (
     Any,
     Concatenate,
     Generic,
-    Literal,
     ParamSpec,
     Protocol,
     Self,
     TypeVar,
+    Unpack,
     overload,
 )
 
 from perdure.sdk.api import context, mappings, promises, sagas, steps
-from perdure.sdk.api.calls import CallOptions, Sent
+from perdure.sdk.api.calls import CallKeywords, CallOptions, Sent
 from perdure.sdk.api.handler_options import HandlerOptions
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method, Object
 from perdure.sdk.api.handlers import Service as AsyncService
-from perdure.sdk.api.labels import LabelValues
 from perdure.sdk.api.steps import StepOptions
-from perdure.sdk.api.unique import Unique
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.options import Duration, make_options, to_seconds
-from perdure.sdk.retries import Retry
 from perdure.sdk.runtime.awaited import watch_handle
 from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.runtime.pending import PendingHandle, PendingResult, is_in_sync_handler
@@ -42,6 +39,7 @@ from perdure.sdk.runtime.threads import wait
 from perdure.sdk.source_location import find_user_code
 from perdure.sdk.steps.current_step import DirectCall
 from perdure.sdk.steps.once.opening import run_blocking
+from perdure.sdk.steps.step_options import OnceKeywords, StepKeywords
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
@@ -159,31 +157,10 @@ class SyncHandler(Handler[P, R]):
         return self.using().send(*args, **kwargs)
 
     def using(  # type: ignore[override]
-        self,
-        *,
-        delay: Duration | datetime = 0,
-        headers: Mapping[str, str] | None = None,
-        idempotency_key: str | None = None,
-        scope: str | None = None,
-        limit_key: str | None = None,
-        labels: LabelValues | None = None,
-        deadline: Duration | datetime | None = None,
-        unique: Unique | str | None = None,
-        host: str | None = None,
+        self, **options: Unpack[CallKeywords]
     ) -> SyncCallOptions[P, R]:
         """Returns the handler with options applied. See ``Handler.using``."""
-        made = super().using(
-            delay=delay,
-            headers=headers,
-            idempotency_key=idempotency_key,
-            scope=scope,
-            limit_key=limit_key,
-            labels=labels,
-            deadline=deadline,
-            unique=unique,
-            host=host,
-        )
-        return SyncCallOptions(made)
+        return SyncCallOptions(super().using(**options))
 
 
 class SyncBoundHandler(BoundHandler[P, R]):
@@ -210,31 +187,10 @@ class SyncBoundHandler(BoundHandler[P, R]):
         return self.using().send(*args, **kwargs)
 
     def using(  # type: ignore[override]
-        self,
-        *,
-        delay: Duration | datetime = 0,
-        headers: Mapping[str, str] | None = None,
-        idempotency_key: str | None = None,
-        scope: str | None = None,
-        limit_key: str | None = None,
-        labels: LabelValues | None = None,
-        deadline: Duration | datetime | None = None,
-        unique: Unique | str | None = None,
-        host: str | None = None,
+        self, **options: Unpack[CallKeywords]
     ) -> SyncCallOptions[P, R]:
         """Returns the handler with options applied. See ``Handler.using``."""
-        made = super().using(
-            delay=delay,
-            headers=headers,
-            idempotency_key=idempotency_key,
-            scope=scope,
-            limit_key=limit_key,
-            labels=labels,
-            deadline=deadline,
-            unique=unique,
-            host=host,
-        )
-        return SyncCallOptions(made)
+        return SyncCallOptions(super().using(**options))
 
 
 class SyncMethod(Method[S, P, R]):
@@ -363,56 +319,16 @@ class _StepDecorator(Protocol):
 
 
 @overload
-def step(
-    function: Callable[P, R],
-    /,
-    *,
-    name: str | None = None,
-    retry: Retry = ...,
-    final: tuple[type[BaseException], ...] = (),
-    timeout: Duration | None = None,
-    stall_timeout: Duration | None = None,
-    stop_grace: Duration = ...,
-    at_most_once: bool = False,
-    thread: bool = True,
-    process: bool | Literal["fork"] = False,
-) -> SyncStep[P, R]: ...
+def step(function: Callable[P, R], /, **options: Unpack[StepKeywords]) -> SyncStep[P, R]: ...
 @overload
-def step(
-    *,
-    name: str | None = None,
-    retry: Retry = ...,
-    final: tuple[type[BaseException], ...] = (),
-    timeout: Duration | None = None,
-    stall_timeout: Duration | None = None,
-    stop_grace: Duration = ...,
-    at_most_once: bool = False,
-    thread: bool = True,
-    process: bool | Literal["fork"] = False,
-) -> _StepDecorator: ...
+def step(**options: Unpack[StepKeywords]) -> _StepDecorator: ...
 @overload
 def step(  # type: ignore[overload-overlap]  # for Django, whose models find their connection
-    *,
-    once: Callable[[], AbstractContextManager[None]],
-    name: str | None = None,
-    retry: Retry = ...,
-    final: tuple[type[BaseException], ...] = (),
-    timeout: Duration | None = None,
-    stall_timeout: Duration | None = None,
-    stop_grace: Duration = ...,
-    at_most_once: bool = False,
+    *, once: Callable[[], AbstractContextManager[None]], **options: Unpack[OnceKeywords]
 ) -> _StepDecorator: ...
 @overload
 def step(
-    *,
-    once: Callable[[], AbstractContextManager[T]],
-    name: str | None = None,
-    retry: Retry = ...,
-    final: tuple[type[BaseException], ...] = (),
-    timeout: Duration | None = None,
-    stall_timeout: Duration | None = None,
-    stop_grace: Duration = ...,
-    at_most_once: bool = False,
+    *, once: Callable[[], AbstractContextManager[T]], **options: Unpack[OnceKeywords]
 ) -> Callable[[Callable[Concatenate[T, P], R]], SyncStep[P, R]]: ...
 def step(function: Any = None, /, **options: Any) -> Any:
     """Decorator that makes a function a step for synchronous handlers.

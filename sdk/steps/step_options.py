@@ -1,7 +1,7 @@
 """The options of a step, and their validation."""
 
 from collections.abc import Callable
-from typing import Any, ClassVar, Literal
+from typing import Any, ClassVar, Literal, TypedDict
 
 import msgspec
 
@@ -85,3 +85,22 @@ class StepOptions(msgspec.Struct, frozen=True, kw_only=True):
                 f"stop_grace must be between 0 and {STOP_GRACE_MS_MAX // 1000} seconds, not "
                 f"{self.stop_grace!r}"
             )
+
+
+class OnceKeywords(TypedDict, total=False):
+    """The ``StepOptions`` that can be combined with ``once``, for type checkers."""
+
+    name: str | None
+    retry: Retry
+    final: tuple[type[BaseException], ...]
+    timeout: Duration | None
+    stall_timeout: Duration | None
+    stop_grace: Duration
+    at_most_once: bool
+
+
+class StepKeywords(OnceKeywords, total=False):
+    """The ``StepOptions`` of a step without ``once``, for type checkers."""
+
+    thread: bool
+    process: bool | Literal["fork"]

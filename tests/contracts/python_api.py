@@ -110,15 +110,21 @@ def _parameters(module: str, overloads: list[Function]) -> Iterator[str]:
     # A keyword that appears only in an overload is optional.
     keywords = {name.arg: ast.Constant(...) for each in overloads for name in each.args.kwonlyargs}
     keywords |= zip((each.arg for each in arguments.kwonlyargs), arguments.kw_defaults, strict=True)
-    unpacked = arguments.kwarg and re.search(r"Unpack\[(\w+)\]", ast.unparse(arguments.kwarg))
-    if unpacked:
-        origin, (options,) = _find(module, unpacked[1])
+    for name in filter(None, map(_unpacked_name, overloads)):
+        origin, (options,) = _find(module, name)
         keywords |= dict.fromkeys(_members(origin, options), ast.Constant(...))
     if arguments.vararg or keywords:
         yield "*args" if arguments.vararg else "*"
     yield from (_with_default(name, keywords[name]) for name in sorted(keywords))
-    if arguments.kwarg and not unpacked:
+    if arguments.kwarg and not _unpacked_name(overloads[-1]):
         yield "**kwargs"
+
+
+def _unpacked_name(function: Function) -> str | None:
+    """Returns the name of the ``TypedDict`` that declares a function's keyword arguments."""
+    rest = function.args.kwarg
+    match = rest and re.search(r"Unpack\[(\w+)\]", ast.unparse(rest))
+    return match and match[1]
 
 
 def _with_default(name: str, default: ast.expr | None) -> str:
