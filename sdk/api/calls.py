@@ -61,11 +61,11 @@ class Call(_Awaited[R]):
 
     is_call = True
 
-    def __init__(self, attempt: HandlerAttempt, id_completion: int, completion: int) -> None:
-        super().__init__(attempt.loop, completion)
-        self._attempt = attempt
+    def __init__(self, invocation: HandlerAttempt, id_completion: int, completion: int) -> None:
+        super().__init__(invocation.loop, completion)
+        self._attempt = invocation
         self._is_cancelled = False
-        attempt.listen(id_completion, self._learn_id)
+        invocation.listen(id_completion, self._learn_id)
 
     def cancel(self, msg: Any = None) -> bool:
         """Cancels the called invocation.
@@ -109,12 +109,12 @@ class Sent(Generic[R]):
 
     def __init__(
         self,
-        attempt: HandlerAttempt,
+        invocation: HandlerAttempt,
         target: "DurableFuture[str] | str",
         codec: Codec,
         payloads: Payloads | None = None,
     ) -> None:
-        self._attempt = attempt
+        self._attempt = invocation
         self._target = target
         self._codec = codec
         self._payloads = payloads

@@ -219,18 +219,18 @@ class Handler(Generic[P, R]):
 
     _read_input = read_input
 
-    def run(self, attempt: HandlerAttempt) -> Coroutine[Any, Any, bytes]:
+    def run(self, invocation: HandlerAttempt) -> Coroutine[Any, Any, bytes]:
         """Returns a coroutine that runs one attempt of the invocation.
 
         The coroutine decodes the input, calls the handler's function and returns the encoded
         result.
         """
         if propagated or around_handlers:
-            attempt.context = make_context(attempt.journal.headers, attempt.context)
+            invocation.context = make_context(invocation.journal.headers, invocation.context)
         if tracing.is_used():
             name = f"{self.service_name}/{self.name}"
-            return tracing.trace_attempt(attempt, name, partial(self._run, attempt))
-        return self._run(attempt)
+            return tracing.trace_attempt(invocation, name, partial(self._run, invocation))
+        return self._run(invocation)
 
     async def _run(self, attempt: HandlerAttempt) -> bytes:
         attempt.handler = self
@@ -298,7 +298,7 @@ class ServiceLike(Protocol):
     documentation: str
 
     async def instance_for(
-        self, attempt: HandlerAttempt, handler: Handler[..., Any]
+        self, invocation: HandlerAttempt, handler: Handler[..., Any]
     ) -> tuple[Any, ...]:
         """Returns ``(instance,)`` if the handler is a method, or ``()`` if it is a function.
 
@@ -411,7 +411,7 @@ class Service:
         self.handlers[handler.name] = handler
 
     async def instance_for(
-        self, attempt: HandlerAttempt, handler: Handler[..., Any]
+        self, invocation: HandlerAttempt, handler: Handler[..., Any]
     ) -> tuple[Any, ...]:
         return ()
 
@@ -695,14 +695,16 @@ class Object:
         return made
 
     @classmethod
-    async def instance_for(cls, attempt: HandlerAttempt, handler: Handler[..., Any]) -> tuple[Self]:
+    async def instance_for(
+        cls, invocation: HandlerAttempt, handler: Handler[..., Any]
+    ) -> tuple[Self]:
         instance = cls.__new__(cls)
-        start, is_writable = attempt.start, handler.kind != "SHARED"
-        attempt.holds_lock = handler.kind == "EXCLUSIVE"
+        start, is_writable = invocation.start, handler.kind != "SHARED"
+        invocation.holds_lock = handler.kind == "EXCLUSIVE"
         if is_writable and start.run is not None and start.run.retained:
-            states: States = RerunStates(attempt, start.run)
+            states: States = RerunStates(invocation, start.run)
         else:
-            states = States(attempt, is_writable=is_writable)
+            states = States(invocation, is_writable=is_writable)
         instance._set_up(start.key, states)
         await states.load(cls.state_fields.values())
         return (instance,)

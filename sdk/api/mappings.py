@@ -39,7 +39,7 @@ class Entries(Generic[T]):
 
     def __init__(
         self,
-        attempt: HandlerAttempt,
+        invocation: HandlerAttempt,
         owner: type[Any],
         prefix: str,
         codec: Codec,
@@ -47,7 +47,7 @@ class Entries(Generic[T]):
         states: States | StatesOfStep | None = None,
     ) -> None:
         self._states = states if isinstance(states, States) else None
-        self._attempt = attempt
+        self._attempt = invocation
         self._owner = owner
         self._prefix = prefix
         self._codec = codec

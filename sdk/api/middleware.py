@@ -45,14 +45,14 @@ class Attempt:
     outcome: Outcome | None = None
     is_final = False
 
-    def __init__(self, attempt: HandlerAttempt, step: str = "") -> None:
-        self.invocation_id = attempt.start.name
-        self.service: str = attempt.handler.service_name
-        self.handler: str = attempt.handler.name
-        self.key = attempt.start.key
+    def __init__(self, invocation: HandlerAttempt, step: str = "") -> None:
+        self.invocation_id = invocation.start.name
+        self.service: str = invocation.handler.service_name
+        self.handler: str = invocation.handler.name
+        self.key = invocation.start.key
         self.step = step
-        self.headers = attempt.journal.headers
-        self.is_replay = not step and _has_started(attempt)
+        self.headers = invocation.journal.headers
+        self.is_replay = not step and _has_started(invocation)
 
 
 def handler_middleware(function: M) -> M:
