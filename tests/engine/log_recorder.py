@@ -44,13 +44,16 @@ _AT_LATEST_VERSION = (
 )
 # These tests choose their own apply versions.
 _AS_WRITTEN = (
+    "test_accepted_arguments.py",
     "test_attach.py",
+    "test_derived_seeds.py",
     "test_early_signals.py",
     "test_host_waits.py",
     "test_idempotent_signals.py",
     "test_ownership.py",
     "test_purged_promises.py",
     "test_rate_limited_retries.py",
+    "test_rebuilt_calls.py",
     "test_rerun_streams.py",
     "test_reruns.py",
     "test_restart.py",
@@ -61,6 +64,7 @@ _AS_WRITTEN = (
     "test_runs_with_other_features.py",
     "test_schedule_versions.py",
     "test_signals.py",
+    "test_step_marks.py",
     "test_sticky_hosts.py",
     "test_timer_table.py",
     "test_transitions.py",
