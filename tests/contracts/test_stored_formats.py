@@ -1,4 +1,4 @@
-"""Row blocks, snapshot generations and pins stay compatible with release 0.7.0.
+"""Row blocks, generations, pins and increments stay compatible with their first releases.
 
 This applies to writing as well as reading, because an upgrade can be rolled back, and the nodes of
 a cluster share a snapshot destination while they run different releases.
@@ -14,6 +14,11 @@ import zstandard
 from tests.contracts.stored_formats import NOW_MS, ROWS, SUCCESSOR, extract, write_samples
 
 from perdure.node.snapshots.generations import OwnGeneration, list_all_sets, read_generations
+from perdure.node.snapshots.increment_format import (
+    decode_increment,
+    encode_increment,
+    parse_increment_key,
+)
 from perdure.node.snapshots.pins import read_pins
 from perdure.node.snapshots.restore import verify_set
 from perdure.node.snapshots.snapshot_files import read_owner
@@ -50,7 +55,7 @@ def test_blocks_are_written_in_the_released_format(current: Path, layout: str) -
     rows = []
     for key, value in entries.items():
         if value.startswith(b"\xc1bl\x01"):
-            keys, values = msgspec.msgpack.decode(zstandard.decompress(value[4:]))
+            keys, values = _unpack(value[4:])
             assert keys[-1] == key
             rows += zip(keys, values, strict=True)
         else:
@@ -82,6 +87,24 @@ def test_released_pins_are_readable(released: Path) -> None:
 
 def test_documents_keep_their_released_names_and_fields(released: Path, current: Path) -> None:
     _assert_extends(_documents(current), _documents(released))
+
+
+def test_increments_are_read_and_written_in_the_released_format(tmp_path: Path) -> None:
+    extract(Path(__file__).parents[1] / "process/data/0.8.0.tar.xz", tmp_path, "chain")
+    folder = tmp_path / "chain"
+    fingerprint = read_owner(DirectoryStore(folder)).fingerprint
+    increments = []
+    for path in folder.glob("log/*/*"):
+        position = parse_increment_key(path.relative_to(folder).as_posix())
+        increment = decode_increment(path.read_bytes(), position, fingerprint)
+        _assert_extends(_unpack(encode_increment(increment)), _unpack(path.read_bytes()))
+        increments.append(increment)
+    assert any(each.registers for each in increments)
+    assert any(record.origin for each in increments for record in each.records)
+
+
+def _unpack(content: bytes):
+    return msgspec.msgpack.decode(zstandard.decompress(content))
 
 
 def _documents(folder: Path) -> dict[Path, object]:

@@ -15,7 +15,7 @@ from perdure import Saga, TerminalError
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType
 
-_RECORDED = Path(__file__).with_name("sagas-0.7.0.msgpack.xz")
+_RECORDINGS = sorted(Path(__file__).parent.glob("sagas-*.msgpack.xz"))
 
 
 @pytest.mark.parametrize("seed", range(24))
@@ -38,10 +38,12 @@ def test_every_saga_compensates_after_its_calls_have_ended(seed: int) -> None:
 
 
 @pytest.mark.slow
-def test_journals_of_an_earlier_release_continue_from_every_entry() -> None:
-    content = lzma.decompress(_RECORDED.read_bytes())
+@pytest.mark.parametrize("recording", _RECORDINGS, ids=lambda path: path.name)
+@pytest.mark.parametrize("half", [0, pytest.param(1, marks=pytest.mark.long)])
+def test_earlier_journals_continue_from_every_entry(recording: Path, half: int) -> None:
+    content = lzma.decompress(recording.read_bytes())
     journals = msgspec.msgpack.decode(content, type=list[list[tuple[int, bytes]]])
-    for seed, journal in enumerate(journals):
+    for seed, journal in list(enumerate(journals))[half::2]:
         for length in range(1, len(journal) + 1):
             server = make_server(seed, cut=0.01, close=0.01)
             server.restore(journal[:length])

@@ -1,0 +1,120 @@
+"""Records the SDK's in-flight invocations: ``python -m tests.embed.upgrade_data OUT.tar.xz``.
+
+The archive holds ``engine``, a data directory in which the handlers of ``upgrade_program`` are
+waiting, and ``endings.json``, which describes how the recording release went on to finish them.
+"""
+
+import asyncio
+import json
+import shutil
+import sys
+import tarfile
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+
+from tests.embed import upgrade_program as program
+from tests.support.polling import DEADLINE_SECONDS, until
+
+from perdure import Embedded, Listed, Started, TerminalError
+
+_PREALLOCATED = shutil.ignore_patterns("reserve", "spare-*")
+_UNATTENDED = (
+    program.still_open,
+    program.compensating,
+    program.compensating_sync,
+    program.failed_in_group,
+    program.error_handled,
+    program.incomplete,
+    program.continuing_on_error,
+    program.continued,
+)
+
+
+async def finish(folder: Path, ids: dict[str, str]) -> dict[str, dict]:
+    """Finishes the waiting invocations in turn. Returns the outcome and the steps of each."""
+    endings = {}
+    program.effects.clear()
+    async with Embedded(folder, *program.SERVICES) as engine:
+        for name, id in ids.items():
+            handler = program.Cart.order if name == "rerun" else getattr(program, name)
+            run = engine.invocation(handler, id)
+            await run.signal("upgraded", True)
+            outcome = await _read_outcome(run)
+            endings[name] = {"id": id, "outcome": outcome, "steps": [*map(list, program.effects)]}
+            program.effects.clear()
+    return endings
+
+
+async def _read_outcome(run: Started) -> str:
+    try:
+        return repr(await run.result(DEADLINE_SECONDS))
+    except TerminalError as error:
+        message, _, report = str(error).partition(" [")  # the report's wording may change
+        return f"{type(error).__name__}: {message}" + " (incomplete)" * bool(report)
+
+
+async def _fill(folder: Path) -> dict[str, str]:
+    """Leaves every handler waiting for the upgrade, and returns the invocations' IDs."""
+    program.conditions.update(("old code", "outage", "can't ship"))
+    async with Embedded(folder, *program.SERVICES) as engine:
+        run = await engine.send(program.guarded)
+        await until(run.describe, _is_waiting)
+        ids = {"guarded": run.id}
+    program.conditions.remove("old code")
+
+    async with Embedded(folder, *program.SERVICES) as engine:
+        await engine.invocation(program.guarded, ids["guarded"]).signal("deployed", True)
+        await _wait_for_step("wait")
+
+        for handler in _UNATTENDED:
+            ids[handler.name] = (await engine.send(handler)).id
+            await _wait_for_step("wait")
+
+        for handler in (program.cancelled, program.cancelled_while_retrying):
+            run = await engine.send(handler)
+            await _wait_for_step("reserve")
+            await until(run.describe, _is_waiting)
+            await run.cancel()
+            await _wait_for_step("wait")
+            ids[handler.name] = run.id
+
+        run = await engine.send(program.cancelled_while_compensating)
+        await _wait_for_step("wait")
+        await run.cancel()
+        await until(run.describe, _is_waiting)
+        ids["cancelled_while_compensating"] = run.id
+
+        run = await engine.send(program.Cart("ada").order)
+        with suppress(TerminalError):
+            await run.result()
+        program.conditions.remove("can't ship")
+        ids["rerun"] = (await run.rerun(from_step="perform")).id
+        await _wait_for_step("wait")
+    program.conditions.clear()
+    return ids
+
+
+def _is_waiting(invocation: Listed) -> bool:
+    return invocation.status in ("suspended", "backing-off")
+
+
+async def _wait_for_step(action: str) -> None:
+    await until(lambda: action in dict(program.effects))
+    program.effects.clear()
+
+
+def main() -> None:
+    with tempfile.TemporaryDirectory() as scratch:
+        folder = Path(scratch)
+        ids = asyncio.run(_fill(folder / "live"))
+        shutil.copytree(folder / "live", folder / "engine", ignore=_PREALLOCATED)
+        endings = asyncio.run(finish(folder / "live", ids))
+        (folder / "endings.json").write_text(json.dumps(endings, indent=2))
+        with tarfile.open(sys.argv[1], "w:xz") as archive:
+            for name in ("engine", "endings.json"):
+                archive.add(folder / name, name)
+
+
+if __name__ == "__main__":
+    main()
