@@ -3,6 +3,7 @@
 import re
 from pathlib import Path
 
+from tests.process.previous_release import PREVIOUS_RELEASE
 from tools.repository import ROOT
 
 import perdure
@@ -50,3 +51,9 @@ def test_earlier_releases_have_upgrade_data() -> None:
     assert earlier <= _releases_with_data(ROOT / "tests/engine/data", ".msgpack.xz")
     # No data directory was recorded for 0.2.0.
     assert earlier - {"0.2.0"} <= _releases_with_data(ROOT / "tests/process/data", ".tar.xz")
+
+
+def test_upgrades_are_tested_from_the_previous_release() -> None:
+    assert _releases()[1] == PREVIOUS_RELEASE
+    assert (ROOT / f"tests/embed/data/{PREVIOUS_RELEASE}.tar.xz").exists()
+    assert (ROOT / f"tests/sdk/runtime/sagas-{PREVIOUS_RELEASE}.msgpack.xz").exists()

@@ -11,10 +11,11 @@ from pathlib import Path
 from tests.containers import lab
 from tests.containers.composed import run_compose
 from tests.containers.deployed import run_kubernetes
-from tests.containers.engine import DOCKER, PODMAN, PREVIOUS, prepare_podman, start_docker
+from tests.containers.engine import DOCKER, PODMAN, prepare_podman, start_docker
 from tests.containers.images import make_images
 from tests.containers.kubernetes import start_kubernetes
 from tests.containers.packages import ENGINES, KUBERNETES, LAB, install_debian
+from tests.process.previous_release import PREVIOUS_RELEASE, RELEASE_COMMITS
 
 
 def main() -> int:
@@ -24,7 +25,9 @@ def main() -> int:
     parser.add_argument(
         "--compose", choices=engines, default=DOCKER.compose, help="what runs the compose file"
     )
-    parser.add_argument("--previous", default=PREVIOUS, help="the commit to upgrade from")
+    parser.add_argument(
+        "--previous", default=RELEASE_COMMITS[PREVIOUS_RELEASE], help="the commit to upgrade from"
+    )
     parser.add_argument("--keep", action="store_true", help="keep programs and images for later")
     parser.add_argument("--shell", action="store_true", help="open a shell instead of the tests")
     parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)

@@ -11,8 +11,6 @@ from tests.containers.packages import PROGRAMS, install_conda
 from tests.support.polling import WaitTimeout, wait_for
 from tools.repository import ROOT
 
-PREVIOUS = "1c571c35"
-"""The last commit of release 0.7.0, from which clusters are upgraded node by node."""
 _NO_PROXY_LISTENS = "http://127.0.0.1:9"
 _PODMAN = {
     "CONTAINERS_CONF": f"""\

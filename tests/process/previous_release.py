@@ -1,4 +1,4 @@
-"""A fixture that extracts an earlier release from the Git history."""
+"""Fixtures that extract earlier releases from the Git history."""
 
 import os
 import subprocess
@@ -7,20 +7,33 @@ import sys
 import pytest
 from tests.support.child_process import ROOT
 
-_PREVIOUS_COMMIT = "1c571c35"  # release 0.7.0
+from perdure.engine.commands.apply_version import APPLY_VERSION, VERSIONS
+
+RELEASE_COMMITS = {"0.7.0": "1c571c35", "0.8.0": "be3cb65b"}
+PREVIOUS_RELEASE = list(RELEASE_COMMITS)[-1]
 CURRENT = (sys.executable, "-m", "perdure")
 
 
 @pytest.fixture(scope="module")
 def previous(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
     """The command of the previous release."""
+    return _extract(PREVIOUS_RELEASE, tmp_path_factory)
+
+
+@pytest.fixture(scope="module")
+def older(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
+    """The command of a release with the previous apply version, which an upgrade hold needs."""
+    return _extract(VERSIONS[APPLY_VERSION - 1], tmp_path_factory)
+
+
+def _extract(release: str, tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
     if command := os.environ.get("PREVIOUS_PERDURE"):
         return (command,)
     folder = tmp_path_factory.mktemp("previous")
     archive = subprocess.run(
-        ["git", "-C", ROOT, "archive", _PREVIOUS_COMMIT], capture_output=True, check=False
+        ["git", "-C", ROOT, "archive", RELEASE_COMMITS[release]], capture_output=True, check=False
     )
     if archive.returncode:
-        pytest.skip("the previous release isn't in this checkout's history")
+        pytest.skip(f"release {release} isn't in this checkout's history")
     subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
     return ("env", f"PYTHONPATH={folder}/src", *CURRENT)

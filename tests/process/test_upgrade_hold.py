@@ -1,4 +1,4 @@
-"""Tries an upgrade under load, as docs/upgrading.md describes it, with the real previous release.
+"""Tries an upgrade under load, as docs/upgrading.md describes it, with a real earlier release.
 
 All nodes are upgraded with a hold, rolled back, and upgraded again with zones. Then the upgrade is
 finalized. After each restart, the operator runs ``perdure cluster wait`` against that node.
@@ -18,7 +18,7 @@ from tests.process.cluster import ClusterRun, ClusterServers
 from tests.process.crash import load, run_round
 from tests.process.driver import CrashRun, RunOptions
 from tests.process.previous_release import CURRENT
-from tests.process.previous_release import previous as previous
+from tests.process.previous_release import older as older
 from tests.process.processes import EXIT_START
 from tests.process.programs import CELL
 from tests.support.polling import until
@@ -122,22 +122,22 @@ def _settings(folder: Path) -> dict[str, str]:
     }
 
 
-def test_single_node(tmp_path: Path, previous: tuple[str, ...]) -> None:
-    server = ServerProcess(tmp_path, command=previous)
+def test_single_node(tmp_path: Path, older: tuple[str, ...]) -> None:
+    server = ServerProcess(tmp_path, command=older)
     server.environment |= _settings(tmp_path)
     options = RunOptions(seed=71, kills=0, clients=4)
-    asyncio.run(run_round(tmp_path, options, server, lambda run: Trial(run, [server], previous)))
+    asyncio.run(run_round(tmp_path, options, server, lambda run: Trial(run, [server], older)))
 
 
-def test_cluster(tmp_path: Path, previous: tuple[str, ...]) -> None:
+def test_cluster(tmp_path: Path, older: tuple[str, ...]) -> None:
     cluster = ClusterServers(tmp_path, _settings(tmp_path))
     for node in cluster.nodes:
-        _install(node, previous)
+        _install(node, older)
     run = ClusterRun(tmp_path, RunOptions(seed=72, kills=0, clients=4), cluster)
 
     async def main() -> None:
         await run.start()
-        await load(run, Trial(run, cluster.nodes, previous))
+        await load(run, Trial(run, cluster.nodes, older))
         run.check(await run.read_cells())
         await run.attach_all()
 
