@@ -1,5 +1,6 @@
 """Requests to a backend's admin API."""
 
+import re
 from datetime import datetime
 from math import inf
 from typing import Any, Literal
@@ -45,7 +46,7 @@ async def find_entry(backend: Backend, id: str, step: str) -> int:
     indexes = [
         entry["index"]
         for entry in detail["journal"]
-        if name in (entry.get("name"), entry.get("target", "").rpartition("/")[2])
+        if name in (entry.get("name"), re.sub("/.*/", "/", entry.get("target", "")))  # no key
     ]
     if len(indexes) < int(occurrence):  # The step's command hasn't been stored.
         raise TerminalError(f"the journal has no step or call named {step!r}", code=400)
