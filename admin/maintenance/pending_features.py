@@ -43,6 +43,7 @@ FEATURES = {
         "resuming with --accept-arguments",
         "protection of shared calls from one caller's cancellation",
     ),
+    9: ("flags for incomplete sagas",),
 }
 """The user-facing names of the features that each apply version introduced."""
 

@@ -20,6 +20,7 @@ VERSIONS = {
     6: "0.6.0",
     7: "0.7.0",
     8: "0.8.0",
+    9: "0.9.0",
 }
 """The first release that supports each version. A released version must never change."""
 
