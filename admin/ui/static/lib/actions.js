@@ -1,8 +1,8 @@
 // The actions available for an invocation, with their labels, requests and confirmation prompts.
 
 /** @typedef {{ verb: string, root?: string, query?: Record<string, string>, title: string, done: string, icon?: string, isMain?: boolean, isDanger?: boolean,
- *   question?: string, heading?: string, button?: string }} Action  `root` is the request's path prefix.
- *   `question`, `heading` and `button` make up the confirmation dialog. */
+ *   question?: string, heading?: string, button?: string, reason?: string }} Action  `root` is the request's path prefix.
+ *   `question`, `heading` and `button` make up the confirmation dialog, which also quotes the `reason` for an overridden refusal. */
 
 const KEPT = "Changes to an object's state are not undone. The invocation keeps its ID, its lock and its unique key, and its callers receive the new result.";
 
@@ -59,6 +59,35 @@ export const JOB_ACTIONS = {
       + "or if a retry could repeat an at-most-once step.",
   },
 };
+
+/**
+ * The safety checks that an operator can override, by verb.
+ * @type {Record<string, Partial<Action> & { option: string }>}
+ */
+const OVERRIDES = {
+  "restart-as-new": {
+    ...{ option: "--force", query: { force: "true" }, title: "Rerun anyway", button: "Force rerun" },
+    heading: "Rerun despite this refusal?",
+    question: "A forced rerun can repeat work that still stands, or rely on work that has been undone.",
+  },
+  resume: {
+    ...{ option: "--accept-arguments", query: { accept_arguments: "true" }, title: "Accept arguments", done: "Resumed", button: "Accept and resume" },
+    heading: "Resume with the recorded results?",
+    question: "Each step and call keeps its recorded result, although its arguments have changed. Continue only if those results are still valid.",
+  },
+};
+
+/**
+ * Returns the action that overrides a refusal, or null if there is none.
+ * A refusal that can be overridden always names the command-line option for doing so.
+ * @param {Action} refused @param {string} reason
+ * @returns {Action | null}
+ */
+export function overrideFor(refused, reason) {
+  const override = OVERRIDES[refused.verb];
+  if (!override || !reason.includes(` ${override.option}`)) return null;
+  return { ...refused, ...override, query: { ...refused.query, ...override.query }, isMain: false, isDanger: true, reason };
+}
 
 /** Whether an invocation has a run that a rerun would have to interrupt.
  * @param {string} status */

@@ -49,7 +49,8 @@ export default function Invocation({ parts }) {
     <header class="subject">
       <p class="subject-line"><${Status} of=${found} /><${Subject} of=${found} />${found.moved && html`<span class="tag">moved to new code</span>`}</p>
       <${Heading} title=${`${found.target} ${statusOf(found)}`}><${Verdict} of=${found} why=${why.value} /><//>
-      <${Actions} id=${id} names=${isOnFormer ? [names[0], "resume-latest", ...names.slice(1)] : names} onDone=${reload} />
+      <${Actions} id=${id} names=${isOnFormer ? [names[0], "resume-latest", ...names.slice(1)] : names} onDone=${reload}
+        failure=${isStuck ? found.last_failure?.message : ""} />
     </header>
     <${Awaited} why=${why.value} invocation=${found} onDone=${reload} />
     <${Chain} why=${why.value} id=${id} onDone=${reload} />
