@@ -7,6 +7,7 @@ the same ones each time, so that a failure is caused by the change under test.
 import gc
 import logging
 import os
+import sys
 from collections.abc import Generator
 
 import pytest
@@ -70,7 +71,7 @@ def pytest_collection_finish() -> None:
 def pytest_configure(config: pytest.Config) -> None:
     if suite := config.getoption("--suite"):
         config.pluginmanager.register(SuiteSelection(Suite(suite), config.rootpath))
-    if is_ci():
+    if is_ci() and sys.platform == "linux":  # only Linux can run every test
         config.pluginmanager.register(skips)
     if worker := getattr(config, "workerinput", None):
         number = int(worker["workerid"].removeprefix("gw"))

@@ -3,6 +3,7 @@
 import socket
 
 import pytest
+from tests.support.ports import free_port
 from tests.web.loopback import silent_endpoint
 
 from perdure.cli.connecting import connect
@@ -14,21 +15,20 @@ def _resolve_to(monkeypatch: pytest.MonkeyPatch, *endpoints: tuple[str, int]) ->
 
 
 def test_first_address_that_answers_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
-    good, unused = socket.create_server(("127.0.0.1", 0)), socket.socket()
-    with silent_endpoint() as silent, good, unused:
-        unused.bind(("127.0.0.1", 0))
-        _resolve_to(monkeypatch, unused.getsockname(), silent, good.getsockname())
+    with silent_endpoint() as silent, socket.create_server(("127.0.0.1", 0)) as good:
+        _resolve_to(monkeypatch, ("127.0.0.1", free_port()), silent, good.getsockname())
         with connect(("node.test", 1), 5.0) as sock:
             assert sock.getpeername() == good.getsockname()
             assert sock.gettimeout() == 5.0
 
 
 def test_failure_of_all_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
-    with socket.socket() as unused:
-        unused.bind(("127.0.0.1", 0))
-        _resolve_to(monkeypatch, unused.getsockname(), unused.getsockname())
-        with pytest.raises(ConnectionRefusedError):
-            connect(("node.test", 1), 5.0)
+    _resolve_to(monkeypatch, ("127.0.0.1", free_port()), ("127.0.0.1", free_port()))
+    with pytest.raises(ConnectionRefusedError):
+        connect(("node.test", 1), 5.0)
+
+
+def test_silent_address_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     with silent_endpoint() as silent:
         _resolve_to(monkeypatch, silent)
         with pytest.raises(TimeoutError):

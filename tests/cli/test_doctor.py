@@ -14,6 +14,7 @@ from cryptography.x509.oid import NameOID
 from tests.cli.fake_admin_server import FakeAdminServer
 from tests.cli.sample_clusters import ONE, THREE, TWO, cluster, node
 from tests.cli.terminal import Terminal
+from tests.support.ports import free_port
 
 from perdure.admin.api.cluster.status_merge import merged_status
 from perdure.admin.api.http.json_types import to_document
@@ -189,11 +190,10 @@ def test_port_findings(tmp_path: Path) -> None:
     (found,) = machine.check_ports(settings, is_running=False)
     assert found.level is Level.OK
     keys = ("BIND_ADDRESS", "ADMIN__BIND_ADDRESS", "INGRESS__BIND_ADDRESS")
-    closed = {key: f"127.0.0.{number}:{port}" for number, key in enumerate(keys, start=1)}
-    settings = config(tmp_path, **closed)
+    settings = config(tmp_path, **{key: f"127.0.0.1:{free_port()}" for key in keys})
     (found,) = machine.check_ports(settings, is_running=True)
     assert "none of its ports accepts connections" in found.what
-    with socket.create_server(("127.0.0.1", port)):
+    with socket.create_server(("127.0.0.1", settings.bind_address.port)):
         (found,) = machine.check_ports(settings, is_running=True)
         assert "still starting" in found.what
 

@@ -224,7 +224,12 @@ def test_argument_with_invalid_utf8_is_usage_error(terminal: Terminal) -> None:
 @pytest.mark.parametrize(
     ("redirection", "code", "message"),
     [
-        (">/dev/full", exit_codes.FAILED, "no space left"),
+        pytest.param(
+            ">/dev/full",
+            exit_codes.FAILED,
+            "no space left",
+            marks=pytest.mark.skipif(sys.platform != "linux", reason="needs /dev/full"),
+        ),
         (">&-", 0, ""),
         (">/dev/null", 0, ""),
     ],

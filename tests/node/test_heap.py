@@ -7,6 +7,10 @@ the process is trimmed.
 import subprocess
 import sys
 
+import pytest
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the heap is only tuned on Linux")
+
 _PROGRAM = """
 import sys, threading
 from pathlib import Path

@@ -81,6 +81,7 @@ def _resident_bytes(path: Path) -> int:
     return size
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="pages are only released on Linux")
 def test_released_pages_are_still_readable(tmp_path: Path) -> None:
     store = LmdbStore(tmp_path)
     path = (tmp_path / "data.mdb").resolve()

@@ -3,11 +3,13 @@
 import asyncio
 import select
 import socket
+import sys
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Mapping
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from functools import partial
 from typing import Any
 
+import pytest
 import uvloop
 from tests.support.polling import until
 from tests.support.steady_loop import run_steadily
@@ -177,6 +179,8 @@ def origin_at(port: int, version: str | None = "HTTP/2.0", scheme: str = "http")
 @contextmanager
 def silent_endpoint(host: str = "127.0.0.1", port: int = 0) -> Iterator[tuple[str, int]]:
     """Yields an address that answers nothing: its queue of new connections is full."""
+    if sys.platform != "linux":
+        pytest.skip("relies on how Linux handles a full listen backlog")
     with ExitStack() as stack:
         listener = stack.enter_context(socket.socket())
         listener.bind((host, port))

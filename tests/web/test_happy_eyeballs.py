@@ -1,10 +1,10 @@
 """Hosts with several addresses, of which some are silent or refuse connections."""
 
-import socket
 from collections.abc import Iterator
 
 import pytest
 from tests.support.polling import until
+from tests.support.ports import free_port
 from tests.web.loopback import Echo, run, serving, silent_endpoint
 
 from perdure.web.happy_eyeballs import Endpoint, alternate, connect
@@ -17,10 +17,8 @@ def silent() -> Iterator[Endpoint]:
 
 
 @pytest.fixture
-def refusing() -> Iterator[Endpoint]:
-    with socket.socket() as sock:
-        sock.bind(("127.0.0.1", 0))
-        yield sock.getsockname()
+def refusing() -> Endpoint:
+    return "127.0.0.1", free_port()
 
 
 def test_next_address_is_tried(silent: Endpoint, refusing: Endpoint) -> None:

@@ -2,12 +2,12 @@
 
 import asyncio
 import contextlib
-import socket
 from collections.abc import Awaitable, Callable
 from functools import partial
 
 import pytest
 from tests.admin.api.running_node import RunningNode
+from tests.support.ports import free_port
 
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
@@ -121,11 +121,8 @@ def test_discovery_fails_after_retries() -> None:
 
 @pytest.mark.slow
 def test_discovery_fails_if_connection_is_refused() -> None:
-    with socket.socket() as bound:
-        bound.bind(("127.0.0.1", 0))  # without listening, so that connections are refused
-        uri = f"http://127.0.0.1:{bound.getsockname()[1]}/"
-        with pytest.raises(DiscoveryFailed, match="can't connect"):
-            discover(Endpoint(uri=uri), "auto")
+    with pytest.raises(DiscoveryFailed, match="can't connect"):
+        discover(Endpoint(uri=f"http://127.0.0.1:{free_port()}/"), "auto")
 
 
 @pytest.mark.parametrize(

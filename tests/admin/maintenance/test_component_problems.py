@@ -2,7 +2,6 @@
 
 import errno
 import re
-import socket
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -13,6 +12,7 @@ from tests.admin.api.running_node import RunningNode, request
 from tests.cli.terminal import Terminal
 from tests.node.sources.memory_source import MemoryBroker, Topic
 from tests.support.polling import wait_for
+from tests.support.ports import free_port
 from tests.support.worker_origin import ORIGIN
 from tests.web.tcp_pair import tcp_pair
 
@@ -74,11 +74,9 @@ def terminal(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.fixture(scope="module")
-def closed_port() -> Iterator[int]:
+def closed_port() -> int:
     """A port at which nothing listens, and nothing else will."""
-    with socket.socket() as held:
-        held.bind(("127.0.0.1", 0))
-        yield held.getsockname()[1]
+    return free_port()
 
 
 @pytest.fixture(scope="module")

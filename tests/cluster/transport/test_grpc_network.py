@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import queue
 import socket
+import sys
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
@@ -23,6 +24,7 @@ from tests.cluster.transport.fabric_harness import (
     peer,
 )
 from tests.support.ports import free_port
+from tests.web.loopback import silent_endpoint
 
 from perdure.cluster.control.membership import Identify
 from perdure.cluster.protocol.log_messages import GetSegmentStates
@@ -120,14 +122,7 @@ def test_dial_skips_a_silent_address_of_a_host_name(monkeypatch: pytest.MonkeyPa
         network = network_at()
         listener = StreamListener(lambda stream: None)
         port = int((await network.listen(listener)).rpartition(":")[2])
-        with contextlib.ExitStack() as sockets:
-            silent = sockets.enter_context(socket.socket())
-            silent.bind(("127.0.0.2", port))
-            silent.listen(0)
-            for _ in range(3):  # they fill the queue of pending connections
-                other = sockets.enter_context(socket.socket())
-                other.setblocking(False)
-                other.connect_ex(("127.0.0.2", port))
+        with silent_endpoint("127.0.0.2", port):
             _resolve_to(monkeypatch, "127.0.0.2", "127.0.0.1")
             async with asyncio.timeout(limits.FABRIC_CONNECT_MS / 1000):
                 await network.connect(f"many:{port}")
@@ -136,6 +131,7 @@ def test_dial_skips_a_silent_address_of_a_host_name(monkeypatch: pytest.MonkeyPa
     asyncio.run(scenario())
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="needs the loopback address 127.0.0.2")
 def test_port_is_closed_if_no_address_of_a_host_name_listens(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
