@@ -13,7 +13,7 @@ from tests.simulator.cluster.simulated_cluster import TWO_ZONES, Shape, Simulate
 from tests.simulator.cluster.simulated_zones import ZonedCluster
 from tests.simulator.environment.loop import SimLoop, run
 from tests.simulator.node.simulated_node import DAY_MS, PARTITIONS
-from tests.simulator.seeds import batches, chosen, repeatable
+from tests.simulator.seeds import batches, chosen, one_by_one, repeatable
 
 from perdure.cluster.protocol.membership import ZoneQuorum
 from perdure.core.errors import DataDirectoryTooNew
@@ -36,7 +36,7 @@ def test_upgraded_cluster_survives_random_faults(seeds: range) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", chosen(share=32))
+@pytest.mark.parametrize("seed", one_by_one(chosen(share=32)))
 def test_upgraded_cluster_with_zones_survives_random_faults(seed: int) -> None:
     with repeatable(seed):
         run(seed, lambda loop: UpgradedCluster(loop, seed, TWO_ZONES).run())

@@ -13,7 +13,7 @@ from tests.simulator.cluster.simulated_cluster import SimulatedCluster
 from tests.simulator.environment.loop import SimLoop, run
 from tests.simulator.environment.ports import SimClock
 from tests.simulator.node.simulated_node import DAY_MS, PARTITIONS, Request
-from tests.simulator.seeds import chosen, repeatable
+from tests.simulator.seeds import chosen, one_by_one, repeatable
 from tests.simulator.services.sdk_service import SdkCaller, SdkProcess, catalogue_of
 
 from perdure import App, Workflow, continue_as_new, current_step, handler, state, step, uuid4
@@ -124,7 +124,7 @@ def simulate(seed: int, scenario: Any) -> None:
     run(seed, main)
 
 
-@pytest.mark.parametrize("seed", chosen(share=32))
+@pytest.mark.parametrize("seed", one_by_one(chosen(share=32)))
 def test_each_run_happens_once_through_failovers(seed: int) -> None:
     async def main(cluster: LoopingCluster) -> None:
         await cluster.start()

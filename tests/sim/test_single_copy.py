@@ -8,7 +8,7 @@ from tests.simulator.cluster.cluster_monitor import watching
 from tests.simulator.cluster.simulated_cluster import Shape, SimulatedCluster
 from tests.simulator.environment.loop import SimLoop, run
 from tests.simulator.node.simulated_node import PARTITIONS
-from tests.simulator.seeds import chosen, repeatable
+from tests.simulator.seeds import chosen, one_by_one, repeatable
 
 from perdure.admin.maintenance.cluster_status import MaintenanceResults, read_cluster_status
 from perdure.admin.metrics.readiness import readiness_blockers
@@ -58,7 +58,7 @@ def test_follower_reaches_the_end_of_an_idle_log(
     run(1, _join_idle_cluster)
 
 
-@pytest.mark.parametrize("seed", chosen(share=32))
+@pytest.mark.parametrize("seed", one_by_one(chosen(share=32)))
 def test_followers_of_old_leaders_apply_only_committed_records(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

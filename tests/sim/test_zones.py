@@ -20,7 +20,7 @@ from tests.simulator.cluster.simulated_data_loss import SimulatedDataLoss
 from tests.simulator.cluster.simulated_zones import ZonedCluster, ZoneLoss
 from tests.simulator.environment.loop import SimLoop, run
 from tests.simulator.node.simulated_node import PARTITIONS, Violation
-from tests.simulator.seeds import chosen, repeatable
+from tests.simulator.seeds import chosen, one_by_one, repeatable
 
 from perdure.cluster.log import witness_search
 from perdure.cluster.protocol import controller
@@ -52,17 +52,17 @@ def _lose(seed: int, shape: Shape, zone: str, *, loses_metadata: bool = False) -
         )
 
 
-@pytest.mark.parametrize("seed", chosen(share=16))
+@pytest.mark.parametrize("seed", one_by_one(chosen(share=16)))
 def test_losing_a_zone_loses_nothing(seed: int) -> None:
     _lose(seed, *_LOSSES[seed % len(_LOSSES)])
 
 
-@pytest.mark.parametrize("seed", chosen(share=32))
+@pytest.mark.parametrize("seed", one_by_one(chosen(share=32)))
 def test_zone_continues_with_outdated_metadata(seed: int) -> None:
     _lose(seed, (TWO_ZONES, LOPSIDED)[seed // 2 % 2], "ab"[seed % 2], loses_metadata=True)
 
 
-@pytest.mark.parametrize("seed", chosen(share=16))
+@pytest.mark.parametrize("seed", one_by_one(chosen(share=16)))
 def test_zoned_cluster_survives_random_faults(seed: int) -> None:
     run_seed(replace(setting_of(seed), shape=(THREE_ZONES, TWO_ZONES, LOPSIDED)[seed % 3]))
 

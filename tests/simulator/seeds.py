@@ -10,6 +10,10 @@ import pytest
 
 # `make test` runs one in this many seeds of each simulation, and none of the costliest ones.
 _SMOKE_SHARE = 32
+# Every run of CI includes one in this many, and `make test-slow` runs the rest.
+_CI_SHARE = 5
+# Some simulations alternate between a single node and a cluster.
+_CI_SEEDS_MIN = 2
 
 
 def chosen(share: int = 1) -> range:
@@ -23,12 +27,28 @@ def chosen(share: int = 1) -> range:
 def batches(seeds: range, size: int) -> list[Any]:
     """Splits seeds into test parameters of at most ``size`` seeds each.
 
-    If there are enough seeds, the first batch is a small sample with the marker ``smoke``.
+    If there are enough seeds, the first batch is a small sample with the marker ``smoke``. The
+    batches that the default CI run leaves out have the marker ``long``.
     """
-    count = min(size, len(seeds) // _SMOKE_SHARE)
-    rest = (seeds[start : start + size] for start in range(count, len(seeds), size))
-    sample = [pytest.param(seeds[:count], marks=pytest.mark.smoke)] if count else []
-    return [*sample, *map(pytest.param, rest)]
+    smoke_end = min(size, len(seeds) // _SMOKE_SHARE)
+    ci_end = _count_for_ci(seeds)
+    parts = (
+        (seeds[:smoke_end], [pytest.mark.smoke]),
+        (seeds[smoke_end:ci_end], []),
+        (seeds[ci_end:], [pytest.mark.long]),
+    )
+    return [
+        pytest.param(part[start : start + size], marks=marks)
+        for part, marks in parts
+        for start in range(0, len(part), size)
+    ]
+
+
+def one_by_one(seeds: range) -> list[Any]:
+    """Returns a test parameter for each seed, with the same ``long`` markers as ``batches``."""
+    ci_end = _count_for_ci(seeds)
+    rest = (pytest.param(seed, marks=pytest.mark.long) for seed in seeds[ci_end:])
+    return [*seeds[:ci_end], *rest]
 
 
 @contextmanager
@@ -39,3 +59,7 @@ def repeatable(seed: int) -> Generator[None]:
     except BaseException as failure:
         failure.add_note(f"repeat with: SEED={seed} make sim")
         raise
+
+
+def _count_for_ci(seeds: range) -> int:
+    return max(_CI_SEEDS_MIN, len(seeds) // _CI_SHARE)
