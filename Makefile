@@ -107,18 +107,21 @@ test: $(GROUP)-test  ## Run the fast tests and the smoke tests: kill -9, a clust
 	$(PYTEST) --suite test
 
 # Slow tests spend much of their time waiting, so they get more workers than cores.
-test-all test-slow: PROCESSES := 4
-test-all: install  ## Run the tests that `make test` leaves out: slow tests, official SDKs, agents, PostgreSQL, more seeds (QUICK=1 omits test-slow).
+test-all test-slow test-variants: PROCESSES := 4
+test-all: install  ## Run the tests that `make test` leaves out: slow tests, official SDKs, agents, PostgreSQL, more seeds (QUICK=1 omits test-slow and test-variants).
 	$(PYTEST) $(if $(QUICK),-m 'not long') --suite test-all
 
 test-newest:  ## Run `make test check test-all` with the newest versions of all libraries, in build/newest (TARGETS=test).
 	rm -rf build/newest
 	$(MAKE) $(or $(TARGETS),test check test-all) VENV=build/newest CONSTRAINTS=/dev/null
 
-test-slow: install  ## Run only the tests marked `long`, a subset of test-all: cluster procedures, Kafka, mutations.
-	$(PYTEST) -m long --suite test-all
+test-slow: install  ## Run the `long` tests of test-all, except for conformance: cluster procedures, Kafka, mutations.
+	$(PYTEST) -m long --ignore tests/conformance --suite test-all
 
-test-pythons: install  ## Run the SDK, embedding and Django tests on the oldest and newest Python (PYTHONS="3.12 3.13" for others, TESTS=).
+test-variants: install  ## Run the `long` conformance tests of test-all: other transports and protocol versions.
+	$(PYTEST) -m long tests/conformance --suite test-all
+
+test-pythons: install  ## Run the SDK, embedding and Django tests on the oldest and newest Python, and the saga tests on the image's (PYTHONS="3.12 3.13" for others, TESTS=).
 	$(BIN)/python -m tools.pythons $(if $(PYTHONS),--versions $(PYTHONS)) $(PYTEST_OPTIONS) $(TESTS)
 
 sdks: install  ## Test the Go, Java, Kotlin and Rust SDKs, if their tools are installed (LANG=go for one, QUICK=1 for streaming only).

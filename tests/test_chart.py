@@ -13,7 +13,7 @@ from tests.support.kubernetes_manifests import KUBERNETES, Manifest, check_manif
 CHART = KUBERNETES.with_name("chart")
 _BASE = ("network-policy", "disruptions", "defaults", "services", "nodes")
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")

@@ -7,6 +7,7 @@ import pytest
 import yaml
 from tests.simulator import seeds
 from tests.support.suites import Suite, may_contain, suite_of
+from tools import pythons
 from tools.repository import ROOT
 
 _MARKERS = [each for size in range(4) for each in combinations(("slow", "long", "smoke"), size)]
@@ -28,7 +29,22 @@ def test_ci_runs_each_suite_once(suite: Suite) -> None:
 def test_default_ci_run_includes_each_stage_once_except_the_longest() -> None:
     lists = re.findall(r"^ +run_stages ([a-z -]+)", (ROOT / ".ci/run").read_text(), re.MULTILINE)
 
-    assert sorted([*" ".join(lists).split(), "test-slow"]) == sorted(_stages())
+    assert sorted([*" ".join(lists).split(), "test-slow", "test-variants"]) == sorted(_stages())
+
+
+@pytest.mark.parametrize(
+    "module",
+    ["process/test_lost_disk", "process/test_cluster_restore", "process/test_growth", "test_chart"],
+)
+def test_default_ci_run_includes_the_essential_procedures(module: str) -> None:
+    assert "mark.long" not in (ROOT / f"tests/{module}.py").read_text()
+
+
+def test_sagas_are_tested_on_the_python_of_the_image() -> None:
+    paths = pythons.default_tests()[pythons.image_version()]
+
+    assert all((ROOT / path).exists() for path in paths)
+    assert "tests/embed/test_sagas.py".startswith(paths)
 
 
 def test_github_workflow_runs_the_same_stages() -> None:
@@ -63,3 +79,12 @@ def test_batches_contain_each_seed_once(
 
     assert chosen
     assert [seed for batch in batches for seed in batch] == list(chosen)
+
+
+@pytest.mark.parametrize(("count", "expected"), [(1, 1), (4, 2), (160, 32)])
+def test_default_ci_run_includes_a_share_of_the_seeds(count: int, expected: int) -> None:
+    batches = [
+        each for each in seeds.batches(range(count), 5) if pytest.mark.long not in each.marks
+    ]
+
+    assert [seed for batch in batches for seed in batch.values[0]] == list(range(expected))

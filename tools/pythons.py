@@ -1,6 +1,7 @@
 """Runs the SDK, embedding and Django tests on other Python versions: ``make test-pythons``.
 
 By default, these are the oldest and the newest version among the classifiers in pyproject.toml.
+The container image's version runs only the tests that depend most on asyncio's internals.
 An interpreter on PATH is preferred. Otherwise, micromamba installs one from conda-forge.
 """
 
@@ -17,6 +18,7 @@ from tools.environments import install
 from tools.repository import ROOT
 
 _FOLDERS = ("tests/sdk", "tests/embed", "tests/frameworks")
+_SAGA_TESTS = ("tests/sdk/runtime", "tests/embed/test_sagas.py")
 # The type checkers are configured for a fixed version, whichever interpreter runs them.
 _IGNORED = "tests/sdk/test_typing.py"
 _ENVIRONMENTS = ROOT / ".venv" / "pythons"
@@ -27,10 +29,18 @@ class UnavailableError(Exception):
     """No interpreter of the requested version could be found or installed."""
 
 
-def default_versions() -> list[str]:
-    """Returns the oldest and the newest supported version."""
+def default_tests() -> dict[str, tuple[str, ...]]:
+    """Returns the paths to test on the image's, the oldest and the newest supported version."""
     minors = re.findall(r'Python :: 3\.(\d+)"', (ROOT / "pyproject.toml").read_text())
-    return [f"3.{choose(map(int, minors))}" for choose in (min, max)]
+    oldest, newest = (f"3.{choose(map(int, minors))}" for choose in (min, max))
+    return {image_version(): _SAGA_TESTS, oldest: _FOLDERS, newest: _FOLDERS}
+
+
+def image_version() -> str:
+    """Returns the version of Python in the container image."""
+    dockerfile = (ROOT / "deploy" / "Dockerfile").read_text()
+    (version,) = set[str](re.findall(r"^FROM python:(3\.\d+)", dockerfile, re.MULTILINE))
+    return version
 
 
 def find_interpreter(version: str) -> str:
@@ -61,7 +71,7 @@ def _interpreter_of(command: str, version: str) -> str | None:
     return path if found == version else None
 
 
-def _run(version: str, options: list[str]) -> tuple[bool, str]:
+def _run(version: str, paths: tuple[str, ...], options: list[str]) -> tuple[bool, str]:
     """Tests one version. Returns whether the outcome is acceptable, and a summary."""
     if version == f"{sys.version_info.major}.{sys.version_info.minor}":
         return True, "covered by `make test` and `make test-all`"
@@ -77,9 +87,7 @@ def _run(version: str, options: list[str]) -> tuple[bool, str]:
         return False, "FAILED: the dependencies could not be installed"
     has_paths = any(Path(option.partition("::")[0]).exists() for option in options)
     command = [python, "-m", "pytest", "--ignore", _IGNORED, *options]
-    passed = (
-        subprocess.run([*command, *(() if has_paths else _FOLDERS)], check=False).returncode == 0
-    )
+    passed = subprocess.run([*command, *(() if has_paths else paths)], check=False).returncode == 0
     return passed, "passed" if passed else "FAILED"
 
 
@@ -88,10 +96,11 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, epilog="Other options go to pytest.", allow_abbrev=False
     )
-    parser.add_argument("--versions", nargs="+", default=default_versions(), metavar="VERSION")
+    parser.add_argument("--versions", nargs="+", metavar="VERSION")
     arguments, pytest_options = parser.parse_known_args()
     os.chdir(ROOT)
-    results = {version: _run(version, pytest_options) for version in arguments.versions}
+    tests = dict.fromkeys(arguments.versions, _FOLDERS) if arguments.versions else default_tests()
+    results = {version: _run(version, paths, pytest_options) for version, paths in tests.items()}
     for version, (_, summary) in results.items():
         print(f"Python {version}: {summary}")
     return 0 if all(is_acceptable for is_acceptable, _ in results.values()) else 1

@@ -1,4 +1,5 @@
-# Runs each stage of .ci/run as a job. Checked with actionlint, but it has not run on GitHub yet.
+# Runs each stage of .ci/run as a job, and `make test` on macOS.
+# Checked with actionlint, but it has not run on GitHub yet.
 name: CI
 
 on:
@@ -21,7 +22,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [lint, test, check, test-ui, test-pythons, sdks, compose, test-all, test-slow]
+        stage:
+          [lint, test, check, test-ui, test-pythons, sdks, compose, test-all, test-slow, test-variants]
     steps:
       - uses: actions/checkout@v5
         with:
@@ -29,10 +31,33 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          # The last version is the default. The other one is for test-pythons.
+          # The last version is the default. The others are for test-pythons.
           python-version: |
             3.15
+            3.13
             3.11
           cache: pip
           cache-dependency-path: constraints.txt
+      # The tests install Helm and SeaweedFS from conda-forge.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      # The test of a full disk mounts a small file system, which Ubuntu forbids by default.
+      - name: Allow unprivileged user namespaces
+        run: sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run ${{ matrix.stage }}
+
+  macos:
+    name: test (macOS)
+    runs-on: macos-15
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+          cache: pip
+          cache-dependency-path: constraints.txt
+      - run: make demo test

@@ -19,7 +19,7 @@ from tests.process.driver import RunOptions, Submission
 from tests.storage.s3_bucket import CREDENTIALS, make_bucket, moto_server
 from tests.support.polling import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 _CLIENTS = 4
 _ACKNOWLEDGED = 30

@@ -17,7 +17,7 @@ _ROUNDS = int(os.environ.get("GROW_ROUNDS", "0"))
 _CLIENTS = int(os.environ.get("GROW_CLIENTS", "3"))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_cluster_grows_and_shrinks_under_load(tmp_path: Path) -> None:
     async def play() -> tuple[Growth, GrowthRun]:
         options = RunOptions(seed=20_270, kills=0, clients=_CLIENTS, finish_seconds=180.0)

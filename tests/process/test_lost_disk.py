@@ -26,7 +26,7 @@ from perdure.core.entropy import SystemEntropy
 from perdure.storage.encrypted_store import SealedStore
 from perdure.storage.s3_store import S3Store
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 _CLIENTS = 4
 _BOOKS = ("stock", "receipts", "parcels")
