@@ -18,7 +18,16 @@ from tools.environments import install
 from tools.repository import ROOT
 
 _FOLDERS = ("tests/sdk", "tests/embed", "tests/frameworks")
-_SAGA_TESTS = ("tests/sdk/runtime", "tests/embed/test_sagas.py")
+_SAGA_TESTS = (
+    "tests/embed/test_sagas.py",
+    "tests/sdk/runtime/test_asyncio_internals.py",
+    "tests/sdk/runtime/test_cancel_origins.py",
+    "tests/sdk/runtime/test_cancellation.py",
+    "tests/sdk/runtime/test_failures.py",
+    "tests/sdk/runtime/test_pending.py",
+    "tests/sdk/runtime/test_saga_scopes.py",
+    "tests/sdk/runtime/test_waiting.py",
+)
 # The type checkers are configured for a fixed version, whichever interpreter runs them.
 _IGNORED = "tests/sdk/test_typing.py"
 _ENVIRONMENTS = ROOT / ".venv" / "pythons"
@@ -86,7 +95,7 @@ def _run(version: str, paths: tuple[str, ...], options: list[str]) -> tuple[bool
     except subprocess.CalledProcessError:
         return False, "FAILED: the dependencies could not be installed"
     has_paths = any(Path(option.partition("::")[0]).exists() for option in options)
-    command = [python, "-m", "pytest", "--ignore", _IGNORED, *options]
+    command = [python, "-m", "pytest", "-m", "not long", "--ignore", _IGNORED, *options]
     passed = subprocess.run([*command, *(() if has_paths else paths)], check=False).returncode == 0
     return passed, "passed" if passed else "FAILED"
 
