@@ -7,7 +7,7 @@ import msgspec
 from perdure.core.memory import resident_bytes
 from perdure.core.output_queue import count_dropped_lines
 
-_PROC = "/proc/self"
+_DESCRIPTORS = "/dev/fd"
 
 
 class ProcessStatistics(msgspec.Struct, frozen=True):
@@ -30,6 +30,6 @@ def read_process() -> ProcessStatistics:
 
 def _open_files() -> int:
     try:
-        return len(os.listdir(f"{_PROC}/fd")) - 1  # Exclude the descriptor that listdir opens.
+        return len(os.listdir(_DESCRIPTORS)) - 1  # Exclude the descriptor that listdir opens.
     except OSError:
         return -1

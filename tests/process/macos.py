@@ -18,7 +18,6 @@ from typing import Any
 import uvloop  # imports what the standard library needs itself
 
 import perdure.cli.main
-from perdure.admin.metrics import process_stats
 from perdure.core import child_process, memory
 
 _MISSING = {
@@ -55,7 +54,7 @@ def main() -> None:
                 delattr(module, name)
     fcntl.F_FULLFSYNC = _FULL_SYNC  # type: ignore[attr-defined]
     fcntl.fcntl, resource.setrlimit = _control, _limit  # type: ignore[assignment]
-    process_stats._PROC = memory._STATM = "/none"
+    memory._STATM = "/none"
     child_process._F_SETSIG = None
     sys.platform = "darwin"
     sys.argv[0] = "perdure"
