@@ -1,14 +1,13 @@
 """``perdure identity``: creates private keys, and shows public keys in the format of the SDKs."""
 
 import errno
-import os
 import stat
 from pathlib import Path
 
 import pytest
 from tests.cli.terminal import Terminal
 
-from perdure.cli import exit_codes
+from perdure.cli import exit_codes, private_file
 
 
 def test_created_key_is_shown_again(terminal: Terminal, tmp_path: Path) -> None:
@@ -54,7 +53,7 @@ def test_incomplete_key_file_is_removed(
     def full(_: int) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr(os, "fsync", full)
+    monkeypatch.setattr(private_file, "sync_descriptor", full)
     path = tmp_path / "key.pem"
     done = terminal.type("identity", "create", "--out", str(path))
     assert (done.code, done.out) == (exit_codes.FAILED, "")

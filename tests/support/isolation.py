@@ -1,6 +1,7 @@
 """Keeps a test run independent of the shell that started it, and cleans up after it."""
 
 import os
+import resource
 import shutil
 import signal
 import subprocess
@@ -30,10 +31,12 @@ _SIGNALS = (
     *(signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM, signal.SIGCHLD),
 )
 _GRACE_SECONDS = 5.0
+# Linux's default. The 256 of macOS are too few for tests that open a hundred connections.
+_OPEN_FILES_MIN = 1024
 
 
 def reset_inherited_state() -> None:
-    """Resets signal handling, the umask and the environment, which child processes inherit.
+    """Resets what child processes inherit: signals, the umask, limits and the environment.
 
     For example, a shell starts background jobs with SIGINT ignored. Without a reset, a test could
     not stop its server with Ctrl-C.
@@ -44,6 +47,9 @@ def reset_inherited_state() -> None:
             is_interrupt = number == signal.SIGINT
             signal.signal(number, signal.default_int_handler if is_interrupt else signal.SIG_DFL)
     os.umask(0o022)
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft < _OPEN_FILES_MIN:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (min(_OPEN_FILES_MIN, hard), hard))
     for name in os.environ.keys() - _KEPT:
         if name in _REMOVED or name.startswith(_REMOVED_PREFIXES):
             del os.environ[name]

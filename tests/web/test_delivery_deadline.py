@@ -3,6 +3,7 @@
 import asyncio
 import socket
 import struct
+import sys
 from functools import partial
 from typing import Any
 
@@ -17,6 +18,8 @@ from perdure.web.codec_selection import make_client_codec
 from perdure.web.connection_pool import HttpClient
 from perdure.web.delivery_deadline import DeliveryDeadline
 from perdure.web.socket_options import ack_silence
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's TCP_INFO")
 
 LIMIT_MS = 500
 
