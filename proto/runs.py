@@ -116,7 +116,7 @@ class Continuation(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Ending(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Tells the server whether a run continues as new, and which of its sagas were compensated.
+    """Tells the server whether a run continues as new, and how its sagas have ended.
 
     The SDK attaches it to the run's Output message.
     """
@@ -131,6 +131,8 @@ class Ending(msgspec.Struct, frozen=True, array_like=True, gc=False):
     skipped_compensations: _Number = 0
     # Whether other steps were unfinished during a failed compensation.
     has_concurrent_steps: bool = False
+    # How many sagas with compensations have succeeded, so that their work still stands.
+    succeeded_sagas: _Number = 0
 
 
 encode = msgspec.msgpack.encode

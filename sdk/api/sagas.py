@@ -133,6 +133,8 @@ class Saga:
                 del self._undo[count:]
                 yield from self._cancel(block, error, is_taken=_is_cancelled())
             elif error is None or (block and faults and faults.is_discarded(block.scope)):
+                if error is None and block and self._undo:
+                    running_handler_attempt().run.succeeded_sagas += 1
                 yield None
             elif self._has_failed(error, block):
                 yield from _Rollback(self, block, error).provide()

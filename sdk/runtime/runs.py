@@ -27,6 +27,7 @@ class RunState(msgspec.Struct):
     failed_compensations: list[int] = []
     has_concurrent_steps: bool = False
     skipped_compensations: int = 0
+    succeeded_sagas: int = 0
 
     def enter_part(self, journal: Journal, run: runs.Run) -> None:
         """Sets the random seed and awakeable IDs for the next part of the journal.
@@ -73,11 +74,17 @@ class RunState(msgspec.Struct):
             continuation = runs.Continuation(
                 self.next_declaration, last_awakeable, signals, cancels, signals_digest
             )
-        elif not (self.undone or self.skipped_compensations):
+        elif not (self.undone or self.skipped_compensations or self.succeeded_sagas):
             return b""
-        undone, failed = tuple(self.undone), tuple(self.failed_compensations)
-        skipped, is_concurrent = self.skipped_compensations, self.has_concurrent_steps
-        return runs.encode(runs.Ending(continuation, undone, failed, skipped, is_concurrent))
+        ending = runs.Ending(
+            continuation,
+            tuple(self.undone),
+            tuple(self.failed_compensations),
+            self.skipped_compensations,
+            self.has_concurrent_steps,
+            self.succeeded_sagas,
+        )
+        return runs.encode(ending)
 
 
 class ContinueAsNew(BaseException):
