@@ -39,6 +39,7 @@ _WITHOUT = {
     "ingress": "it answers, or the node is down",
     "partition": "partition_problems",
     "registry": "deployments that fail are in the overview",
+    "routing": "callers receive its errors",
     "ruleset": "problems finds unreadable metadata",
     "snapshots": "problems, as snapshot_failure and late_backup",
 }
@@ -50,7 +51,8 @@ _FOLDERS = {
     "schedules": ("schedules",),
     "streams": ("stream workers",),
     "access": ("issuers", "access file", "audit head", "audit log"),
-    "runtime": ("compaction", "scrubs", "read-only", "split"),
+    "runtime": ("compaction", "scrubs", "read-only"),
+    "split": ("split",),
     "tracing": ("traces",),
 }
 
