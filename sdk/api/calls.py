@@ -60,6 +60,7 @@ class Call(_Awaited[R]):
     """
 
     is_call = True
+    creator = 0  # the number of the task that made it
 
     def __init__(self, invocation: HandlerAttempt, id_completion: int, completion: int) -> None:
         super().__init__(invocation.loop, completion)
@@ -76,17 +77,26 @@ class Call(_Awaited[R]):
         Returns:
             False if the call has already completed, and True otherwise.
         """
-        if self.done():
-            return False
-        if self._attempt.is_over:
-            return super().cancel(msg)
-        self._is_cancelled = True
-        if self.callee is not None:
-            _record(self._attempt, commands.cancel(self.callee, is_propagated=True))
-        else:
-            # The callee's ID hasn't arrived yet, so ``_learn_id`` will send the cancellation.
-            self._attempt.unsent_cancels += 1
+        if not self.done():
+            self._abandon()  # first, because a journal mismatch must leave the future pending
         return super().cancel(msg)
+
+    def _abandon(self) -> None:
+        if not (self._is_cancelled or self._attempt.is_over):
+            if self.callee is not None:
+                _record(self._attempt, commands.cancel(self.callee, is_propagated=True))
+            else:
+                # The callee's ID hasn't arrived yet, so ``_learn_id`` will send the cancellation.
+                self._attempt.unsent_cancels += 1
+            self._is_cancelled = True
+        super()._abandon()
+
+    def _tie_to_caller(self) -> None:
+        """Makes the call end with a cancelled caller, unless a cleanup or a shield has made it."""
+        self.ends_with_caller = not self._attempt.cancellation.is_delivered
+        if (task := self.durable_loop.running_task) is not None:
+            self.creator = hash(task)
+            self.ends_with_caller &= not task.spares_calls
 
     def _learn_id(self, notification: Notification) -> None:
         self.callee = notification.content.decode()
@@ -251,10 +261,12 @@ class CallOptions(Generic[P, R]):
         if attempt.payloads.codec is not None:
             read = partial(read, payloads=payloads_of(self._handler, attempt.payloads))
         attempt.expect_into(made, read)
-        command = commands.call(request, id_completion=id_completion, completion=completion)
+        command = plain = commands.call(request, id_completion=id_completion, completion=completion)
         if (sagas := attempt.loop.sagas) is not None:
             command = sagas.mark(command)
         journal.add(commands.with_digest(command, attempt.signals_digest))
+        if command is plain:  # it isn't part of a compensation
+            made._tie_to_caller()
         if sagas is not None:
             sagas.tree.add_command(made)
         made.place = journal.last_place

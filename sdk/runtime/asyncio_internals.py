@@ -243,16 +243,28 @@ def is_idle_iterator(callback: Any) -> bool:
 
     Unlike ``asyncio.wait``, it leaves its callbacks in place when the caller stops iterating.
     """
+    queue = _queue_of(callback)
+    return queue is not None and not queue._getters
+
+
+def listeners_of(callback: Any) -> list[_Future]:
+    """Returns the tasks and futures that a callback may wake, even as one side of a race."""
+    if (queue := _queue_of(callback)) is not None:
+        return [*queue._getters]
+    code = getattr(callback, "__code__", None)
+    is_wait = code is not None and code.co_filename == _TASKS and "return_when" in code.co_freevars
+    listener = _read_cell(callback, "waiter") if is_wait else dependent_of(callback)
+    return [listener] if isinstance(listener, asyncio.Future) else []
+
+
+def _queue_of(callback: Any) -> Any:
+    """Returns the queue of results of the ``as_completed`` that added a callback, if any."""
     code = getattr(callback, "__code__", None)
     if code is None or code.co_filename != _TASKS:
-        return False
+        return None
     if code.co_name == "_handle_completion":  # from Python 3.13 on
-        queue = callback.__self__._done
-    elif code.co_qualname.startswith("as_completed."):
-        queue = _read_cell(callback, "done")
-    else:
-        return False
-    return not queue._getters
+        return callback.__self__._done
+    return _read_cell(callback, "done") if code.co_qualname.startswith("as_completed.") else None
 
 
 def _read_cell(function: Any, name: str) -> Any:

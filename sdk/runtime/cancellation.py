@@ -40,7 +40,8 @@ class Cancellation(msgspec.Struct, gc=False):
 
     @property
     def is_delivered(self) -> bool:
-        return Phase.DELIVERED in self.phase
+        # Every call and every ending checks this, and testing a flag is slow.
+        return self.phase is not Phase.NONE and Phase.DELIVERED in self.phase
 
     @property
     def can_defer(self) -> bool:

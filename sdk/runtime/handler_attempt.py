@@ -60,6 +60,7 @@ from perdure.sdk.runtime.stdlib_patches import install_patches
 from perdure.sdk.runtime.step_reporter import StepReporter, inherit_steps, queue_attempt_history
 from perdure.sdk.runtime.step_table import StepTable
 from perdure.sdk.runtime.timers import Timers
+from perdure.sdk.runtime.unfinished_calls import cancel_unfinished_calls
 from perdure.sdk.runtime.waiting import (
     Condition,
     encode_suspension,
@@ -673,7 +674,7 @@ class HandlerAttempt:
                 if not loop.is_idle:
                     continue
                 self._awaits_sagas = loop.sagas.is_delaying_end
-            if self._task.done() and not (self.unsent_cancels or self._awaits_sagas):
+            if self._task.done() and self._wind_down(self._task):
                 if self.runs_steps and self.run.find_blocking_appends(self.journal):
                     # Deliver nothing while waiting, so that signals are left for the next run.
                     self.steps.stop_all()
@@ -734,6 +735,14 @@ class HandlerAttempt:
         return self.cancellation.admit(limits, self.journal.last_command)
 
     # --- Ending the attempt -----------------------------------------------------------------------
+
+    def _wind_down(self, task: "asyncio.Task[bytes]") -> bool:
+        """Cancels what a finished handler must not leave behind. Returns whether it may end now."""
+        if self.unsent_cancels or self._awaits_sagas:
+            return False
+        if self.cancellation.is_delivered:
+            cancel_unfinished_calls(self, task)
+        return not self.unsent_cancels
 
     def _finish(self, task: "asyncio.Task[bytes]") -> None:
         output = make_output(self, task)

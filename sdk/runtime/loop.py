@@ -79,6 +79,7 @@ class DurableTask(asyncio.Task[T]):
     cancellations = 0  # excludes those from its own timeouts and task groups
     is_timed_out = False  # it is unwinding because of a timeout
     is_shielded = False
+    has_sparing_creator = False  # see ``spares_calls``
     _has_lost_race = False  # ``asyncio.wait`` or ``shield`` has stopped waiting for it
 
     def __init__(
@@ -98,6 +99,12 @@ class DurableTask(asyncio.Task[T]):
 
     def __hash__(self) -> int:
         return self._number
+
+    @property
+    def spares_calls(self) -> bool:
+        """True if the task is shielded or cleaning up, or was started by such a task."""
+        is_cleaning_up = self.cancellations > 0 or self.is_timed_out
+        return is_cleaning_up or self.is_shielded or self.has_sparing_creator
 
     def remove_done_callback(self, fn: Callable[..., object], /) -> int:
         self._has_lost_race = not self.done()
@@ -156,6 +163,7 @@ class DurableFuture(NumberedFuture[T]):
 
     has_handle = False  # the handler has received it as a ``sync.Pending``
     is_call = False
+    ends_with_caller = False  # see ``unfinished_calls``
     callee: str | None = None  # a call's invocation ID, once it is known
     is_shielded = False
     _creator = -1  # the number of the task that called a step, if the handler had several tasks
@@ -190,10 +198,14 @@ class DurableFuture(NumberedFuture[T]):
     def cancel(self, msg: Any = None) -> bool:
         if not super().cancel(msg):
             return False
+        self._abandon()
+        return True
+
+    def _abandon(self) -> None:
+        """Gives up on the result, without waking the tasks that are awaiting it."""
         attempt = self.durable_loop.attempt
         if attempt is not None and self.completion is not None:
             attempt.forget_result(self.completion)
-        return True
 
     def close(self) -> None:
         """Cancels the future, for compatibility with the coroutine interface.
@@ -510,6 +522,8 @@ class DurableLoop(asyncio.AbstractEventLoop):
         creator = self.running_task if self.tasks else None
         if creator is not None:
             task.creator = creator._number
+            if creator.spares_calls:
+                task.has_sparing_creator = True
         if self.sagas is not None:
             self.sagas.tree.add_task(task, creator)
         self.tasks[task._number] = task

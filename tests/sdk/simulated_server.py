@@ -118,7 +118,7 @@ class SimulatedServer:
                 self.due.append((_CALL_ID, _report_id(fields)))
             self._answer(kind, fields)
         results = self._results()
-        due = [each for each in self.due if (1, wire.fields(each[1])[0][1]) not in results]
+        due = [each for each in self.due if wire.fields(each[1])[0] not in results]
         self.journal += [each for each in due if each[0] == _CALL_ID]
         self.due = [each for each in due if each[0] != _CALL_ID]
 

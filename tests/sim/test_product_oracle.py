@@ -90,3 +90,17 @@ def test_the_arguments_of_the_next_run_are_fixed_before_a_saga_has_compensated()
 def test_an_abandoned_task_is_not_blamed_for_a_missing_await() -> None:
     waiting = t.FanOut(4, (t.Check(5), t.Check(6)), "in_turn")
     assert_agreement(scenario_of(t.Try(2, (t.Gather(3, (waiting, t.Raise(7))),))))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_sync", [False, True])
+def test_a_cancelled_handler_cancels_the_calls_that_it_leaves_behind(is_sync: bool) -> None:
+    def fan_out(token: int, seconds: float) -> t.FanOut:
+        call = t.Call(token + 1, (t.Book(token + 2, t.Step(6)),))
+        return t.FanOut(token, (call,), "first", seconds)
+
+    body = t.Shield(3, (fan_out(10, 1),)), fan_out(20, 9)
+    story = Story(t.Call(1, (t.OnCancel(2, body, (fan_out(30, 1),)),)), cancel=3)
+    booked = [each.work.place for each in Prediction(story).world.effects.values()]
+    assert booked == ["1.2.3.10.11.12", "1.2.30.31.32"]
+    assert_agreement(Scenario((story,), has_sync_handlers=is_sync))

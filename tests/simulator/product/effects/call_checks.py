@@ -98,6 +98,20 @@ def stops_reach_callees(history: History) -> Verdicts:
             yield has_ended or history.may_have_been_cancelled(callee), (place, callee)
 
 
+def cancelled_runs_leave_no_calls(history: History) -> Verdicts:
+    """A run that ends as cancelled cancels its earlier calls, even if nothing awaits them."""
+    for run, place, _ in history.visits(t.Call):
+        if history.outcome(run) != "cancelled" or history.left_behind_at(run, place) == inf:
+            continue
+        runs = history.runs_at(place)
+        cancels = (each.at for each in run.notes.values() if each.detail == CANCELLED)
+        is_earlier = run.when("began", place) < min(cancels, default=0)
+        if runs and is_earlier and history.is_original(runs[-1]) and history.is_original(run):
+            callee = history.record(runs[0])
+            has_ended = callee.completed < history.record(run).completed + history.slack_s
+            yield has_ended or history.may_have_been_cancelled(callee), (place, callee)
+
+
 def objects_keep_the_order(history: History) -> Verdicts:
     """An object runs one call at a time, in order of arrival, and a bulk retry keeps that order."""
     runs = [run for run in history.runs if history.calls[run.place].target == "object"]
@@ -173,6 +187,7 @@ CHECKS = (
     callers_get_the_result,
     only_owners_stop_a_call,
     stops_reach_callees,
+    cancelled_runs_leave_no_calls,
     objects_keep_the_order,
     retries_repeat_what_is_wanted,
 )
@@ -236,6 +251,8 @@ def _find_claims(history: History, place: str, record: Record) -> Iterator[tuple
             reasons = [each.sent for each in history.requests("interrupt", at=[run.place])]
         if call.is_shared and history.was_cut_short(run):
             reasons += [each.sent for each in history.requests("kill", "interrupt", at=lineage)]
+        if call.is_shared or record.outcome == "cancelled":
+            reasons.append(history.left_behind_at(run, at))
         has_withdrawn = mode == "await" and run.detail("raised", at) == CANCELLED
         if has_withdrawn and (call.is_shared or record.outcome == "cancelled"):
             reasons.append(run.when("raised", at))

@@ -89,14 +89,17 @@ class _Position(NamedTuple):
 def generate(seed: int) -> s.Scenario:
     """Returns the scenario of a seed."""
     dice = random.Random(seed)
-    scenario = _Generator(dice).scenario()
+    generator = _Generator(dice)
+    scenario = generator.scenario()
 
     def vary(action: Action) -> Action:
         if isinstance(action, s.Rerun) and action.from_step is not None:
             return replace(action, parameter=dice.choice(get_args(RerunParameter)))
         return action
 
-    stories = (replace(each, actions=(*map(vary, each.actions),)) for each in scenario.stories)
+    stories = [replace(each, actions=(*map(vary, each.actions),)) for each in scenario.stories]
+    if dice.random() < 0.15:
+        stories.append(generator.leave_calls_behind())
     return replace(scenario, stories=(*stories,))
 
 
@@ -367,6 +370,24 @@ class _Generator:
             tell((child,), *[stop] * (dice.random() < 0.6), rerun(None)),
         )
         return dice.choice(stories)
+
+    def leave_calls_behind(self) -> s.Story:
+        """Returns a story whose cancellation or deadline doesn't reach the tasks of its calls."""
+        dice, token = self._dice, self._token
+
+        def call() -> t.Call:
+            mode = dice.choice(("await", "await", "await", "shield", "attach"))
+            return t.Call(token(), (t.Sleep(token(), 6), t.Check(token())), mode=mode)
+
+        def race(*body: t.Node) -> t.Wait:
+            return t.Wait(token(), body, cancels_losers=False)
+
+        work = race(call(), call(), t.Shield(token(), (race(call()),)))
+        cleanup = (race(call(), t.Sleep(token(), 0.5)),) * dice.randrange(2)
+        deadline = dice.choice((None, 2.4))
+        root = t.Call(token(), (t.OnCancel(token(), (work,), cleanup),), deadline=deadline)
+        cancel = s.Manage("cancel", root.token, after=self._pause())
+        return s.Story(root, () if deadline else (cancel,))
 
     def _revert_changes(self) -> s.Story:
         """Returns a story whose state goes back to values that it has had before."""

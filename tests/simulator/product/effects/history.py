@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterable, Iterator
 from itertools import combinations
+from math import inf
 from typing import TypeVar
 
 from tests.simulator.product.effects import tree as t
@@ -103,7 +104,18 @@ class History:
             or self.requests("cancel all")
             or self.requests("interrupt", at=[self.sites[each].handler for each in callers])
             or any(run.detail("raised", at) == CANCELLED for at in callers for run in self.runs)
+            or any(self.left_behind_at(run, at) < inf for at in callers for run in self.runs)
         )
+
+    def left_behind_at(self, run: Run, place: str) -> float:
+        """Returns when a run that may have been cancelled failed with an unprotected call open."""
+        is_protected = self.places.is_cleanup(place) or self.places.enclosing(place, t.Shield)
+        if ("began", place) not in run.notes or self.sites[place].node.mode != "await":
+            return inf
+        failed_at = run.when("failed", run.place)
+        is_open = min(run.when("ended", place), run.when("raised", place)) > failed_at
+        is_cancelled = self.may_have_been_cancelled(self.record(run))
+        return failed_at if is_open and is_cancelled and not is_protected else inf
 
     def may_have_been_cancelled(self, record: Record) -> bool:
         """A record shows no cancellation if a saga deferred it, or if the cleanup failed."""

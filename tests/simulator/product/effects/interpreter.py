@@ -159,7 +159,7 @@ class Interpreter(ABC):
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             winner = next(task for task in tasks if task.done())
         finally:
-            for task in tasks:
+            for task in tasks * node.cancels_losers:
                 task.cancel()
         if node.awaits_losers:
             await asyncio.wait(tasks)

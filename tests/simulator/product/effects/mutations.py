@@ -26,6 +26,7 @@ from perdure.sdk.api import calls, sagas
 from perdure.sdk.api.rerun_states import RerunStates
 from perdure.sdk.api.states import States
 from perdure.sdk.protocol import commands
+from perdure.sdk.runtime import handler_attempt
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.runs import RunState
 from perdure.sdk.runtime.saga_reports import SagaReports
@@ -145,6 +146,15 @@ _CALLS = [
         "a kill reaches the calls of a handler",
         patch.object(children, "_kill_child", Mock()),
         _one(t.Call(2, (t.Sleep(3, 6),)), then=(s.Manage("kill", 1, after=1),)),
+    ),
+    Mutation(
+        "cancelled-runs-leave-no-calls",
+        "a cancelled handler cancels the calls of its other tasks",
+        patch.object(handler_attempt, "cancel_unfinished_calls", Mock()),
+        _one(
+            t.Wait(2, (t.Call(3, (t.Sleep(4, 6),)),), cancels_losers=False),
+            then=(s.Manage("cancel", 1, after=1),),
+        ),
     ),
     Mutation(
         "objects-keep-the-order",

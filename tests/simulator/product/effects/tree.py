@@ -159,6 +159,7 @@ class Wait(Block):
     """Runs its nodes until the first has ended, and cancels the others."""
 
     awaits_losers: bool = False
+    cancels_losers: bool = True  # if false, not even its own cancellation reaches them
 
 
 class Shield(Block):

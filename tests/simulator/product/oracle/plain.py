@@ -6,6 +6,7 @@ departs from asyncio, the manual must list it: see "Differences from asyncio" in
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
 from functools import partial
 from itertools import count
 from math import inf
@@ -23,6 +24,7 @@ from perdure import Cancelled, DeadlineExceeded, StepFailed, TerminalError
 Outcome = Receipt | TerminalError
 _Body = Callable[["_Handler"], Awaitable[Receipt]]
 _HORIZON_S = 10_000
+_IS_CLEANUP = ContextVar("is_cleanup", default=False)
 
 
 class Prediction:
@@ -97,6 +99,7 @@ class _Handler(Interpreter):
         self._steps: list[asyncio.Task[None]] = []
         self._main: asyncio.Task[Receipt] | None = None
         self._unconfirmed: list[asyncio.Future[None]] = []  # cancelled calls, which delay the end
+        self._calls: list[tuple[asyncio.Future[Receipt], _Invocation]] = []  # they end with it
         self._is_over = False
         self._world.runs[self] = Run("", invocation.place, 0, self._world.now())
 
@@ -119,6 +122,7 @@ class _Handler(Interpreter):
 
     async def _supervise(self) -> None:
         LINK.set(self.link)
+        _IS_CLEANUP.set(False)
         sagas.SIBLINGS.set(self._siblings)
         self._main = asyncio.ensure_future(self._invocation.body(self))
         if self._siblings.is_cancel_pending:
@@ -146,6 +150,9 @@ class _Handler(Interpreter):
         if self._main.cancelled() and siblings.is_cancelled:
             is_clean = not siblings.has_cancellation_failed
             outcome = self._invocation.cancellation if is_clean else TerminalError("not undone")
+        for result, callee in self._calls:
+            if has_failed and siblings.is_cancelled and not result.done():
+                self._send(callee.cancel)
         self._is_over = True
         if isinstance(outcome, _Continued):
             self._continue(*outcome.args)
@@ -167,6 +174,8 @@ class _Handler(Interpreter):
             self.link.send(message)
 
     def note(self, event: str, place: str, detail: Any = None) -> None:
+        if (event, detail) == ("raised", "CancelledError"):
+            _IS_CLEANUP.set(True)
         if not self._is_over:
             note = Note(self._world.now(), event, place, detail)
             self._world.runs[self].notes[event, place] = note
@@ -236,6 +245,8 @@ class _Handler(Interpreter):
         if is_owned:
             result.add_done_callback(forward_cancellation)
             sagas.own(result.cancel, ended)
+            if not (_IS_CLEANUP.get() or self._siblings.is_cancelled or sagas.is_protected()):
+                self._calls.append((result, callee))
         return result
 
     # --- Everything else --------------------------------------------------------------------------
@@ -248,6 +259,13 @@ class _Handler(Interpreter):
     async def shield(self, node: t.Shield, scope: Scope) -> None:
         body = self.perform_all(node.body, Scope(scope.place, self.receipt))
         await asyncio.shield(sagas.detach(body))
+
+    async def timeout(self, node: t.Timeout, scope: Scope) -> bool:
+        was_cleanup = _IS_CLEANUP.get()
+        try:
+            return await super().timeout(node, scope)
+        finally:
+            _IS_CLEANUP.set(was_cleanup)
 
     async def group(self, node: t.Group, scope: Scope) -> None:
         with sagas.awaiting_group():

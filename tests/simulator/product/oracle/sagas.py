@@ -169,6 +169,11 @@ def detach(coroutine: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
     return context.run(asyncio.create_task, coroutine)
 
 
+def is_protected() -> bool:
+    """Returns whether the current task is detached or compensating."""
+    return SIBLINGS.get(None) is None or _current_task().is_cleaning_up
+
+
 def own(cancel: Callable[[], object], ended: asyncio.Future[Any]) -> None:
     """Makes the enclosing sagas responsible for a task, step or call."""
     for saga in _SAGAS.get():
