@@ -10,12 +10,13 @@ import pytest
 from tools.repository import ROOT
 
 _TESTS = """
-import os, signal, subprocess, sys
+import os, resource, signal, subprocess, sys
 from pathlib import Path
 
 def test_inherited_state():
     assert "PERDURE_BASE_DIR" not in os.environ
     assert os.umask(0o022) == 0o022
+    assert resource.getrlimit(resource.RLIMIT_NOFILE)[0] == 1024
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         child = subprocess.Popen(["sleep", "60"])
         child.send_signal(number)
@@ -26,11 +27,12 @@ def test_failure():
     assert False
 """
 _START = """
-import os, signal, sys
+import os, resource, signal, sys
 signal.signal(signal.SIGINT, signal.SIG_IGN)
 signal.signal(signal.SIGHUP, signal.SIG_IGN)
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
 os.umask(0o077)
+resource.setrlimit(resource.RLIMIT_NOFILE, (256, 1024))
 os.execv(sys.executable, [sys.executable, "-m", "pytest", "-q", "-p", "tests.conftest"])
 """
 
