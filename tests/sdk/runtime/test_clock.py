@@ -17,9 +17,11 @@ async def tick() -> None:
 @make
 async def tick_until_late() -> int:
     loop, count = asyncio.get_running_loop(), 0
-    deadline = loop.time() + 0.01
-    while loop.time() < deadline:
+    now = loop.time()
+    deadline = now + 0.01
+    while now < deadline:
         await tick()
+        now = loop.time()
         count += 1
     with pytest.raises(TimeoutError):
         async with asyncio.timeout_at(deadline):
