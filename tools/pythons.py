@@ -95,7 +95,7 @@ def _run(version: str, paths: tuple[str, ...], options: list[str]) -> tuple[bool
     except subprocess.CalledProcessError:
         return False, "FAILED: the dependencies could not be installed"
     has_paths = any(Path(option.partition("::")[0]).exists() for option in options)
-    command = [python, "-m", "pytest", "-m", "not long", "--ignore", _IGNORED, *options]
+    command = [str(python), "-m", "pytest", "-m", "not long", "--ignore", _IGNORED, *options]
     passed = subprocess.run([*command, *(() if has_paths else paths)], check=False).returncode == 0
     return passed, "passed" if passed else "FAILED"
 
