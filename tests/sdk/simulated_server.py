@@ -52,6 +52,8 @@ class SimulatedServer:
     its side, so that the handler pauses. A paused handler runs again once its condition is met.
     """
 
+    start_fields = b""  # further fields of the Start message
+
     def __init__(
         self,
         main: Main,
@@ -186,6 +188,7 @@ class SimulatedServer:
             + wire.number(3, len(self.journal))
             + wire.text(6, self.key)
             + wire.number(9, 4711)
+            + self.start_fields
         )
         frames = [encode_frame(MessageType.START, start)]
         frames += [encode_frame(kind, payload) for kind, payload in self.journal]

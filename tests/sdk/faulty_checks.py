@@ -1,0 +1,66 @@
+"""Checks that bugs in a handler neither repeat a booking nor hide a refund.
+
+This repeats the runs that ``faulty_runs.py`` has recorded with an earlier release:
+
+    python -m tests.sdk.faulty_checks FILE
+"""
+
+import logging
+import sys
+from collections import Counter, defaultdict
+
+from tests.sdk.faulty_runs import play, play_cuts, read_recording
+
+
+def find_violations(earlier, run):
+    """Yields the rules that a run breaks. ``earlier`` is the same run on an earlier release."""
+    outcome = run.outcome
+    if _has_regressed(earlier.outcome, outcome):
+        yield "a correct run keeps its result and effects"
+    if earlier.cuts and any(map(_is_cut_worse, earlier.cuts, play_cuts(earlier))):
+        yield "old journals continue"
+    if outcome.has_ended and outcome.refunds == "lost":
+        yield "a failed saga is refunded or flagged"
+    if outcome.end == "mismatch":
+        yield "unchanged code matches its journal"
+    if outcome.has_repeats:
+        yield "nothing is repeated"
+
+
+def _has_regressed(before, now):
+    if before.refunds == "right" and (before.has_ended or before.is_cancellable):
+        ends = (before.end, "failed 409") if before.is_cancellable else (before.end,)
+        return now.end not in ends or (now.refunds, now.effects) != ("right", before.effects)
+    return now.refunds == "wrong" != before.refunds
+
+
+def _is_cut_worse(before, now):
+    return _has_regressed(before, now) or (before.has_ended and not now.has_ended)
+
+
+def _classify(outcome):
+    is_judged = outcome.has_ended or outcome.refunds == "wrong"
+    return f"refunds {outcome.refunds}" if is_judged else outcome.end
+
+
+def _report(recording):
+    before, now, violations = Counter(), Counter(), defaultdict(list)
+    for earlier in recording:
+        run = play(earlier.seed, earlier.action)
+        before[_classify(earlier.outcome)] += 1
+        now[_classify(run.outcome)] += 1
+        for rule in find_violations(earlier, run):
+            violations[rule].append((run.seed, run.action))
+    seeds, cuts = f"{recording[0].seed}-{recording[-1].seed}", sum(len(r.cuts) for r in recording)
+    print(f"{len(recording)} runs and {cuts} cuts, seeds {seeds}")
+    print(f"{'':24}{'earlier':>8}{'now':>8}")
+    for name in sorted(before | now):
+        print(f"{name:24}{before[name]:8}{now[name]:8}")
+    for rule, runs in violations.items():
+        print(f"{len(runs)} runs break the rule that {rule}: {runs[:12]}")
+    return bool(violations)
+
+
+if __name__ == "__main__":
+    logging.disable()
+    sys.exit(_report(read_recording(sys.argv[1])))
