@@ -138,16 +138,19 @@ class Saga:
                 yield None
             elif self._has_failed(error, block):
                 yield from _Rollback(self, block, error).provide()
-            elif self._undo and _is_cancelled():
+            elif self._undo and self._claim_cancel(block) and _is_cancelled():
                 yield from self._cancel(block, error, is_taken=True)
             else:
                 if block is not None and self._undo and _is_retryable(error):
-                    block.sagas.on_fault(block.scope, error, is_compensating=False)
+                    block.sagas.abandon(block.scope, error)
                     block.sagas.reports.postpone(error, self._list_compensations())
                 yield None
         finally:
             if block is not None:
                 block.sagas.leave(block.scope)
+
+    def _claim_cancel(self, block: "_Block | None") -> bool:
+        return block is None or block.sagas.abandoned.claim_cancel(_name_of(self._undo[-1]))
 
     def _cancel(
         self, block: "_Block | None", error: BaseException | None, *, is_taken: bool
@@ -240,7 +243,7 @@ class _Rollback:
         sagas, scope = self._block
         skipped = self._saga._list_compensations()
         if _is_retryable(error):
-            sagas.on_fault(scope, error, is_compensating=True)
+            sagas.on_fault(scope, error)
             sagas.reports.postpone(error, [each.name for each in self._failures] + skipped)
         elif self._failures or skipped:
             sagas.reports.add(self._cause, self._failures, skipped)

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from perdure.core.host_names import HOST_HEADER
 from perdure.proto.frames import MessageType
+from perdure.proto.runs import ANNOUNCEMENT_SUFFIX
 from perdure.sdk.errors import Failure
 from perdure.sdk.protocol import wire
 
@@ -22,6 +23,7 @@ _RUN = int(MessageType.RUN_COMMAND)
 _SUBJECT = 1  # the key of state or of a promise, or the id of an invocation or awakeable
 _CALLEE_ID_COMPLETION, _RESULT_COMPLETION, _NAME = 10, 11, 12
 _VOID, _VALUE, _FAILURE = 13, 14, 15  # the result in an output, or in an eager read of state
+_EARLIER_ERROR, _ABANDONED_SAGAS = 1022, 1023  # SDK extensions
 # These belong to particular commands:
 _STATE_VALUE = 3
 _ENDING = _IS_COMPENSATION = 1000
@@ -177,6 +179,14 @@ def _value(command: Command) -> bytes:
 
 def is_run(command: Command) -> bool:
     return command.kind == _RUN
+
+
+def starts(command: Command, name: str) -> bool:
+    """Returns whether a command starts a step or handler with the given name."""
+    fields = dict(wire.fields(command.payload))
+    if command.kind in _CALLS:
+        return bool(fields.get(_HANDLER) == name.encode())
+    return is_run(command) and fields.get(_NAME, b"").decode() in (name, name + ANNOUNCEMENT_SUFFIX)
 
 
 def has_arguments(command: Command) -> bool:
@@ -465,6 +475,30 @@ def as_compensation(command: Command, undoes_from: int) -> Command:
     """
     flag = b"" if is_run(command) else wire.number(_IS_COMPENSATION, 1)
     return Command(command.kind, command.payload + flag + wire.number(_UNDOES_FROM, undoes_from))
+
+
+def is_compensation(command: Command) -> bool:
+    return _UNDOES_FROM in dict(wire.fields(command.payload))
+
+
+def encode_earlier_error(label: str) -> bytes:
+    """Builds the field that names the retryable error which a command follows, if there is one."""
+    return wire.error_text(_EARLIER_ERROR, label) if label else b""
+
+
+def read_earlier_error(command: Command) -> str:
+    label: bytes = dict(wire.fields(command.payload)).get(_EARLIER_ERROR, b"")
+    return label.decode()
+
+
+def encode_abandoned_sagas(count: int) -> bytes:
+    """Builds the field for the number of sagas that retryable errors have left before a command."""
+    return wire.number(_ABANDONED_SAGAS, count)
+
+
+def read_abandoned_sagas(command: Command) -> int:
+    count: int = dict(wire.fields(command.payload)).get(_ABANDONED_SAGAS, 0)
+    return count
 
 
 def with_ending(output: Command, ending: bytes) -> Command:

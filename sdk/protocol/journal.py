@@ -6,8 +6,10 @@ commands are sent to the server. Notifications are queued until the handler's ta
 receive them.
 """
 
+import sys
 from collections import deque
 from collections.abc import Callable
+from itertools import takewhile
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -33,6 +35,7 @@ from perdure.sdk.protocol.commands import (
 )
 from perdure.sdk.protocol.notifications import Notification
 from perdure.sdk.protocol.sizes import check_size
+from perdure.sdk.protocol.unrecorded_errors import FailedTurn, explain_vanished_error, label_error
 from perdure.sdk.protocol.wire import VOID, InvalidMessage
 from perdure.sdk.source_location import find_user_code
 
@@ -113,7 +116,7 @@ class Journal:
     commands_left_at_wake_up = 0
     entries_at_last_command = 0
     on_permit: Callable[[], None] | None = None
-    stamp = b""  # appended to each command, if the handler has previous definitions
+    stamp = b""  # appended to each command, for previous definitions and abandoned sagas
     _awaited_command = 0  # see ``call_after``
     _on_command: Callable[[], None] | None = None
     before_new_command: "Callable[[Journal], None] | None" = None
@@ -121,6 +124,9 @@ class Journal:
     arguments: ArgumentComparison | None = None  # set once a replayed command differs at all
     _last_accepted = 0  # see ``Start``
     _has_foreign_result = False  # a step finished with arguments that differ from its entry
+    _error_label = ""  # of a retryable error that no command has followed yet
+    _error_advice = ""  # set once a replay has passed an error without raising it
+    _commands_at_cancels: tuple[int, ...] = ()  # the recorded commands before each cancel signal
 
     def __init__(self, version: int, codec: ArgumentCodec | None = None) -> None:
         self.version = version
@@ -142,6 +148,7 @@ class Journal:
         self._completions = 0
         self.last_signal = _FIRST_SIGNAL - 1  # the number of the latest awakeable
         self._output: list[bytes] = []
+        self._failed_turn: FailedTurn | None = None
         self._unsent_bytes = 0  # the total size of buffered commands
         self.on_much_unsent: Callable[[], None] = _ignore  # called at the high-water mark
         self.on_stored: Callable[[bytes], None] = _ignore_stored  # receives stream confirmations
@@ -167,7 +174,9 @@ class Journal:
                     if self._entries <= self.start.entries_at_suspension:
                         self.notifications_before_suspension += 1
                 self.received_notifications += 1
-                self.notifications.append(_read_notification(payload))
+                self.notifications.append(notification := _read_notification(payload))
+                if notification.signal == CANCEL_SIGNAL:
+                    self._commands_at_cancels += (len(self._indexes) - 1,)
             elif kind == _PROPOSAL_ACK:
                 completion = wire.read_number(payload)
                 self.received_notifications += 1
@@ -286,7 +295,11 @@ class Journal:
         payload = command.payload + self.stamp
         if fingerprint and self._codec is None:
             payload += FINGERPRINT_KEY + fingerprint
+        if follows_error := self._error_label != "" or sys.exception() is not None:
+            payload += self._take_error_field()
         if not self._recorded:
+            if self.mismatch is not None:
+                raise self.mismatch  # this command may repeat the recorded one that didn't match
             if self.arguments is not None:
                 position = self._commands, location, origin
                 self._stop_mix_up(self.arguments.check_new(command, fingerprint, position))
@@ -305,6 +318,8 @@ class Journal:
             return command
         recorded = self._recorded.popleft()
         if recorded != (command.kind, payload) and recorded != command:
+            if not follows_error:
+                self._note_vanished_error(recorded)
             self._compare(recorded, command, fingerprint, (self._commands, location, origin))
         else:
             self._unchanged.append(recorded)
@@ -317,6 +332,32 @@ class Journal:
             self._on_command = None
             callback()
         return recorded
+
+    def note_error(self, error: BaseException) -> None:
+        """Makes the next command name an error, unless that is terminal."""
+        self._error_label = self._error_label or label_error(error)
+
+    def note_task_error(self, error: BaseException) -> None:
+        """Notes the retryable error that has just ended a task other than the handler's own."""
+        self.note_error(error)
+        self._failed_turn = self._failed_turn or FailedTurn(len(self._output), self._completions)
+        self._failed_turn.error_ids.add(id(error))
+
+    def withdraw_after(self, error: BaseException) -> None:
+        """Drops the unsent steps, timers and reads that have followed a task's error.
+
+        The attempt must be about to fail with that error.
+        """
+        if self._failed_turn is not None and id(error) in self._failed_turn.error_ids:
+            self._failed_turn.withdraw(self._output)
+
+    def _take_error_field(self) -> bytes:
+        label, self._error_label = self._error_label or label_error(sys.exception()), ""
+        return commands.encode_earlier_error(label)
+
+    def _note_vanished_error(self, recorded: Command) -> None:
+        if label := commands.read_earlier_error(recorded):
+            self._error_advice = explain_vanished_error(self.index_of(self._commands), label)
 
     def _compare(
         self, recorded: Command, command: Command, fingerprint: bytes, position: Position
@@ -365,9 +406,9 @@ class Journal:
             if self._has_foreign_result:  # restoring the old order would silently use that result
                 self.send(*commands.run(self.next_completion(), _MIX_UP_MARKER))
                 advice = _RERUN_ADVICE
+            advice = f"{advice} Iterate over sets with sorted()."
             self.mismatch = JournalMismatch(
-                f"{self.headline()}\n{mix_up.describe(self.index_of)}\n"
-                f"{advice} Iterate over sets with sorted()."
+                f"{self.headline()}\n{mix_up.describe(self.index_of)}\n{self._advise(advice)}"
             )
         if self.mismatch is not None:
             raise self.mismatch
@@ -402,6 +443,8 @@ class Journal:
             self._skip_accepted_marker()
         if self._recorded:
             self._commands += 1
+            if not self._error_label:
+                self._note_vanished_error(self._recorded[0])
             raise self._mismatch(describe(self._recorded[0]), now, (self._recorded[0], None, "?"))
         if self.arguments is not None:
             self.arguments.has_waited = True
@@ -416,6 +459,7 @@ class Journal:
 
     def take_notification(self) -> Notification:
         """Removes and returns the next notification. The queue must not be empty."""
+        self._failed_turn = None
         if self._commands < self._last_accepted:
             self._skip_accepted_marker()
         if self._known_notifications:
@@ -445,6 +489,16 @@ class Journal:
     def has_cancel(self) -> bool:
         """Returns whether a cancel signal is queued."""
         return any(each.signal == CANCEL_SIGNAL for each in self.notifications)
+
+    def count_commands_before_cancel(self) -> int:
+        """Returns how many of the commands to replay precede the first queued cancel signal."""
+        queued = sum(each.signal == CANCEL_SIGNAL for each in self.notifications)
+        return max(self._commands_at_cancels[-queued] - self._commands, 0) if queued else 0
+
+    def has_completion_before_cancel(self, completion: int) -> bool:
+        """Returns whether a command's result is queued ahead of any cancel signal."""
+        earlier = takewhile(lambda each: each.signal != CANCEL_SIGNAL, self.notifications)
+        return any(each.completion == completion for each in earlier)
 
     def take_cancel(self) -> bool:
         """Removes the first queued cancellation, and returns whether there was one."""
@@ -481,6 +535,8 @@ class Journal:
             payload = wire.number(1, completion) + wire.failure(_PROPOSED_FAILURE, result)
         self._output.append(encode_frame(_PROPOSAL, payload, REQUESTED_ACK if is_awaited else 0))
         self.has_unsent_value = True
+        if self._failed_turn is not None and completion <= self._failed_turn.completions_before:
+            self._failed_turn = None  # the result of a step that has run must not be withdrawn
         if self.arguments is not None and completion in self.arguments.changed_steps:
             self._has_foreign_result = True
 
@@ -496,6 +552,7 @@ class Journal:
     def take_output(self) -> bytes:
         """Drains the output buffer, and returns the bytes to send to the server."""
         output, self.has_unsent_value, self._unsent_bytes = self._output, False, 0
+        self._failed_turn = None
         if not output:
             return b""
         data = b"".join(output)  # a single frame isn't copied
@@ -517,15 +574,21 @@ class Journal:
         if recorded == _MIX_UP_STEP:
             lines.append(_RERUN_ADVICE)
         else:
-            lines.append(
+            advice = (
                 "Keep the old body as a previous definition (@your_handler.previous), or branch "
                 'with perdure.changed("..."). If the code is unchanged, move whatever differs '
                 "between replays into a step."
             )
+            lines.append(self._advise(advice))
         self.mismatch = JournalMismatch("\n".join(lines))
         if self.divergence is None:
             self.divergence = (str(self.mismatch), index, *compared)
         return self.mismatch
+
+    def _advise(self, advice: str) -> str:
+        if not self._error_advice:
+            return advice
+        return f"{self._error_advice}\nIf that error is unrelated: {advice}"
 
     def _read_input(self, payload: bytes) -> None:
         self._input_fields = wire.fields(payload)

@@ -35,7 +35,7 @@ from perdure.sdk.runtime.asyncio_internals import error_of
 from perdure.sdk.runtime.attempt_reports import send_handler_report
 from perdure.sdk.runtime.awaited import log_unawaited
 from perdure.sdk.runtime.cancellation import Cancellation
-from perdure.sdk.runtime.causes import drop_tracebacks
+from perdure.sdk.runtime.causes import drop_tracebacks, find_fault
 from perdure.sdk.runtime.changed_arguments import warn_of_changed_arguments
 from perdure.sdk.runtime.failures import (
     FAILED,
@@ -594,6 +594,9 @@ class HandlerAttempt:
         finally:
             self._is_driving = False
         if self.fault is not None and not self.is_over:
+            # The server ends a cancelled handler that fails without having recorded a reaction.
+            if not self.cancellation.is_requested:
+                self.journal.withdraw_after(find_fault(self.fault))
             if self.runs_steps:
                 log_fault(self.description, self.fault, context=self.context)
                 hold_pool(self.journal, self.fault)

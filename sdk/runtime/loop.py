@@ -44,7 +44,7 @@ from perdure.sdk.runtime.asyncio_internals import (
     shielded_by,
     waiter_of,
 )
-from perdure.sdk.runtime.causes import drop_failure, drop_tracebacks
+from perdure.sdk.runtime.causes import drop_failure, drop_tracebacks, find_fault
 from perdure.sdk.runtime.pending import guard_gather
 from perdure.sdk.runtime.profile_function import set_profile
 from perdure.sdk.source_location import (
@@ -467,6 +467,8 @@ class DurableLoop(asyncio.AbstractEventLoop):
     def call_soon(  # type: ignore[override]
         self, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> asyncio.Handle:
+        if callback is forget_task and args[0].creator:
+            self._note_task_end(args[0])  # by the time the callback runs, other tasks have too
         handle = LightHandle(callback, args, self, context)
         self._ready.append(handle)
         return handle
@@ -528,13 +530,15 @@ class DurableLoop(asyncio.AbstractEventLoop):
             self.sagas.tree.add_task(task, creator)
         self.tasks[task._number] = task
         # Bypass ``WatchedTask.add_done_callback``, which would count as awaiting the task.
-        asyncio.Task.add_done_callback(task, self._forget_task)
+        asyncio.Task.add_done_callback(task, forget_task)
         return task
 
-    def _forget_task(self, task: Any) -> None:
-        self.tasks.pop(task._number, None)
-        if self.sagas is not None:
-            self.sagas.end_task(task)
+    def _note_task_end(self, task: DurableTask[Any]) -> None:
+        error, attempt = error_of(task), self.attempt
+        if isinstance(error, Exception) and attempt and not attempt.is_over:
+            fault = find_fault(error)
+            if not isinstance(fault, TerminalError):
+                attempt.journal.note_task_error(fault)
 
     def get_task_factory(self) -> None:
         return None
@@ -633,6 +637,14 @@ class DurableLoop(asyncio.AbstractEventLoop):
             _log.error("%s: %r (%s)", text, error, find_raising_line(error) or "?", exc_info=error)
 
     default_exception_handler = call_exception_handler
+
+
+def forget_task(task: Any) -> None:
+    """The first done callback of every task."""
+    loop: DurableLoop = task.get_loop()
+    loop.tasks.pop(task._number, None)
+    if loop.sagas is not None:
+        loop.sagas.end_task(task)
 
 
 def interrupt(waiter: Any) -> None:

@@ -17,6 +17,7 @@ from perdure.proto.runs import SAGA_SCOPE
 from perdure.sdk.errors import JournalMismatch, TerminalError
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol.commands import Command, as_compensation
+from perdure.sdk.runtime.abandoned_sagas import AbandonedSagas
 from perdure.sdk.runtime.asyncio_internals import CancelOrigin, error_of, has_pending_cancel
 from perdure.sdk.runtime.cancelled_faults import CancelledFaults
 from perdure.sdk.runtime.group_faults import GroupFaults
@@ -48,6 +49,7 @@ class SagaScopes:
         self.tree = ScopeTree(attempt)
         self.reports = SagaReports(attempt)
         self.group_faults = GroupFaults(attempt)
+        self.abandoned = AbandonedSagas(attempt.journal)
         self.is_delaying_end = False
         self.has_taken_cancel = False  # a cancellation replaces the handler's retryable error
         self._attempt = attempt
@@ -108,9 +110,16 @@ class SagaScopes:
         # The entry implies the rules, so that the tasks that only a replay starts are stopped too.
         self._is_recorded |= self.cancelled_faults.record(block, undo_count)
 
-    def on_fault(self, block: Scope, error: Exception, *, is_compensating: bool) -> None:
+    def abandon(self, block: Scope, error: Exception) -> None:
+        """Notes a saga that a retryable error has left without running its compensations."""
+        self.abandoned.add()
+        self._attempt.journal.note_error(error)
+        if self._is_cancelled(block):
+            self.on_fault(block, error)
+
+    def on_fault(self, block: Scope, error: Exception) -> None:
         """Notes a retryable error that has kept a failed or cancelled saga from compensating."""
-        if block.task is not None and (is_compensating or self._is_cancelled(block)):
+        if block.task is not None:
             self._faults.append((block.task, error))
 
     def _is_cancelled(self, block: Scope) -> bool:
@@ -267,7 +276,9 @@ class SagaScopes:
             for block in self._blocks
             if is_ending or block in compensating or self._is_cancelled(block)
         ]
-        if not blocks or not self.applies():
+        if not blocks:
+            return not self._attempt.loop.is_idle
+        if not self.applies():
             return False
         self._awaited = blocks
         # A successful handler's other work is left alone if no saga needs to be cancelled.
@@ -289,14 +300,22 @@ class SagaScopes:
         """Returns whether the handler was cancelled while it kept failing with a retryable error.
 
         Such a handler never receives the cancellation, and the server would end the invocation
-        without letting the sagas of its other tasks compensate.
+        without letting the sagas of its other tasks compensate, or reporting the abandoned ones.
         """
-        is_recorded = self.cancelled_faults.is_recorded(error)
-        can_take = (self._blocks or is_recorded) and not isinstance(error, JournalMismatch)
-        if can_take and not self.has_taken_cancel and (self._attempt.take_cancel() or is_recorded):
+        if self.has_taken_cancel or isinstance(error, JournalMismatch):
+            return self.has_taken_cancel
+        attempt, is_recorded = self._attempt, self.cancelled_faults.is_recorded(error)
+        must_report = self.abandoned.count and not attempt.journal.count_commands_before_cancel()
+        if (self._blocks or is_recorded or must_report) and (attempt.take_cancel() or is_recorded):
             self.has_taken_cancel = self.applies()
             if self._blocks:
                 self._faults.clear()  # there will be no attempt with a fix
+            elif self.has_taken_cancel and not is_recorded:
+                self._faults.clear()
+                self.tree.stop(self.tree.root)
+                for each in attempt.find_futures():
+                    if getattr(each, "is_call", False):
+                        each.cancel()
         return self.has_taken_cancel
 
     def warn_of_open_sagas(self) -> None:

@@ -26,7 +26,7 @@ from perdure.sdk.runtime.asyncio_internals import (
     task_of,
     waiter_of,
 )
-from perdure.sdk.runtime.loop import DurableFuture, DurableLoop
+from perdure.sdk.runtime.loop import DurableFuture, forget_task
 
 _ANY = 1  # FIRST_COMPLETED
 _ALL = 4  # ALL_SUCCEEDED_OR_FIRST_FAILED, since ``gather`` raises on the first failure
@@ -222,7 +222,7 @@ def future_of(completion: int, receiver: Any) -> object:
 
 def _is_passive(callback: object) -> bool:
     """Returns whether a done callback won't pass the result on to the handler."""
-    is_ours = getattr(callback, "__func__", None) is DurableLoop._forget_task
+    is_ours = callback is forget_task
     return is_ours or is_shield_bookkeeping(callback) or is_idle_iterator(callback)
 
 

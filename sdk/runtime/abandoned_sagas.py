@@ -1,0 +1,59 @@
+"""Keeps a replayed saga from taking a cancellation that arrived after its block had ended.
+
+A saga that meets a retryable error takes a queued cancellation, and compensates. Without one, the
+saga is *abandoned*, and the handler may carry on. In a replay, later cancellations are queued from
+the start, so the journal has to show which of the two happened.
+
+Commands therefore carry the number of sagas that were abandoned before them. An entry of its own
+would keep fixed code from continuing.
+"""
+
+from perdure.sdk.protocol import commands
+from perdure.sdk.protocol.commands import Command
+from perdure.sdk.protocol.journal import Journal
+
+
+class AbandonedSagas:
+    """Counts the abandoned sagas of one attempt."""
+
+    def __init__(self, journal: Journal) -> None:
+        self.count = 0
+        self._journal = journal
+        self._stamp = journal.stamp
+        self._has_adopted_refund = False
+
+    def add(self) -> None:
+        self.count += 1
+        # A higher number would tell replays that the saga with that refund was abandoned.
+        if not self._has_adopted_refund:
+            self._journal.stamp = self._stamp + commands.encode_abandoned_sagas(self.count)
+
+    def claim_cancel(self, compensation: str) -> bool:
+        """Returns whether a saga may take a cancellation, given its first compensation's name."""
+        journal = self._journal
+        following, last = journal.peek(), journal.last_recorded
+        if following is None or last is None or not journal.has_cancel():
+            return True
+        before_cancel = journal.count_commands_before_cancel()
+        if before_cancel < journal.commands_to_replay and self._follows_abandonment(last):
+            return False
+        if not before_cancel:
+            return True
+        is_adopted = commands.starts(following, compensation) and self._can_adopt(following)
+        self._has_adopted_refund |= is_adopted
+        return is_adopted
+
+    def _can_adopt(self, refund: Command) -> bool:
+        """Returns whether a refund that the handler made itself can serve as the compensation.
+
+        That protects it from the cancellation, but requires that the handler has got no further.
+        """
+        if not self._follows_abandonment(refund):
+            return True  # releases up to 0.8.0 always did this, and may have recorded the rest
+        if commands.is_compensation(refund):
+            return False  # it belongs to another saga
+        is_finished = self._journal.has_completion_before_cancel(commands.read_completion(refund))
+        return not is_finished or self._journal.count_commands_before_cancel() == 1
+
+    def _follows_abandonment(self, recorded: Command) -> bool:
+        return commands.read_abandoned_sagas(recorded) > self.count
