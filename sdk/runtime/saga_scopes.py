@@ -277,7 +277,7 @@ class SagaScopes:
             if is_ending or block in compensating or self._is_cancelled(block)
         ]
         if not blocks:
-            return not self._attempt.loop.is_idle
+            return not self._attempt.loop.is_idle  # cancelled tasks may have yet to unwind
         if not self.applies():
             return False
         self._awaited = blocks
@@ -305,18 +305,19 @@ class SagaScopes:
         if self.has_taken_cancel or isinstance(error, JournalMismatch):
             return self.has_taken_cancel
         attempt, is_recorded = self._attempt, self.cancelled_faults.is_recorded(error)
-        must_report = self.abandoned.count and not attempt.journal.count_commands_before_cancel()
-        if (self._blocks or is_recorded or must_report) and (attempt.take_cancel() or is_recorded):
+        is_needed = self._blocks or is_recorded or self._must_report()
+        if is_needed and (attempt.take_cancel() or is_recorded):
             self.has_taken_cancel = self.applies()
-            if self._blocks:
+            if self._blocks or not is_recorded:
                 self._faults.clear()  # there will be no attempt with a fix
-            elif self.has_taken_cancel and not is_recorded:
-                self._faults.clear()
+            if self.has_taken_cancel and not (self._blocks or is_recorded):
                 self.tree.stop(self.tree.root)
-                for each in attempt.find_futures():
-                    if getattr(each, "is_call", False):
-                        each.cancel()
         return self.has_taken_cancel
+
+    def _must_report(self) -> bool:
+        """Returns whether compensations were skipped, and no command precedes the signal."""
+        has_skipped = bool(self.abandoned.count or self._faults)
+        return has_skipped and not self._attempt.journal.count_commands_before_cancel()
 
     def warn_of_open_sagas(self) -> None:
         if self._blocks and self._attempt.runs_steps:

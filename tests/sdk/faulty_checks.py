@@ -11,6 +11,12 @@ from collections import Counter, defaultdict
 
 from tests.sdk.faulty_runs import play, play_cuts, read_recording
 
+from perdure.proto.frames import MessageType
+from perdure.proto.runs import Ending, decode_ending
+from perdure.sdk.protocol import wire
+
+_ENDING = 1000  # its field number in the output
+
 
 def find_violations(earlier, run):
     """Yields the rules that a run breaks. ``earlier`` is the same run on an earlier release."""
@@ -25,6 +31,17 @@ def find_violations(earlier, run):
         yield "unchanged code matches its journal"
     if outcome.has_repeats:
         yield "nothing is repeated"
+    if outcome.end.startswith("failed") and outcome.has_bookings and _looks_undone(run.journal):
+        yield "a bulk retry learns of bookings that stand"
+
+
+def _looks_undone(journal):
+    """Returns whether a run's output reports nothing that keeps a bulk retry from repeating it."""
+    if (output := dict(journal).get(MessageType.OUTPUT_COMMAND)) is None:
+        return False  # the run counts as unverified
+    ending = decode_ending(dict(wire.fields(output)).get(_ENDING, b"")) or Ending()
+    reports = ending.succeeded_sagas, ending.skipped_compensations, ending.failed_compensations
+    return not any(reports)
 
 
 def _has_regressed(before, now):
@@ -39,8 +56,7 @@ def _is_cut_worse(before, now):
 
 
 def _classify(outcome):
-    is_judged = outcome.has_ended or outcome.refunds == "wrong"
-    return f"refunds {outcome.refunds}" if is_judged else outcome.end
+    return f"refunds {outcome.refunds}" if outcome.has_ended else outcome.end
 
 
 def _report(recording):
@@ -49,6 +65,9 @@ def _report(recording):
         run = play(earlier.seed, earlier.action)
         before[_classify(earlier.outcome)] += 1
         now[_classify(run.outcome)] += 1
+        before["with repeated effects"] += earlier.outcome.has_repeats
+        now["with repeated effects"] += run.outcome.has_repeats
+        now["naming the earlier error"] += "no longer occurs" in run.last_error
         for rule in find_violations(earlier, run):
             violations[rule].append((run.seed, run.action))
     seeds, cuts = f"{recording[0].seed}-{recording[-1].seed}", sum(len(r.cuts) for r in recording)
