@@ -16,6 +16,7 @@ from perdure.sdk.options import to_exceptions
 from perdure.sdk.retries import TRIES_OF_MISTAKES, Retry
 from perdure.sdk.runtime.causes import find_fault, find_result, name_error, without_results
 from perdure.sdk.runtime.failures import describe_error
+from perdure.sdk.steps.lost_responses import is_response_lost
 from perdure.sdk.steps.once.guard import TransactionLost
 from perdure.sdk.steps.once.transactions import TasksUnsent
 from perdure.sdk.steps.step_options import StepOptions
@@ -55,6 +56,7 @@ class Record(NamedTuple):
 
     result: TerminalError
     error: BaseException | None = None  # the error to log; None if the step failed deliberately
+    is_retryable: bool = False  # true if only the retry limit prevents another attempt
 
 
 class Pause(NamedTuple):
@@ -105,7 +107,7 @@ def classify(error: BaseException, attempt: FailedAttempt, options: StepOptions)
     if retry.is_mistake(fault) and (is_last or attempt.number >= TRIES_OF_MISTAKES):
         return Pause(_ask_for_correction(attempt, error))
     if is_last and not isinstance(fault, TasksUnsent):
-        return Record(give_up(attempt, name_error(fault), fault), error)
+        return Record(give_up(attempt, name_error(fault), fault), error, is_retryable=True)
     if delay_s > attempt.wait_s_max:
         return RetryOnServer(error, wait_s)
     return RetryHere(error, wait_s)
@@ -153,18 +155,18 @@ def _forbid_retry(
     error: BaseException, attempt: FailedAttempt, retry: Retry, result: TerminalError | None
 ) -> Record | None:
     """Ends an at-most-once step, or returns None if the usual rules apply to this error."""
-    fault = find_fault(error)
+    fault, safe = find_fault(error), to_exceptions("on", retry.on)
     unknown = Record(lose_outcome(attempt.step, fault), error)
     # A ``once`` step asks for a retry itself if it loses its transaction.
     if (
         attempt.is_inconclusive
-        or _has_timeout(error)
+        or is_response_lost(error, safe)
         or isinstance(error.__cause__, TransactionLost)
     ):
         return unknown
     if isinstance(fault, PauseForPeople) or isinstance(error, TerminalError):
         return None  # the start isn't cleared, so a resume doesn't repeat the step either
-    if result is None and _is_entirely(error, (RetryLater, *to_exceptions("on", retry.on))):
+    if result is None and _is_entirely(error, (RetryLater, *safe)):
         return None
     if attempt.is_in_doubt:
         return unknown
@@ -175,26 +177,6 @@ def _is_entirely(error: BaseException, classes: tuple[type[BaseException], ...])
     if isinstance(error, BaseExceptionGroup):
         return all(_is_entirely(each, classes) for each in error.exceptions)
     return isinstance(error, classes) and not isinstance(error, TerminalError | PauseForPeople)
-
-
-def _has_timeout(error: BaseException) -> bool:
-    """Returns whether an error is or wraps a timeout that the step hasn't handled explicitly.
-
-    The timeouts of most HTTP and database clients don't derive from ``TimeoutError``, so they are
-    recognized by name.
-    """
-    pending, seen = [error], set[int]()
-    while pending:
-        error = pending.pop()
-        if id(error) in seen or isinstance(error, RetryLater | TerminalError | PauseForPeople):
-            continue
-        seen.add(id(error))
-        if any("Timeout" in kind.__name__ for kind in type(error).__mro__):
-            return True
-        pending += [each for each in (error.__cause__, error.__context__) if each is not None]
-        if isinstance(error, BaseExceptionGroup):
-            pending += error.exceptions
-    return False
 
 
 def _ask_for_database(attempt: FailedAttempt, cause: BaseException) -> NeedsCorrection:

@@ -182,6 +182,10 @@ class StepExecution:
     def is_last(self, attempt: int) -> bool:
         return is_exhausted(self.retry, attempt, self.retry.delay(attempt), self._time_left_s)
 
+    def retries_timeout(self, attempt: int) -> bool:
+        is_final = issubclass(TimeoutError, self._step.options.final)
+        return not (is_final or self._guard or self.is_last(attempt))
+
     def start(self, handler_attempt: HandlerAttempt) -> None:
         live = handler_attempt.hold_live_steps()
         earlier = live.steps.get(self.completion)
@@ -545,6 +549,8 @@ class StepExecution:
             if self._guard is not None:
                 self._guard.permit_retry(handler_attempt, number)
             handler_attempt.steps.hooks.on_retry(self._start.name, self.name, retry, number, error)
+        elif decision.is_retryable and self._guard is not None:
+            self._guard.permit_retry(handler_attempt, self.failed_attempts)  # for a bulk retry
         return decision
 
     def _send(self, outcome: bytes | Failure) -> None:

@@ -5,15 +5,23 @@ import asyncio
 import pytest
 from tests.embed.admin_requests import admin
 
-from perdure import Service, TerminalError, Workflow, continue_as_new, handler, step
+from perdure import Retry, Service, TerminalError, Workflow, continue_as_new, handler, step
 from perdure.sdk.steps.step_options import DeclaredSteps
 
 blog = Service("RetriedBlog", elsewhere=True)
 posts = list[str]()
+errors = list[type[Exception]]()
 
 
 @step(at_most_once=True)
 async def post() -> None:
+    posts.append("hello")
+
+
+@step(at_most_once=True, retry=Retry(on=OSError, tries=2))
+async def post_during_outage() -> None:
+    if errors:
+        raise errors.pop(0)
     posts.append("hello")
 
 
@@ -53,6 +61,8 @@ async def publish(way: str) -> None:
         await post()
     elif way in ("calls", "purge", "purge-journal"):
         await relay(3)
+    elif way == "outage":
+        await post_during_outage()
     elif way == "workflow":
         await Announcement("a").run()
     elif way == "continued":
@@ -116,6 +126,14 @@ def test_without_a_declared_step_gaps_matter_once_one_has_started(durable, monke
     monkeypatch.setattr(DeclaredSteps, "any_at_most_once", False)
     fail(durable, way)
     assert durable.client.list(status="failed").retry().done == done
+
+
+@pytest.mark.parametrize(
+    ("last", "done"), [(ConnectionRefusedError, 1), (ConnectionResetError, 0), (KeyError, 0)]
+)
+def test_step_is_retried_if_all_of_its_errors_were_safe(durable, last, done):
+    errors[:] = ConnectionRefusedError, last
+    assert len(retry(durable, fail(durable, "outage"))["succeeded"]) == len(posts) == done
 
 
 def test_other_nodes_can_follow_the_calls(durable):

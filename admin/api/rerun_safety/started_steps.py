@@ -64,8 +64,12 @@ async def _may_have_started(context: Context, query: dict[str, str]) -> bool:
 
 
 def has_started_step(journal: list[Entry]) -> bool:
-    """Returns whether an at-most-once step in a journal may have had its side effect."""
+    """Returns whether an at-most-once step in a journal may have had its side effect.
+
+    A start doesn't count if the same run has cleared it, as it does after a retryable error.
+    """
     declared: set[int] = set()
+    may_have_run: dict[tuple[str, int], bool] = {}
     for entry in journal:
         if entry.type == MessageType.RUN_COMMAND:
             step = pb.RunCommandMessage.FromString(entry.payload)
@@ -73,11 +77,11 @@ def has_started_step(journal: list[Entry]) -> bool:
             if any(fields[at].field_number == _AT_MOST_ONCE_FIELD for at in range(len(fields))):
                 declared.add(step.result_completion_id)
         elif (mark := read_mark(entry)) is not None:
-            if mark.may_have_run:
-                return True
+            mark_id = pb.NotificationMessage.FromString(entry.payload).completion_id
+            may_have_run[mark.run, mark_id] = mark.may_have_run
         elif declared and entry.type == MessageType.RUN_COMPLETION:
             # A rerun can retain a concurrent step's result without its marks.
             result = pb.NotificationMessage.FromString(entry.payload)
             if result.completion_id in declared and not result.HasField("failure"):
                 return True
-    return False
+    return any(may_have_run.values())

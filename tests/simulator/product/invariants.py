@@ -460,7 +460,8 @@ def steps_run_at_most_once(history: History) -> Verdicts:
 def unknown_outcomes_are_reported(history: History) -> Verdicts:
     for event in history.find(Kind.POST_ENDED):
         failure = history.tree.operations[event.token].failure
-        expected = {"error": "failed", "timeout": "unknown"}.get(failure, "done")
+        endings = {"error": "failed", "timeout": "unknown", "dropped": "unknown"}
+        expected = endings.get(failure, "done")
         has_run = bool(history.find(Kind.POSTED, token=event.token))
         is_lost = history.has_faults and event.detail == "unknown"
         yield is_lost or (has_run and event.detail == expected), event

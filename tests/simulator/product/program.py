@@ -159,7 +159,7 @@ async def transfer(token: int, secret: str) -> None:
         raise KeyError(secret)
 
 
-# ``TimeoutError`` is an ``OSError``, but must not be retried.
+# A timeout or a dropped connection is an ``OSError``, but must not be retried.
 @step(at_most_once=True, retry=perdure.Retry(on=OSError), timeout=_POST_TIMEOUT_S)
 async def post(operation: s.Post, secret: str) -> None:
     failure, is_first = operation.failure, _is_first_execution()
@@ -172,6 +172,8 @@ async def post(operation: s.Post, secret: str) -> None:
     await _take_time(operation.token, seconds)
     if failure == "error":
         raise KeyError(secret)
+    if failure == "dropped":
+        raise ConnectionResetError(secret)
 
 
 @step

@@ -64,6 +64,7 @@ PostFailure = Literal[
     "busy",  # before the side effect, with RetryLater
     "error",  # after the side effect
     "timeout",  # after the side effect
+    "dropped",  # after the side effect, with a connection error that `on` covers
 ]
 
 
