@@ -188,8 +188,9 @@ class StepFailed(TerminalError):
 class OutcomeUnknown(StepFailed):
     """Raised in a handler when a step with ``at_most_once=True`` may or may not have taken effect.
 
-    The step has timed out or its result was lost, and it won't run again. Look the outcome up in
-    another step, or ask a person. This is a subclass of ``StepFailed``, so catch it first.
+    The step has timed out, or its connection or result was lost, and it won't run again. Look the
+    outcome up in another step, or ask a person. This is a subclass of ``StepFailed``, so catch it
+    first.
     """
 
 

@@ -234,7 +234,9 @@ def _run_sync(
     if inspect.iscoroutine(value):  # from a plain wrapper around an async function
         return _continue_in(context, stack, step, value)
     step.may_have_succeeded |= error is None
-    return _unwrap(value, stack.exit(step.stop_error or error, is_settled=_has_committed(value)))
+    if error is not None or not step.accept_result():
+        error = step.stop_error or error
+    return _unwrap(value, stack.exit(error, is_settled=_has_committed(value)))
 
 
 async def _run_async(

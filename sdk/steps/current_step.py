@@ -33,20 +33,31 @@ class CurrentStep:
         attempt: The number of this attempt, starting at 1.
         is_last_attempt: Whether the step will fail permanently if this attempt fails now. With
             ``Retry(total=...)``, this assumes the policy's own delay rather than a ``RetryLater``.
-        is_cancelled: Whether the step should stop because it was cancelled, killed or timed out.
     """
 
     invocation_id = ""
     name = ""
     attempt = 1
     is_last_attempt = False
-    is_cancelled = False
+    _should_stop = False
+    _has_seen_stop = False  # if true, whatever the function returns may be incomplete
     _is_over = False
     _is_repeatable = False  # true for a recorded step without ``at_most_once``
     _awaited_invocations = 0
     _key = ""
     _last_progress: bytes | None = None
     _wake: threading.Event | None = None
+
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether the step should stop because it was cancelled, killed or timed out."""
+        if self._should_stop:
+            self._has_seen_stop = True
+        return self._has_seen_stop
+
+    @is_cancelled.setter
+    def is_cancelled(self, value: bool) -> None:
+        self._should_stop = self._has_seen_stop = value
 
     @property
     def idempotency_key(self) -> str:
@@ -103,8 +114,16 @@ class CurrentStep:
         called outside a handler.
         """
 
+    def _settle(self, result: object | None) -> bool:
+        """Fixes the attempt's outcome, so that the function can announce it before it ends.
+
+        The function must then return ``result``, or raise if that is None. It is no longer
+        interrupted. Returns False if a timeout or cancellation has already overruled the outcome.
+        """
+        return not self._should_stop
+
     def _cancel(self) -> None:
-        self.is_cancelled = True
+        self._should_stop = True
         if self._wake is not None:
             self._wake.set()
 
@@ -112,6 +131,8 @@ class CurrentStep:
 running_step: ContextVar[CurrentStep | None] = ContextVar("running_step", default=None)
 stand_in: ContextVar[CurrentStep | None] = ContextVar("stand_in", default=None)
 """The placeholder that ``current_step()`` returns when a step is called outside a handler."""
+settled_results: ContextVar[list[Any]] = ContextVar("settled_results")
+"""Collects what steps have passed to ``_settle``, for a handler that has stopped awaiting them."""
 starters: "WeakKeyDictionary[threading.Thread, ref[CurrentStep]]" = WeakKeyDictionary()  # noqa: TID251 - only a type
 """The step that started each thread. See ``step_threads``."""
 executing = set[Any]()
@@ -166,7 +187,7 @@ def find_starter() -> CurrentStep | None:
     """
     reference = starters.get(threading.current_thread())
     step = reference() if reference is not None else None
-    return step if step is not None and (step.is_cancelled or not step._is_over) else None
+    return step if step is not None and (step._should_stop or not step._is_over) else None
 
 
 def qualified_name(target: object) -> str:

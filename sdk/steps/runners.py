@@ -44,7 +44,7 @@ async def run_attempt(
     if not inspect.iscoroutine(value):
         return value
     if has_limits or step.is_once:
-        return await attempt.run_in_task(_await(attempt, value))
+        return await attempt.run_in_task(_await(attempt, _hold_result(attempt, value)))
     return await _await(attempt, value)
 
 
@@ -60,6 +60,12 @@ async def run_async(work: Coroutine[Any, Any, Any]) -> Any:
     if step_loops and (loop := step_loops.get(asyncio.get_running_loop())) is not None:
         return await run_on(loop, work)
     return await work
+
+
+async def _hold_result(attempt: StepAttempt, work: Coroutine[Any, Any, Any]) -> Any:
+    value = await work
+    attempt.hold_result(value)
+    return value
 
 
 def _await(attempt: StepAttempt, work: Coroutine[Any, Any, Any]) -> Coroutine[Any, Any, Any]:

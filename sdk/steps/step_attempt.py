@@ -17,7 +17,7 @@ from perdure.core.executor import PoolExecutor
 from perdure.core.limits import STEP_PROCESS_EXIT_MS
 from perdure.sdk.options import Duration, to_seconds
 from perdure.sdk.runtime.slots import thread_limit
-from perdure.sdk.steps.current_step import CurrentStep, lock
+from perdure.sdk.steps.current_step import CurrentStep, lock, settled_results
 from perdure.sdk.steps.django_connections import close_connections
 
 if TYPE_CHECKING:
@@ -52,6 +52,10 @@ class Execution(Protocol):
 
     def is_last(self, attempt: int) -> bool: ...
 
+    def retries_timeout(self, attempt: int) -> bool:
+        """Returns whether the step would run again if this attempt failed with a timeout now."""
+        ...
+
     def on_abandoned(self) -> None: ...
 
     def on_abandoned_end(self) -> None: ...
@@ -79,6 +83,9 @@ class StepAttempt(CurrentStep):
     _progress_at = 0.0
     _is_over = False
     _is_in_process = False
+    _is_unwanted = False  # cancelled or killed, as opposed to merely late
+    _is_excused = False  # the function's outcome stands, even if it is told to stop
+    _result: tuple[Any, BaseException | None] | None = None  # see ``hold_result``
     _is_abandoned = False
     _is_interrupted = False  # ended by a shutdown or simulated crash, without waiting
     _loop: asyncio.AbstractEventLoop
@@ -137,8 +144,8 @@ class StepAttempt(CurrentStep):
 
     @property
     def stop_error(self) -> BaseException | None:
-        """The timeout or cancellation error, or None if the function wasn't asked to stop."""
-        return self._error
+        """The timeout or cancellation error, or None if the function's own outcome stands."""
+        return None if self._is_excused else self._error
 
     def describe(self) -> dict[str, Any]:
         """Returns the attributes needed to recreate this ``CurrentStep`` in another process."""
@@ -148,6 +155,7 @@ class StepAttempt(CurrentStep):
             "attempt": self.attempt,
             "is_last_attempt": self.is_last_attempt,
             "_is_repeatable": self._is_repeatable,
+            "_reports_settling": True,
             "_key": self.idempotency_key,
             "_last_progress": self._last_progress,
         }
@@ -199,17 +207,20 @@ class StepAttempt(CurrentStep):
         then cancel the task that is running the step.
         """
         outcome = self._outcome
+        self._is_unwanted |= not isinstance(error, TimeoutError)
         if outcome is None or outcome.done():
             self._cancel()
             self._error = error
             return False
         with lock:
-            if self.is_committing or self.is_cancelled:
+            if self.is_committing or self._should_stop:
                 return True  # a commit has to finish, because its row is the step's result
             self._error = error  # set first, because the thread reads it as soon as it wakes
+            self._has_seen_stop = self._interrupt is not None
             self._cancel()
         if self._interrupt is not None:
-            self._interrupt()
+            if self._is_in_process or not self._is_excused:  # a process decides this for itself
+                self._interrupt()
         elif not self._has_begun:  # it is still queued for a thread, and will never start
             outcome.set_exception(error)
             return True
@@ -228,15 +239,51 @@ class StepAttempt(CurrentStep):
     def begin_commit(self) -> None:
         """Marks a ``once`` step as committing, after which the attempt can't be stopped.
 
-        Raises ``CancelledError`` if the attempt has already been told to stop.
+        Raises ``CancelledError`` if the function's result is going to be discarded.
         """
         with lock:
-            self.raise_if_cancelled()
+            if not self.accept_result():
+                raise asyncio.CancelledError
             self.is_committing = True
+
+    def accept_result(self) -> bool:
+        """Decides whether the result that the function has just returned stands.
+
+        After a timeout it does if the alternative is to repeat the work, unless the function has
+        seen the request to stop, and may therefore have returned early.
+        """
+        if not self._should_stop:
+            return True
+        if self._is_only_late and not self._has_seen_stop:
+            self._is_excused |= self._execution.retries_timeout(self.attempt)
+        return self._is_excused
+
+    def hold_result(self, value: Any, error: BaseException | None = None) -> None:
+        """Saves the function's outcome, in case a timeout interrupts the cleanup after it."""
+        self._result = value, error
+
+    def on_settled(self, result: object | None) -> None:
+        """Accepts the outcome that the function has passed to ``_settle``, in any process."""
+        self._is_excused = True
+        settled_results.get([]).append(result)
+        if result is not None:
+            self.hold_result(result)
+
+    def _settle(self, result: object | None) -> bool:
+        with lock:
+            # As with `asyncio.timeout`, a coroutine that catches its timeout decides the outcome.
+            has_caught_timeout = self._interrupt is not None and self._is_only_late
+            if is_accepted := has_caught_timeout or self.accept_result():
+                self.on_settled(result)
+            return is_accepted
+
+    @property
+    def _is_only_late(self) -> bool:
+        return self._error is not None and not (self._is_unwanted or self.is_left_running)
 
     def close(self) -> None:
         self._is_over = True
-        self.on_thread = None
+        self.on_thread = self._result = None
         self._outcome = None  # breaks a reference cycle through the error's traceback
         for timer in self._timers:
             timer.cancel()
@@ -272,18 +319,21 @@ class StepAttempt(CurrentStep):
             close_connections(only_old=True)
 
     def _on_returned(self, value: Any) -> None:
-        if self._is_settled() or self._error is not None:
+        is_discarded = self._error is not None and (
+            inspect.iscoroutine(value) or not self.accept_result()
+        )
+        if is_discarded or self._has_outcome():
             if inspect.iscoroutine(value):
                 value.close()
-            self._on_raised(None)  # a thread that was told to stop may have returned early
+            self._on_raised(None)
         else:
             assert self._outcome is not None
             self._outcome.set_result(value)
 
     def _on_raised(self, error: BaseException | None) -> None:
-        if not self._is_settled():
+        if not self._has_outcome():
             assert self._outcome is not None
-            self._outcome.set_exception(self._error or error or asyncio.CancelledError())
+            self._outcome.set_exception(self.stop_error or error or asyncio.CancelledError())
         elif self._is_abandoned:
             _threads().resize(-1)
             self._execution.on_abandoned_end()
@@ -292,30 +342,36 @@ class StepAttempt(CurrentStep):
         work.close()  # in case the task was cancelled before it started
         if self._is_abandoned:
             self._execution.on_abandoned_end()
-        if self._is_settled():
+        if self._has_outcome():
             return
         assert self._outcome is not None
-        if task.cancelled():
-            self._outcome.set_exception(self._error or asyncio.CancelledError())
-            return
-        value, error = task.result()
+        if not task.cancelled():
+            value, error = task.result()
+        elif self._result is not None and self._is_only_late:
+            value, error = self._result
+        else:
+            value, error = None, self._error or asyncio.CancelledError()
         if error is None:
             self._outcome.set_result(value)
         else:
             self._outcome.set_exception(error)
 
-    def _is_settled(self) -> bool:
+    def _has_outcome(self) -> bool:
         return self._outcome is None or self._outcome.done()
 
     def _abandon(self) -> None:
-        if self._is_settled():
-            return
+        with lock:
+            if self._has_outcome() or self.is_committing:
+                return
+            self._is_abandoned = True
         assert self._outcome is not None and self._error is not None
-        self._is_abandoned = True
         if self._interrupt is None:
             _threads().resize(+1)  # the thread no longer counts against the limit
         self._execution.on_abandoned()
-        self._outcome.set_exception(self._error)
+        if self._result is not None and self._result[1] is None:
+            self._outcome.set_result(self._result[0])
+        else:
+            self._outcome.set_exception(self._error)
 
     # --- Timeouts ---------------------------------------------------------------------------------
 

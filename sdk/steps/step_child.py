@@ -89,6 +89,7 @@ class Reply(enum.Enum):
     FAILED = enum.auto()  # with the packed exception
     LOGGED = enum.auto()
     SIGNALLED = enum.auto()  # a stop signal came from somewhere other than the worker
+    SETTLED = enum.auto()  # with the result that the function is about to return, if any
 
 
 class _Step(CurrentStep):
@@ -96,6 +97,9 @@ class _Step(CurrentStep):
 
     It also sends the child's messages to the worker, and limits the rate of progress reports.
     """
+
+    _reports_settling = False  # a draining 0.8.0 worker doesn't know that reply
+    _is_settled = False
 
     def __init__(self, connection: socket.socket, attributes: dict[str, Any]) -> None:
         vars(self).update(attributes)
@@ -124,12 +128,20 @@ class _Step(CurrentStep):
         A signal from any other source is reported to the worker, which decides whether to stop the
         step.
         """
+        if self._is_settled:
+            return False
         with suppress(OSError):
             if self._connection.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT) == CANCEL:
                 return True
         # The signal may have interrupted a message, so another thread has to send this one.
         start_thread("signalled", partial(self.send, Reply.SIGNALLED, None))
         return False
+
+    def _settle(self, result: object | None) -> bool:
+        self._is_settled = not self._should_stop
+        if self._is_settled and self._reports_settling:
+            self.send(Reply.SETTLED, result)
+        return self._is_settled
 
     def _on_progress(self, content: bytes) -> None:
         with self._sending:

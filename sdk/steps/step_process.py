@@ -198,6 +198,7 @@ async def _converse(
     the process died without a final reply.
     """
     reader, writer = await asyncio.open_unix_connection(sock=connection.dup())
+    is_settled = False
     try:
         content = pickle.dumps(job)
         writer.writelines([LENGTH.pack(len(content)), content])
@@ -213,7 +214,14 @@ async def _converse(
                     handle_record(value)
                 elif reply is Reply.SIGNALLED:
                     signalled.set()
+                elif reply is Reply.SETTLED:
+                    attempt.on_settled(value)
+                    is_settled = True
                 else:
+                    if reply is Reply.RETURNED and attempt.stop_error is None:
+                        attempt.hold_result(value)
+                    elif is_settled:
+                        attempt.hold_result(None, unpack_error(value))
                     return reply, value
         return None
     finally:

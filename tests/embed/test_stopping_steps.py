@@ -12,7 +12,7 @@ import pytest
 import uvloop
 from tests.admin.api.running_node import request
 from tests.support.polling import wait_for
-from tests.support.step_timeouts import start_timeouts_when
+from tests.support.step_timeouts import overrun, start_timeouts_when
 
 from perdure import (
     OutsideStep,
@@ -282,6 +282,51 @@ def test_last_progress_of_a_stalled_step_reaches_the_server(service):
             await started.kill()
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        ({"timeout": 0.01}, "attempt 1"),
+        ({"stall_timeout": 0.01}, "attempt 1"),
+        ({"timeout": 0.01, "retry": _ONCE}, "StepFailed"),
+        ({"timeout": 0.01, "final": TimeoutError}, "StepFailed"),
+        ({"timeout": 0.01, "at_most_once": True}, "OutcomeUnknown"),
+    ],
+)
+def test_late_result_replaces_a_retry(service, options, expected):
+    @step(**{"retry": Retry(tries=2), **options})
+    def send() -> str:
+        overrun()
+        return f"attempt {current_step().attempt}"
+
+    @service.handler
+    async def run() -> str:
+        try:
+            return await send()
+        except StepFailed as error:
+            return type(error).__name__
+
+    with Embedded(None, service) as engine:
+        assert engine.call(run) == expected
+
+
+def test_late_once_step_commits_instead_of_being_retried(service, tmp_path):
+    def connect() -> sqlite3.Connection:
+        return sqlite3.connect(tmp_path / "shop.db")
+
+    @step(once=connect, timeout=0.01, retry=Retry(tries=2))
+    def book(db: sqlite3.Connection) -> int:
+        overrun()
+        return current_step().attempt
+
+    @service.handler
+    async def run() -> int:
+        return await book()
+
+    create_step_table(connect)
+    with Embedded(None, service) as engine:
+        assert engine.call(run) == 1
 
 
 def test_once_step_cannot_commit_after_its_timeout(

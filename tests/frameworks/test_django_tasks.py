@@ -18,8 +18,10 @@ from django.db import transaction
 from django.test import override_settings
 from django.utils.safestring import mark_safe
 from tests.frameworks import django_app as tasks
+from tests.frameworks import django_late_tasks as late_tasks
 from tests.frameworks.task_results import finish
 from tests.support.polling import until, wait_for
+from tests.support.step_timeouts import start_timeouts_when
 
 from perdure import Client, SyncClient, TerminalError
 from perdure.core.ids import parse_invocation_id
@@ -36,6 +38,7 @@ from perdure.django.tasks_api import (
     task_started,
 )
 from perdure.embed.engine import Embedded
+from perdure.sdk.steps import running
 from perdure.testing import Durable
 
 pytestmark = pytest.mark.slow
@@ -231,11 +234,60 @@ def test_results_of_a_renamed_task_stay_readable(monkeypatch) -> None:
     assert found.task.module_path == earlier.task.module_path
 
 
+def cancel(result: Any) -> None:
+    with SyncClient(task_backends["default"].options["url"]) as client:
+        client.invocation(as_call(tasks.add)[0], result.id).cancel()
+
+
+@pytest.mark.parametrize("name", ["block", "wait", "back_off"])
+def test_cancelled_task_signals_its_failure(name, tmp_path):
+    log = tmp_path / "log"
+    result = getattr(late_tasks, name).enqueue(str(log))
+    wait_for(log.exists)
+    cancel(result)
+    assert (finish(result).status, log.read_text().split()) == ("FAILED", ["ran", "FAILED"])
+
+
+@pytest.mark.parametrize(
+    ("name", "status"), [("late", "SUCCESSFUL"), ("late_on_last_attempt", "FAILED")]
+)
+def test_late_task_runs_once_and_signals_its_status(name, status, tmp_path, monkeypatch):
+    log = tmp_path / "log"
+    start_timeouts_when(monkeypatch, log.exists)
+    result = finish(getattr(late_tasks, name).enqueue(str(log)))
+    assert (result.status, log.read_text().split()) == (status, ["ran", status])
+
+
+@pytest.mark.parametrize("name", ["quick", "quick_async", "quick_in_process"])
+def test_cancellation_cannot_overrule_a_signalled_success(name, tmp_path):
+    log, hold = tmp_path / "log", tmp_path / "hold"
+    hold.touch()
+    result = getattr(late_tasks, name).enqueue(str(log))
+    wait_for(lambda: log.exists() and "SUCCESSFUL" in log.read_text())
+    [step] = [each for each in [*running.unfinished] if each.invocation_id == result.id]
+    cancel(result)
+    wait_for(lambda: step._is_cancelled)
+    hold.unlink()
+    assert (finish(result).status, log.read_text().split()) == ("SUCCESSFUL", ["ran", "SUCCESSFUL"])
+
+
+def test_cancelled_task_can_be_retried(tmp_path):
+    log = tmp_path / "log"
+    result = late_tasks.wait_once.enqueue(str(log))
+    wait_for(log.exists)
+    cancel(result)
+    finish(result)
+    options = task_backends["default"].options
+    with SyncClient(options["url"], admin_url=options["admin_url"]) as client:
+        cancelled = client.list(key=result.task.module_path, status="cancelled")
+        assert cancelled.retry(include="cancelled").done == 1
+    wait_for(lambda: log.read_text().split() == ["ran", "FAILED", "SUCCESSFUL"])
+
+
 def test_cancelled_task_stops_and_fails() -> None:
     result = tasks.wait_forever.enqueue()
     wait_for(lambda: tasks.seen, lambda seen: "waiting" in seen)
-    with SyncClient(task_backends["default"].options["url"]) as client:
-        client.invocation(as_call(tasks.add)[0], result.id).cancel()
+    cancel(result)
     assert (finish(result).status, result.attempts, len(result.errors)) == ("FAILED", 1, 1)
     wait_for(lambda: tasks.seen, lambda seen: "stopped" in seen)
 

@@ -5,6 +5,7 @@ from collections.abc import Callable
 import pytest
 from tests.support.polling import wait_for
 
+from perdure import current_step
 from perdure.sdk.steps.step_attempt import StepAttempt
 
 
@@ -20,3 +21,8 @@ def start_timeouts_when(monkeypatch: pytest.MonkeyPatch, is_ready: Callable[[], 
         start_clock(attempt)
 
     monkeypatch.setattr(StepAttempt, "start_clock", start_when_ready)
+
+
+def overrun() -> None:
+    """Blocks a step's thread until it is told to stop, as a slow call would: without noticing."""
+    wait_for(lambda: current_step()._should_stop)

@@ -10,6 +10,7 @@ import inspect
 import re
 import socket
 from collections.abc import Callable
+from contextvars import ContextVar
 from datetime import UTC, datetime
 from functools import cache
 from os import getpid
@@ -20,9 +21,10 @@ from django.conf import settings
 from django.utils import timezone
 from django.utils.module_loading import autodiscover_modules, import_string
 
+from perdure.core.labels import DEADLINE_MESSAGE
 from perdure.core.limits import STEP_WAIT_MS
 from perdure.django.declarations import TaskOptions, options_of
-from perdure.django.failures import AttemptFailed, TaskRetry, storable, to_task_error
+from perdure.django.failures import AttemptFailed, TaskRetry, class_path, storable, to_task_error
 from perdure.django.json_values import check_size, to_json_value
 from perdure.django.lookup import find_task, restore_task
 from perdure.django.task_pools import QUEUES_POOL, make_pool_headers
@@ -42,6 +44,8 @@ from perdure.sdk.api.handlers import Object, handler
 from perdure.sdk.api.inputs import wait_for_new_code
 from perdure.sdk.api.steps import step
 from perdure.sdk.errors import (
+    Cancelled,
+    DeadlineExceeded,
     OriginalError,
     PauseForPeople,
     RetryLater,
@@ -52,12 +56,13 @@ from perdure.sdk.errors import (
 )
 from perdure.sdk.options import to_seconds
 from perdure.sdk.own_log import warn_unsupported
+from perdure.sdk.protocol import commands
 from perdure.sdk.retries import Retry
 from perdure.sdk.runtime.causes import find_fault, find_result
 from perdure.sdk.runtime.handler_attempt import current, current_if_any
 from perdure.sdk.serialization.codecs import codec_for
 from perdure.sdk.source_location import find_raising_line
-from perdure.sdk.steps.current_step import current_step, running_step
+from perdure.sdk.steps.current_step import current_step, running_step, settled_results
 
 if TYPE_CHECKING:
     from perdure.sdk.serving.check.problems import ReplayProblem
@@ -69,8 +74,11 @@ _FIRST_DELAY_S = STEP_WAIT_MS / 1000 + 0.1
 _POOLS = QUEUES_POOL + "/{input:/queue}"
 # With these errors, a step may give up although the task hasn't reported a final failure.
 _UNREPORTED = (TimeoutError, ChildProcessError, RetryLater, AttemptFailed)
-_FAILURE_COUNT = re.compile(r"step \S+ failed (\d+) times")
+_FAILURE_COUNT = re.compile(r"step \S+ failed (?:once|(\d+) times)")
+_REPORT_STEP = "task_finished"
 _USUAL_URGENCY = 3  # on a scale from 0 (highest priority) to 7
+# The attempts that may have started, which a cancelled handler can't learn from the task's step.
+_started_attempts: ContextVar[list[int]] = ContextVar("started_attempts")
 
 
 class Enqueued(msgspec.Struct, frozen=True, kw_only=True):
@@ -210,16 +218,63 @@ async def _run_as_step(path: str, call: Enqueued) -> Outcome:
     # The journal must not depend on the name of a named task's function.
     name = path.rpartition(".")[2] if path == options.name else task.name
     run = _step_of(name, inspect.iscoroutinefunction(task.func), tries, options)
+    attempt = current()
+    # Only this attempt's own threads and coroutines can report that the task has started.
+    is_unobserved = attempt.journal.peek() is not None or bool(options.process)
+    failures = sum(each.count for each in attempt.steps.failed_attempts.values())
+    started = [failures or 1] if is_unobserved else []
+    _started_attempts.set(started)
+    settled_results.set([])
+    try:
+        return await _run_and_report(run, path, call)
+    except asyncio.CancelledError:
+        if attempt.is_over or not started:
+            raise
+        is_late = 0 < attempt.start.deadline_ms <= attempt.clock.now_ms()
+        reason = DeadlineExceeded(DEADLINE_MESSAGE) if is_late else Cancelled("cancelled")
+        if (outcome := await _report_ending(path, call, reason, started[-1])) is None:
+            raise
+        return outcome
+
+
+async def _run_and_report(run: Callable[..., Any], path: str, call: Enqueued) -> Outcome:
+    """Runs a task's step, and sends ``task_finished`` if the last attempt was unable to."""
     try:
         outcome: Outcome = await run(path, invocation().id, call)
     except StepFailed as error:
-        if isinstance(error, TaskFailed) or not error.caused_by(*_UNREPORTED):
+        if isinstance(error, TaskFailed):
             raise
-        # The task was interrupted before it could send `task_finished`, so send it from a new step.
-        report = step(_report_interruption, name="task_finished")
-        attempts = int(count[1]) if (count := _FAILURE_COUNT.match(error.message)) else 1
-        outcome = await report(path, invocation().id, call, error._original, attempts)
+        count = _FAILURE_COUNT.match(error.message)
+        attempts = int(count[1] or 1) if count else 1
+        if error.caused_by(*_UNREPORTED):
+            report = step(_report_interruption, name=_REPORT_STEP)
+            await report(path, invocation().id, call, error._original, attempts)
+        elif count and not error.caused_by(TerminalError):  # for example, it crashed its worker
+            await _report_ending(path, call, error, attempts)
+        raise
     return outcome
+
+
+async def _report_ending(
+    path: str, call: Enqueued, error: TerminalError, attempts: int
+) -> Outcome | None:
+    """Sends ``task_finished`` for a task that ends with ``error``, unless it has been sent.
+
+    Returns the task's outcome if receivers have already been told that the task succeeded.
+    """
+    journal, id, announced = current().journal, invocation().id, settled_results.get()
+    recorded, expected = journal.peek(), commands.run(journal.last_completion + 1, _REPORT_STEP)
+    if recorded is not None and not commands.fits(recorded, expected, is_strict=False):
+        return None  # the task never started, or the journal is from release 0.8.0 or earlier
+
+    # This starts once the task has stopped. It takes no arguments, as they could differ on replay.
+    def report() -> Outcome | None:
+        if not announced:
+            reason = TaskError(exception_class_path=class_path(error), traceback=str(error))
+            _send_failure(path, id, call, reason, attempts)
+        return announced[-1] if announced else None
+
+    return await step(report, name=_REPORT_STEP)()
 
 
 def _check_pool_support(name: str) -> None:
@@ -264,11 +319,9 @@ def _report_interruption(
 
     A task can't do this itself if its last attempt timed out or its process died.
     """
-    result, exception = _begin(path, id, call), error.classes[0].replace(":", ".")
-    set_fields(result, status=TaskResultStatus.FAILED, finished_at=timezone.now())
-    set_fields(result, worker_ids=result.worker_ids[:1] * attempts)
-    result.errors.append(TaskError(exception_class_path=exception, traceback=error.traceback))
-    task_finished.send_robust(_sender_of(call), task_result=result)
+    exception = error.classes[0].replace(":", ".")
+    reason = TaskError(exception_class_path=exception, traceback=error.traceback)
+    result = _send_failure(path, id, call, reason, attempts)
     raise TaskFailed(
         f"{exception.rpartition('.')[2]}: {error.message}",
         exception=exception,
@@ -278,6 +331,16 @@ def _report_interruption(
         classes=error.classes,
         location=error.location,
     )
+
+
+def _send_failure(path: str, id: str, call: Enqueued, error: Any, attempts: int) -> Any:
+    """Sends ``task_finished`` with a failed ``TaskResult``, and returns that result."""
+    result = _make_running_result(path, id, call, attempts)
+    result.errors.append(error)
+    set_fields(result, status=TaskResultStatus.FAILED, finished_at=timezone.now())
+    if current_step()._settle(None):
+        task_finished.send_robust(_sender_of(call), task_result=result)
+    return result
 
 
 def read_clock() -> datetime:
@@ -392,10 +455,17 @@ async def _run_async(path: str, id: str, call: Enqueued) -> Outcome:
 
 
 def _begin(path: str, id: str, call: Enqueued) -> Any:
-    """Builds a ``TaskResult`` in the ``RUNNING`` state for the current attempt."""
+    """Notes that an attempt is starting, and returns its ``TaskResult``."""
+    attempt = current_step()
+    _started_attempts.get([]).append(attempt.attempt)
+    attempt.raise_if_cancelled()  # the handler may have just concluded that it never started
+    return _make_running_result(path, id, call, attempt.attempt)
+
+
+def _make_running_result(path: str, id: str, call: Enqueued, attempts: int) -> Any:
     result, now = make_result(path, id, call), timezone.now()
     # Django counts attempts by worker ID. Earlier workers are unknown here, so repeat this one.
-    workers = [f"{socket.gethostname()}:{getpid()}"] * current_step().attempt
+    workers = [f"{socket.gethostname()}:{getpid()}"] * attempts
     set_fields(result, status=TaskResultStatus.RUNNING, started_at=now, last_attempted_at=now)
     set_fields(result, worker_ids=workers)
     return result
@@ -409,13 +479,16 @@ def _arguments(result: Any) -> list[Any]:
 def _succeed(result: Any, value: Any) -> Outcome:
     """Marks ``result`` as successful, and returns the ``Outcome`` to record in the journal.
 
-    Raises ``TypeError`` or ``ValueError`` if ``value`` isn't JSON-serializable or is too large.
+    Raises ``TypeError`` or ``ValueError`` if ``value`` isn't JSON-serializable or is too large, and
+    ``CancelledError`` if a timeout or cancellation has overruled it.
     """
     value = to_json_value(value, allows_nan=True)
     outcome = Outcome(value=value, started_at=result.started_at, workers=[*result.worker_ids])
     check_size(codec_for(Outcome).record(outcome)[0], "the task's return value")
-    set_fields(result, status=TaskResultStatus.SUCCESSFUL, finished_at=timezone.now())
     set_fields(result, _return_value=normalize_json(value))  # a copy, for signal receivers
+    if not current_step()._settle(outcome):
+        raise asyncio.CancelledError
+    set_fields(result, status=TaskResultStatus.SUCCESSFUL, finished_at=timezone.now())
     return outcome
 
 
@@ -431,7 +504,10 @@ def _fail(result: Any, error: BaseException, has_returned: bool) -> TerminalErro
     """
     attempt = running_step.get()
     # There is no running step if the garbage collector is closing the coroutine.
-    if attempt is None or attempt.is_cancelled or _is_interrupted(error):
+    if attempt is None or _is_interrupted(error):
+        raise error
+    is_stopped = not has_returned and attempt.is_cancelled
+    if is_stopped and find_result(error, (), is_replayed=False) is None:
         raise error
     retry = options_of(result.task).retry
     is_mistake = retry is not None and retry.is_mistake(find_fault(error))
@@ -442,6 +518,8 @@ def _fail(result: Any, error: BaseException, has_returned: bool) -> TerminalErro
         if isinstance(error, RetryLater | PauseForPeople):
             raise error
         raise AttemptFailed.of(error, attempt.attempt, result.worker_ids[-1], is_mistake) from error
+    if not attempt._settle(None):
+        raise error
     recorded = to_task_error(error)
     set_fields(result, status=TaskResultStatus.FAILED, finished_at=timezone.now())
     result.errors.append(recorded)

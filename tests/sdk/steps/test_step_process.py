@@ -1,6 +1,7 @@
 """Steps with ``process=True``, in real processes."""
 
 import asyncio
+import atexit
 import functools
 import logging
 import os
@@ -102,6 +103,13 @@ def clean_up(folder: str) -> None:
     finally:
         threading.Event().wait(0.2)  # a slow cleanup
         Path(folder, "cleaned").write_text(str(current_step().is_cancelled))
+
+
+@step(process=True, timeout=0.3, retry=TWICE)
+def exit_slowly(folder: str) -> int:
+    atexit.register(signal.pause)
+    atexit.register(Path(folder, "ready").touch)
+    return current_step().attempt
 
 
 @step(process=True)
@@ -286,6 +294,11 @@ def test_process_group_is_killed_if_it_ignores_sigterm(durable, tmp_path, monkey
     assert not any(map(is_alive, (tmp_path / "pids").read_text().split()))
 
 
+def test_timeout_while_the_process_exits_keeps_the_result(durable, tmp_path, monkeypatch):
+    start_timeouts_when(monkeypatch, (tmp_path / "ready").exists)
+    assert run(durable, exit_slowly, str(tmp_path)).result == "1"
+
+
 def test_handler_continues_only_after_the_cleanup(durable, tmp_path):
     read = step(Path.read_text)
 
@@ -327,6 +340,7 @@ def test_once_is_refused():
 
 SCRIPT = """
 import asyncio
+import atexit
 from contextvars import ContextVar
 from dataclasses import dataclass
 from perdure import Embedded, Service, step
