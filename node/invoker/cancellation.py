@@ -75,7 +75,7 @@ def end_cancelled(
 ) -> list[Effect]:
     """Returns the effects that complete an invocation as cancelled without running its handler.
 
-    They also cancel the invocation's pending calls, as the handler would have done. The effects may
+    They also cancel the invocation's pending calls, except for compensations. The effects may
     not fit in one log record.
     """
     row = store.invocations.get(invocation)
@@ -101,6 +101,8 @@ def _cancel_calls(
         if entry is None or entry.call is None or entry.type != MessageType.CALL_COMMAND:
             continue
         call = pb.CallCommandMessage.FromString(entry.payload)
+        if call.is_compensation:
+            continue
         child = invocation_of_call(
             store, invocation, entry.call, call.invocation_id_notification_idx
         )
