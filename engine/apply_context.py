@@ -75,6 +75,7 @@ class ApplyContext:
         "partition",
         "partition_count",
         "pools",
+        "proposed_at_ms",
         "refusal",
         "store",
     )
@@ -86,6 +87,7 @@ class ApplyContext:
         partition_count: int,
         lsn: int,
         now_ms: int,
+        proposed_at_ms: int,
     ) -> None:
         self.store = store
         self.partition = partition
@@ -93,6 +95,9 @@ class ApplyContext:
         self.lsn = lsn
         # The record's timestamp, which is the only clock that the engine may use.
         self.now_ms = now_ms
+        # The same timestamp, before it was raised to the partition's time. It keeps moving after a
+        # clock has stepped back, and serves only to tell runs apart.
+        self.proposed_at_ms = proposed_at_ms
         self.actions: list[Action] = []
         # The attempt whose effects are being applied, if any.
         self.attempt: Effects | None = None

@@ -165,9 +165,10 @@ class StateMachine:
         # is after a clock that was far ahead, because keeping its time would extend the retention
         # of all later invocations.
         was_ahead = store.time_ms - now_ms > CLOCK_BACK_MS_MAX
+        raw_ms = now_ms
         if not was_ahead and now_ms < store.time_ms:
             now_ms = store.time_ms
-        context = ApplyContext(store, self._partition, self._partition_count, lsn, now_ms)
+        context = ApplyContext(store, self._partition, self._partition_count, lsn, now_ms, raw_ms)
         if was_ahead and store.apply_version != FLOW_CONTROL:  # that version has no rate limits
             # Otherwise, rate limits would block until that future time.
             pools.on_rules_changed(context)

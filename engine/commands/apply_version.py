@@ -167,6 +167,8 @@ DERIVED_SEEDS = 8
 """A child or a next run that is repeated after a restore keeps its seed. A rerun doesn't."""
 HOST_WAITS = 8
 """An invocation can release its slots in pools and scopes while its host is missing."""
+DISTINCT_SEEDS = 9
+"""Runs that reuse an ID get different seeds, even while the partition's time stands still."""
 
 
 def version_of_release(release: str) -> int:

@@ -2,7 +2,6 @@
 
 import msgspec
 
-from perdure.core.hashing import random_seed_of_run
 from perdure.core.ids import InvocationId
 from perdure.core.invariant import invariant
 from perdure.engine.apply_context import TIME_MS_MAX, ApplyContext
@@ -13,7 +12,6 @@ from perdure.engine.commands.apply_version import (
     HOST_QUEUES,
     LABELS,
     RETRY_FACTS,
-    SEEDS_BY_TIME,
     UNIQUE_KEYS,
 )
 from perdure.engine.commands.commands import Attach, Complete, Invoke
@@ -22,6 +20,7 @@ from perdure.engine.invocations.invocation_streams import expect_end
 from perdure.engine.invocations.journal_writer import JournalWriter, run_session, update_indexes
 from perdure.engine.invocations.keyed_calls import one_way_sink
 from perdure.engine.invocations.repeated_starts import attach_or_refuse
+from perdure.engine.invocations.run_identity import distinct_time_ms, make_seed
 from perdure.engine.pools.shared_pools import request_first_slot
 from perdure.engine.tables.calls import OTHER_CALLERS, Mark
 from perdure.engine.tables.invocations import (
@@ -64,7 +63,6 @@ def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Reje
         return _handle_existing(context, command, known)
     if command.flow is not None and (rejection := _find_rejection(context, command)) is not None:
         return rejection
-    has_seed = context.store.apply_version >= SEEDS_BY_TIME
     group = unique = b""
     if (coalescing := command.coalescing) is not None:
         is_unique = coalescing.on_conflict and context.store.apply_version >= UNIQUE_KEYS
@@ -79,7 +77,7 @@ def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Reje
         command.idempotency_key,
         command.completion_retention_ms,
         command.journal_retention_ms,
-        random_seed=random_seed_of_run(command.id, context.now_ms) if has_seed else 0,
+        random_seed=make_seed(context, command.id),
         flow=command.flow,
         unique=unique,
     )
@@ -90,7 +88,8 @@ def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Reje
     if command.host and context.store.apply_version >= HOST_QUEUES:
         spec = msgspec.structs.replace(spec, host=command.host)
     if command.seed and context.store.apply_version >= DERIVED_SEEDS:
-        spec = msgspec.structs.replace(spec, random_seed=command.seed, derived_at_ms=context.now_ms)
+        derived_at_ms = distinct_time_ms(context)
+        spec = msgspec.structs.replace(spec, random_seed=command.seed, derived_at_ms=derived_at_ms)
     entry = Entry(MessageType.INPUT_COMMAND, command.input, context.now_ms)
     context.store.journal.put(command.id, index_suffix(0), entry)
     if command.execute_at_ms:

@@ -9,7 +9,12 @@ import msgspec
 from perdure.core.hashing import digest_of, random_seed, random_seed_of_run
 from perdure.core.ids import InvocationId
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.commands.apply_version import DERIVED_SEEDS, LIFECYCLE
+from perdure.engine.commands.apply_version import (
+    DERIVED_SEEDS,
+    DISTINCT_SEEDS,
+    LIFECYCLE,
+    SEEDS_BY_TIME,
+)
 from perdure.engine.invocations.transition_types import ContinueHandover, RerunHandover
 from perdure.engine.tables.invocations import Spec
 from perdure.proto import service_pb2 as pb
@@ -29,12 +34,26 @@ def run_of(target: InvocationId, spec: Spec) -> Run:
     return spec.run or Run(0, seed)
 
 
+def make_seed(context: ApplyContext, target: InvocationId) -> int:
+    """Returns the seed of a new invocation, or 0 if it is derived from the ID alone."""
+    version = context.store.apply_version
+    if version >= DISTINCT_SEEDS:
+        return _fresh_seed(context, target, 0)
+    return random_seed_of_run(target, context.now_ms) if version >= SEEDS_BY_TIME else 0
+
+
+def distinct_time_ms(context: ApplyContext) -> int:
+    """Returns the time that tells a record from one that had the same LSN before a restore."""
+    is_distinct = context.store.apply_version >= DISTINCT_SEEDS
+    return context.proposed_at_ms if is_distinct else context.now_ms
+
+
 def renew(handover: ContinueHandover) -> None:
     """Assigns a new run number and seed after ``continue_as_new``."""
     context = handover.context
     has_digest = handover.continuation.signals_digest is not None
     if has_digest and context.store.apply_version >= DERIVED_SEEDS:
-        seed, derived_at_ms = _derive_seed(handover), context.now_ms
+        seed, derived_at_ms = _derive_seed(handover), distinct_time_ms(context)
     else:
         seed, derived_at_ms = _fresh_seed(context, handover.id, handover.spec.random_seed), 0
     declared_input = handover.continuation.declared_input
@@ -102,4 +121,5 @@ def _fresh_seed(context: ApplyContext, target: InvocationId, previous: int) -> i
     """Returns a seed that no other run has had. A restore reuses LSNs, so the time counts too."""
     if context.store.apply_version < DERIVED_SEEDS:
         return random_seed_of_run(target, previous + context.lsn)
-    return int.from_bytes(digest_of(target, previous, context.lsn, context.now_ms)[:8]) or 1
+    digest = digest_of(target, previous, context.lsn, distinct_time_ms(context))
+    return int.from_bytes(digest[:8]) or 1

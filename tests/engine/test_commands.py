@@ -253,7 +253,7 @@ def test_timer_fires_once() -> None:
 def test_start_of_unknown_invocation_is_ignored() -> None:
     harness = EngineHarness()
     partition = harness.partitions[0]
-    context = ApplyContext(partition.store, partition.machine._partition, 1, 1, 0)
+    context = ApplyContext(partition.store, partition.machine._partition, 1, 1, 0, 0)
     start_scheduled(context, harness.new_id(), 1)
     assert context.actions == []
 

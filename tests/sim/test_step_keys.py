@@ -156,6 +156,12 @@ class Approval(Workflow, elsewhere=True):
         await self.approver.resolve(approver)
 
 
+class TopUp(Workflow, retention=0, elsewhere=True):
+    @handler
+    async def run(self, hops: list[str], amount: int) -> None:
+        await follow(hops, amount)
+
+
 class RestorableNode(SingleNode):
     async def back_up(self) -> None:
         await asyncio.sleep(1)
@@ -203,7 +209,7 @@ def count_bookings() -> int:
 
 def simulate(seed: int, hops: list[str], story: Callable[..., Awaitable[None]]) -> None:
     async def main() -> None:
-        await node.start(App(shop, Account, Approval))
+        await node.start(App(shop, Account, Approval, TopUp))
         try:
             order = await node.client().send(relay, ["start", *hops], 0)
             await node.back_up()
@@ -267,6 +273,36 @@ def test_reruns_and_lost_calls_get_new_keys() -> None:
         assert count_bookings() == len(seen) == 5
 
     simulate(0, [], story)
+
+
+@pytest.mark.parametrize("seed", chosen(share=32))
+@pytest.mark.parametrize("restores", [False, True])
+def test_reused_id_gets_new_keys_after_the_clock_steps_back(restores: bool, seed: int) -> None:
+    async def story(node: RestorableNode, order: Any) -> None:
+        node.clock.offset_ms -= dice.randrange(30_000, 55_000)
+        for count in range(1, 4):
+            if restores:
+                await node.restore()
+            await asyncio.wait_for(node.client().call(TopUp("ada").run, hops, 0), 10)
+            await asyncio.sleep(1)
+            assert count_bookings() == len(set(keys)) == count, hops
+
+    dice = random.Random(seed)
+    hops = dice.sample(("call", "send", "unique", "object", "continue"), dice.randrange(4))
+    simulate(seed, [], story)
+
+
+@pytest.mark.parametrize("hop", ["call", "continue"])
+def test_run_that_reads_a_late_clock_gets_new_keys(hop: str) -> None:
+    async def story(node: RestorableNode, order: Any) -> None:
+        node.clock.offset_ms -= 50_000
+        for count in (1, 2):
+            await node.restore()
+            await order.signal("start", "")
+            await asyncio.sleep(10)
+            assert len(set(keys)) == count
+
+    simulate(0, [hop, "clock"], story)
 
 
 @pytest.mark.parametrize("hop", ["call", "continue"])

@@ -55,13 +55,14 @@ class _VirtualLoop(OrderedLoop):
     """The event loop, which is also the clock."""
 
     monotonic = OrderedLoop.time
+    offset_ms = 0  # the error of the wall clock
 
     def __init__(self) -> None:
         super().__init__(seed=0)
         self.set_task_factory(None)
 
     def now_ms(self) -> int:
-        return _EPOCH_MS + round(self._now * 1000)
+        return _EPOCH_MS + self.offset_ms + round(self._now * 1000)
 
     def _collect(self, loop: object, context: dict[str, Any]) -> None:
         if "handle" in context:  # a callback has raised, as opposed to a task that was abandoned
