@@ -44,11 +44,12 @@ _SHOWN_MAX = 20
 @label_option
 @click.option(
     "--include",
-    type=click.Choice(("handled", "superseded", "cancelled", "unverified")),
+    type=click.Choice(("handled", "superseded", "cancelled", "unverified", "saga_succeeded")),
     multiple=True,
     help="Also retry invocations that are skipped by default: the caller handled the failure "
     "(handled), a newer call replaced it (superseded), it failed after a cancellation (cancelled), "
-    "or it can't be checked for at-most-once steps (unverified). May be repeated.",
+    "it can't be checked for skipped compensations or at-most-once steps (unverified), or it would "
+    "repeat a saga that succeeded (saga_succeeded). May be repeated.",
 )
 @dry_run_option
 @confirm_option

@@ -40,6 +40,7 @@ class MessageType(IntEnum):
     HOLD = 0x03F5  # a ``Hold`` (pool_holds.py)
     ATTEMPT_REPORT = 0x03F6  # an ``AttemptReport`` (step_reports.py)
     UNREAD_SIGNAL = 0x03F7  # a warning that an abandoned wait has taken a signal, as text
+    SAGA_OPENED = 0x03F8  # the attempt has entered its first saga
 
     INPUT_COMMAND = 0x0400
     OUTPUT_COMMAND = 0x0401

@@ -85,7 +85,13 @@ from perdure.admin.api.objects import objects, promises, state, state_scan
 from perdure.admin.api.openapi.admin_document import api_document
 from perdure.admin.api.operations import actions, batches, jobs, retries, retry_batches, retry_order
 from perdure.admin.api.operations.actions import ACCEPT_ARGUMENTS, FROM_ENTRY, FROM_STEP
-from perdure.admin.api.rerun_safety import descendants, repeated_calls, started_steps, undone_calls
+from perdure.admin.api.rerun_safety import (
+    descendants,
+    repeated_calls,
+    started_steps,
+    undone_calls,
+    unreported_sagas,
+)
 from perdure.admin.api.triggers import (
     databases,
     hooks,
@@ -152,6 +158,7 @@ ROUTES: tuple[Route[Endpoint], ...] = (
     *retries.ROUTES,
     *retry_order.ROUTES,
     *started_steps.ROUTES,
+    *unreported_sagas.ROUTES,
     *undone_calls.ROUTES,
     *jobs.ROUTES,
     *erase.ROUTES,

@@ -187,6 +187,10 @@ class RejoinPools(msgspec.Struct, frozen=True, array_like=True, tag=20, gc=False
     failures: int
 
 
+class NoteSaga(msgspec.Struct, frozen=True, array_like=True, tag=21, gc=False):
+    """Records that the invocation's handler uses sagas."""
+
+
 Effect = (
     Append
     | CompleteRun
@@ -207,4 +211,5 @@ Effect = (
     | RecordRetry
     | AwaitHost
     | RejoinPools
+    | NoteSaga
 )

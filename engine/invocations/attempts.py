@@ -30,6 +30,7 @@ from perdure.engine.commands.effects import (
     End,
     Fail,
     HoldBack,
+    NoteSaga,
     PauseAttempt,
     RecordAttempt,
     RecordRetry,
@@ -78,6 +79,7 @@ from perdure.engine.tables.invocations import (
 )
 from perdure.engine.tables.journal import EventKind
 from perdure.engine.tables.keys import index_suffix
+from perdure.engine.tables.saga_handlers import add_saga_handler
 from perdure.engine.tables.timers import HAS_STEP_MARKS
 from perdure.engine.tables.workflow_uses import ReusableKind
 from perdure.proto.frames import MessageType
@@ -107,8 +109,7 @@ def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale |
                 if effect.call is not None and effect.call.kind == ReusableKind.START:
                     effect = identify_start(context.store, command.id, row.spec, effect)
                 index = journal.append(effect.type_code, effect.payload, effect.call)
-                apply_command = EFFECTS.get(effect.type_code)
-                if apply_command is not None:
+                if (apply_command := EFFECTS.get(effect.type_code)) is not None:
                     invocation = CommandContext(context, command.id, row.spec, journal, group)
                     apply_command(invocation, effect)
             else:
@@ -136,9 +137,10 @@ def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale |
                 request_hold(context, row.spec, effect)
             case RequestPermit():
                 request_permit(context, command.id, row.spec, effect.pool)
+            case NoteSaga():
+                add_saga_handler(context.store, row.spec.target.handler_name())
             case Attempted():
-                if effect.failure is not None:
-                    hooks.on_retrying(context, command.id, row.spec, effect.failure)
+                _note_attempts(context, command.id, row, effect)
             case Yield() if not row.is_pausing:
                 if effect.event is not None:
                     journal.add_event(EventKind.TRANSIENT_ERROR, effect.event)
@@ -148,6 +150,13 @@ def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale |
     running = Invoked(row.spec, journal.progress(), row.session, row.is_pausing)
     context.store.invocations.put(command.id, running)
     return Recorded(tuple(indices), tuple(completions), journal.length, True)
+
+
+def _note_attempts(
+    context: ApplyContext, target: InvocationId, row: Invoked, effect: Attempted
+) -> None:
+    if effect.failure is not None:
+        hooks.on_retrying(context, target, row.spec, effect.failure)
 
 
 def _note_step_mark(context: ApplyContext) -> None:

@@ -35,7 +35,14 @@ from perdure.core.errors import (
 from perdure.core.labels import Labels, check_label_count, merge_labels, parse_labels
 from perdure.core.limits import EVENT_TEXT_CHARACTERS_MAX, FRAME_BYTES_MAX, FUTURE_DEPTH_MAX
 from perdure.engine.commands.actions import Recorded
-from perdure.engine.commands.effects import Append, CompleteRun, Effect, ReportSteps, SetLabels
+from perdure.engine.commands.effects import (
+    Append,
+    CompleteRun,
+    Effect,
+    NoteSaga,
+    ReportSteps,
+    SetLabels,
+)
 from perdure.engine.invocations.await_tree import depth, is_empty
 from perdure.engine.invocations.notifications import CANCEL_SIGNAL
 from perdure.engine.tables.futures import Combinator, Future
@@ -147,7 +154,15 @@ class PermitRequest(msgspec.Struct, frozen=True):
     step: str
 
 
-Event = StepReport | AttemptReport | Hold | PermitRequest | ReceivedPublication | UnreadSignal
+Event = (
+    StepReport
+    | AttemptReport
+    | Hold
+    | PermitRequest
+    | ReceivedPublication
+    | UnreadSignal
+    | NoteSaga
+)
 
 
 class Received(msgspec.Struct):
@@ -179,6 +194,7 @@ class Attempt:
     _timers: dict[int, int] | None = None  # wake-up times by completion id
     # True if the SDK reported a wait with no step running, and nothing has happened since.
     has_reported_wait = False
+    has_opened_saga = False
 
     def __init__(
         self,
@@ -505,6 +521,9 @@ class Attempt:
                 self._on_labels(payload, received)
             case MessageType.UNREAD_SIGNAL if offered.retry_times:
                 received.events.append(UnreadSignal(_read_text(payload)))
+            case MessageType.SAGA_OPENED if offered.sagas:
+                self.has_opened_saga = True
+                received.events.append(NoteSaga())
             case MessageType.HOLD:
                 received.events.append(decode_hold(payload))
             case MessageType.PERMIT_REQUEST:
@@ -741,5 +760,5 @@ def _status_text(status: int) -> str:
 _ERROR_KINDS: dict[int, type[AttemptError]] = {570: JournalMismatch, 571: AttemptError}
 _BEHAVIORS = {pb.RETRY: Behavior.RETRY, pb.PAUSE: Behavior.PAUSE, pb.FAIL: Behavior.FAIL}
 _USUALLY_AWAITED = frozenset(type_code for type_code, each in COMMANDS.items() if each.is_awaited)
-_NO_ENTRY = (SetLabels, ReportSteps)  # effects that add nothing to the journal
+_NO_ENTRY = (NoteSaga, SetLabels, ReportSteps)  # effects that add nothing to the journal
 _COMBINATORS = frozenset(int(combinator) for combinator in Combinator)

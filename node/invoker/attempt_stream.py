@@ -36,18 +36,20 @@ from perdure.core.limits import (
 from perdure.engine.commands.actions import Outcome, Recorded, Stale
 from perdure.engine.commands.apply_version import (
     LABELS,
+    SAGA_HANDLERS,
 )
-from perdure.engine.commands.effects import AttemptFailed, Effect, HoldBack
+from perdure.engine.commands.effects import AttemptFailed, Effect, HoldBack, NoteSaga
 from perdure.engine.pools.rules import rule_of
 from perdure.engine.tables.invocations import FlowControl, Invoked, Spec
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import path_of, pools_of
+from perdure.engine.tables.saga_handlers import is_saga_handler
 from perdure.node.invoker.attempt_protocol import (
     Attempt,
-    Event,
     Failed,
     PermitRequest,
+    Received,
     Terminal,
     content_type_of,
     fail,
@@ -479,7 +481,7 @@ class AttemptStream:
         received = protocol.on_bytes(data, self._resolver)
         self._mark_active()
         if received.events:
-            size = self._on_events(received.events, size)
+            size = self._on_events(received, size)
         if self.trace is not None:
             self.trace.received(received.effects)
         effects = received.effects
@@ -566,7 +568,7 @@ class AttemptStream:
         if self._is_sleeping():
             self.suspend()
 
-    def _on_events(self, events: list[Event], size: int) -> int:
+    def _on_events(self, received: Received, size: int) -> int:
         """Handles the messages of protocol extensions that arrived in a chunk of ``size`` bytes.
 
         For backpressure, a publication's bytes are reported as consumed only after it is written.
@@ -575,7 +577,7 @@ class AttemptStream:
         report: StepReport | None = None
         attempts: list[AttemptReport] = []
         requests: list[PermitRequest] = []
-        for event in events:
+        for event in received.events:
             match event:
                 case ReceivedPublication():
                     held = min(event.size, size)
@@ -587,6 +589,10 @@ class AttemptStream:
                     attempts.append(event)  # they share a record
                 case UnreadSignal():
                     self._warn(event)
+                case NoteSaga() if self._is_first_saga():
+                    # It shares the fate of the saga's first commands, and must not follow them.
+                    received.effects.insert(0, event)
+                    received.flags.insert(0, False)
                 case Hold():
                     self._hold_pool(event)
                 case PermitRequest():
@@ -599,6 +605,11 @@ class AttemptStream:
         for request in requests:
             self._request_permit(request.step)
         return size
+
+    def _is_first_saga(self) -> bool:
+        """Returns whether the partition has yet to record that the handler uses sagas."""
+        store, handler = self.session.ports.store, self._row.spec.target.handler_name()
+        return store.apply_version >= SAGA_HANDLERS and not is_saga_handler(store, handler)
 
     def _warn(self, warning: AttemptError) -> None:
         """Records a warning as a failure so that operators see it. The attempt keeps running."""

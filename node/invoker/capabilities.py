@@ -34,6 +34,8 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     pool_holds: bool = False
     # In a pool, the SDK requests a permit before it retries a step.
     retry_permits: bool = False
+    # The SDK reports when the attempt opens a saga.
+    sagas: bool = False
 
 
 @lru_cache
@@ -56,4 +58,5 @@ def capabilities_of(
         hosts=version >= versions.HOST_QUEUES,
         pool_holds=apply_version >= versions.POOL_HOLDS,
         retry_permits=version >= versions.RATE_LIMITED_RETRIES,
+        sagas=is_perdure_sdk,
     )

@@ -17,6 +17,7 @@ from perdure.engine.pools.rules import is_rate_limited
 from perdure.engine.tables.invocations import Invoked
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
+from perdure.engine.tables.saga_handlers import is_saga_handler
 from perdure.node.invoker.attempt_protocol import Failed
 from perdure.node.invoker.attempt_records import record_of_handler, restore_step_error
 from perdure.node.invoker.cancellation import end_cancelled, fails_as_before_cancel
@@ -134,5 +135,15 @@ def _add_row(facts: FailureFacts, session: "InvocationSession", row: Invoked) ->
         is_moved=is_moved,
         is_pausing=row.session == session.session and row.is_pausing,
         cancellation=end_cancelled(store, session.id, failure) if is_repeated else (),
+        may_owe_compensations=_may_owe_compensations(session, row),
         pool=pool,
     )
+
+
+def _may_owe_compensations(session: "InvocationSession", row: Invoked) -> bool:
+    protocol = session.attempt.protocol if session.attempt is not None else None
+    if row.progress.command_count <= 1 and not (protocol and protocol.has_commands):
+        return False  # It has done nothing.
+    if (protocol and protocol.has_opened_saga) or (session.route and session.route.hides_sagas):
+        return True
+    return is_saga_handler(session.ports.store, row.spec.target.handler_name())

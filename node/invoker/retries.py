@@ -10,6 +10,7 @@ from collections.abc import Collection, Sequence
 from copy import copy
 
 import msgspec
+from msgspec.structs import replace
 
 from perdure.core.entropy import Entropy
 from perdure.core.errors import AbortTimeout, HandlerFailed, JournalMismatch
@@ -179,6 +180,8 @@ class FailureFacts(msgspec.Struct, frozen=True, kw_only=True):
     # If the handler failed in the same way before it was cancelled, the effects that complete the
     # cancellation on its behalf.
     cancellation: Sequence[Effect] = ()
+    # The run may be inside a saga, which can't compensate if the server fails the invocation.
+    may_owe_compensations: bool = False
     pool: PoolFacts | None = None
 
     @property
@@ -213,7 +216,9 @@ def decide(facts: FailureFacts, entropy: Entropy) -> Decision:
         return Decision(AttemptEnd.FAILED, [*facts.cancellation], None, counters)
     if isinstance(verdict, GiveUp):
         effects += hook_effects_at_end(facts.hooks, facts.attempts, counters)
-        return Decision(AttemptEnd.FAILED, [*effects, verdict.effect], None, counters)
+        return Decision(
+            AttemptEnd.FAILED, [*effects, _annotate(verdict.effect, facts)], None, counters
+        )
     effects += verdict.effects
     effects += hook_effects_at_retry(facts.hooks, facts.attempts, counters, failure)
     end = AttemptEnd.SUSPENDED if failed.is_pending else AttemptEnd.RETRIED
@@ -318,6 +323,14 @@ def _release_slots(facts: FailureFacts, delay_ms: float, counters: RetryState) -
     if wake_index is None and not pool.has_wake_index:
         return [back_off]
     return [ReportSteps(with_wake_index(pool.steps, wake_index)), back_off]
+
+
+def _annotate(effect: Effect, facts: FailureFacts) -> Effect:
+    """Warns of skipped compensations in the failure of an invocation that the server gives up."""
+    if not (isinstance(effect, Fail) and facts.may_owe_compensations):
+        return effect
+    message = f"{effect.failure.message} [gave up: a saga's compensations may have been skipped]"
+    return replace(effect, failure=replace(effect.failure, message=message))
 
 
 def _fail_invocation(failure: AttemptFailure) -> Fail:

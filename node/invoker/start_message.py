@@ -129,6 +129,8 @@ def _add_extensions(
     if capabilities.attempt_counts:
         steps = row.progress.steps if step_report is None else None
         start.attempts_report = b"" if steps is None else steps.report
+    if capabilities.sagas:
+        start.tracks_sagas = True
     if capabilities.labels:
         start.labels = format_labels(row.spec.labels) if row.spec.labels else ""
         start.supports_hosts = capabilities.hosts

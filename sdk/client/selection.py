@@ -227,7 +227,7 @@ class Selection:
 
         Args:
             include: The kinds of invocations to retry that are skipped by default: ``"handled"``,
-                ``"superseded"``, ``"cancelled"`` or ``"unverified"``.
+                ``"superseded"``, ``"cancelled"``, ``"unverified"`` or ``"saga_succeeded"``.
             dry_run: Whether to only report what would be retried. Defaults to False.
         """
         query = {name.replace("created_", "completed_"): text for name, text in self._query.items()}

@@ -22,6 +22,7 @@ class Capabilities(msgspec.Struct, frozen=True, gc=False):
     wakes_on_notifications: bool  # it can end a backoff when a notification arrives
     stores_step_marks: bool  # it supports at-most-once steps
     stores_unread_signals: bool  # it accepts an ``UNREAD_SIGNAL`` message
+    tracks_sagas: bool  # it accepts a ``SAGA_OPENED`` message
 
 
 def read_capabilities(fields: Container[int]) -> Capabilities:
@@ -41,4 +42,5 @@ def read_capabilities(fields: Container[int]) -> Capabilities:
         wakes_on_notifications=1039 in fields,
         stores_step_marks=1050 in fields,
         stores_unread_signals=1039 in fields,
+        tracks_sagas=1130 in fields,
     )

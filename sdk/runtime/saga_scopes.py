@@ -13,6 +13,7 @@ from contextlib import contextmanager, suppress
 
 import msgspec
 
+from perdure.proto.frames import MessageType
 from perdure.proto.runs import SAGA_SCOPE
 from perdure.sdk.errors import JournalMismatch, TerminalError
 from perdure.sdk.own_log import log as _log
@@ -64,6 +65,8 @@ class SagaScopes:
         self._awaited: list[Scope] = []  # the blocks that delay the handler's end
         self.cancelled_faults = CancelledFaults(attempt, self.tree, self._cleanups)
         attempt.journal.before_mismatch = _before_mismatch
+        if attempt.start.capabilities.tracks_sagas:  # in case the run ends without an Output
+            attempt.journal.send(MessageType.SAGA_OPENED)
 
     def applies(self) -> bool:
         """Returns False if an earlier release has recorded what happens next.

@@ -31,6 +31,7 @@ from perdure.engine.commands.effects import (
     BindHost,
     Effect,
     End,
+    NoteSaga,
     RecordAttempt,
     Suspend,
 )
@@ -158,7 +159,7 @@ class Program:
         self._effects(running, BindHost("rack-3"))
         hostless = self.harness.invoke(id=self._id(key), flow=FlowControl(key))
         self._effects(hostless, BindHost("rack-4"))
-        self._effects(hostless, AwaitHost(releases_slots=True))
+        self._effects(hostless, NoteSaga(), AwaitHost(releases_slots=True))
         sends = [e.send(number, self._id(key), e.exclusive(key)) for number in (3, 4, 5)]
         attaches = e.attach(6, running), e.attach(7, done)
         self._effects(caller, e.call(2, self._id(), e.OTHER), *sends, *attaches)

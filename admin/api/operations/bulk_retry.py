@@ -24,6 +24,7 @@ from perdure.admin.api.operations.retry_order import (
 )
 from perdure.admin.api.rerun_safety.compensations import Cleanup
 from perdure.admin.api.rerun_safety.started_steps import uses_at_most_once
+from perdure.admin.api.rerun_safety.unreported_sagas import read_saga_handlers
 from perdure.core.retry import Backoff
 from perdure.node.access.caller import Caller
 
@@ -79,7 +80,11 @@ class BulkRetry:
             unknown = (id for id in ids if id not in known)
             verdicts += (RetryVerdict(id, error=f"there is no invocation {id}") for id in unknown)
             ids = [*known]
-        self._options = replace(self._options, uses_at_most_once=await uses_at_most_once(context))
+        self._options = replace(
+            self._options,
+            uses_at_most_once=await uses_at_most_once(context),
+            saga_handlers=await read_saga_handlers(context, {}),
+        )
         self._deadline = asyncio.get_running_loop().time() + CLEANUP_WAIT_S
         selected = await read_positions(context, ids)
         self._selects_stopped |= any(each.is_stopped for each in selected)

@@ -32,7 +32,7 @@ from perdure.admin.api.rerun_safety.compensations import (
     is_cleanup_run,
     read_saga,
 )
-from perdure.admin.api.rerun_safety.descendants import read_work, survey
+from perdure.admin.api.rerun_safety.descendants import Survey, read_work, survey
 from perdure.admin.api.rerun_safety.repeated_calls import (
     Repetition,
     calls_of,
@@ -42,9 +42,11 @@ from perdure.admin.api.rerun_safety.repeated_calls import (
     has_been_stopped,
     has_newer_rerun,
 )
+from perdure.admin.api.rerun_safety.unreported_sagas import SagaHandlers, may_hide_saga
 from perdure.core.errors import NotFound, PerdureError
 from perdure.core.ids import InvocationId, PartitionId, format_invocation_id, partition_key_of
 from perdure.core.limits import BATCH_INVOCATIONS_MAX
+from perdure.engine.commands.apply_version import SAGA_HANDLERS
 from perdure.engine.invocations import workflow_uses
 from perdure.engine.invocations.shared_calls import find_summary, is_superseded
 from perdure.engine.tables.calls import HandlerCall
@@ -80,6 +82,7 @@ class RetryOptions(msgspec.Struct, frozen=True, kw_only=True):
     wanted_ids: tuple[str, ...] = ()
     orphan_ids: tuple[str, ...] = ()
     uses_at_most_once: bool = True
+    saga_handlers: SagaHandlers = SagaHandlers()
 
 
 class RetryRound(msgspec.Struct):
@@ -177,11 +180,8 @@ async def _retry(context: Context, id: str, options: RetryOptions) -> RetryVerdi
     found = await survey(context, id)
     verdict.due = found.due = found.due or sagas
     facts = replace(
-        facts,
+        _add_survey(facts, context, store, found, options),
         has_newer_calls=has_newer_success(store, target, row.spec),
-        has_started_step=found.has_started_step,
-        may_hide_step=found.has_gaps and options.uses_at_most_once,
-        cleanup=found.cleanup,
         is_caller_skipped=facts.is_caller_skipped or id in options.orphan_ids,
     )
     decision = decide(facts, options.include)
@@ -216,20 +216,37 @@ async def _resume(
     options: RetryOptions,
 ) -> RetryVerdict:
     """Reruns an invocation from its failed compensation, if that is safe to repeat."""
-    saga = read_saga(context.gateway.store(partition_key_of(target)), target, row)
+    store = context.gateway.store(partition_key_of(target))
+    saga = read_saga(store, target, row)
     is_safe = saga.state == "resumable"
     if saga.call is not None:
         call_id = format_invocation_id(saga.call)
         call, found = await read_work(context, call_id), await survey(context, call_id)
-        may_repeat_step = found.has_started_step or (found.has_gaps and options.uses_at_most_once)
+        facts = _add_survey(Facts(), context, store, found, options)
         is_pending = call.state == "failed" and call.has_full_journal and not call.rerun_id
-        is_safe = is_pending and found.cleanup == "done" and not may_repeat_step
+        is_safe = is_pending and decide(facts).skip is None
     if not is_safe:
         return replace(verdict, skip="compensation_failed")
     if options.dry_run:
         return verdict
     run = await rerun(context, target, saga.entry, options.deployment, is_retry=True)
     return _with_run(verdict, run)
+
+
+def _add_survey(
+    facts: Facts, context: Context, store: PartitionStore, work: Survey, options: RetryOptions
+) -> Facts:
+    """Adds the facts about the work that a retry would repeat."""
+    # Until the upgrade is complete, no handlers are recorded, and other nodes may lack the route.
+    knows_handlers, catalogue = store.apply_version >= SAGA_HANDLERS, context.registry.catalogue
+    return replace(
+        facts,
+        has_started_step=work.has_started_step,
+        may_hide_step=work.has_gaps and options.uses_at_most_once,
+        has_succeeded_saga=work.has_succeeded_saga,
+        may_hide_saga=knows_handlers and may_hide_saga(work, options.saga_handlers, catalogue),
+        cleanup=work.cleanup,
+    )
 
 
 def _with_owed_cleanup(verdict: RetryVerdict, saga: SagaState) -> RetryVerdict:

@@ -8,7 +8,7 @@ from typing import Literal
 
 import msgspec
 
-Includable = Literal["handled", "superseded", "cancelled", "unverified"]
+Includable = Literal["handled", "superseded", "cancelled", "unverified", "saga_succeeded"]
 """The reasons for skipping an invocation that an operator can override."""
 
 SkipCode = Literal[
@@ -30,6 +30,7 @@ SkipCode = Literal[
     "compensation_failed",
     "caller_skipped",
     "overtaken",
+    "saga_succeeded",
 ]
 WarningCode = Literal[
     "handled",
@@ -54,8 +55,10 @@ SKIP_REASONS: dict[SkipCode, str] = {
     "cleaned_up": "it was cancelled, and has now finished its compensations",
     "at_most_once": "it, or a call that it would repeat, has started an at-most-once step: check "
     "the outcome, then rerun it",
-    "unverified": "a call that it would repeat can't be checked for at-most-once steps, because "
-    "the call is unfinished or its journal is gone",
+    "unverified": "it, or a call that it would repeat, can't be checked for skipped compensations "
+    "or at-most-once steps, because it was killed, gave up, is unfinished or has lost its journal",
+    "saga_succeeded": "a saga has succeeded in it or in one of its calls, and a retry would repeat "
+    "that work. To keep the work, use `perdure invocations rerun --from-step`",
     "compensating": "it has to wait for compensations that are still running: retry it later",
     "compensation_failed": "a compensation failed again, or can't be repeated safely: undo the "
     "remaining work, then rerun it with --force",
@@ -76,6 +79,7 @@ INCLUDED_BY: dict[SkipCode, Includable] = {
     "superseded": "superseded",
     "cancelled": "cancelled",
     "unverified": "unverified",
+    "saga_succeeded": "saga_succeeded",
     "caller_skipped": "handled",
 }
 NEEDS_REVIEW = frozenset[SkipCode | WarningCode](
@@ -83,6 +87,7 @@ NEEDS_REVIEW = frozenset[SkipCode | WarningCode](
         "unselected_caller",
         "at_most_once",
         "unverified",
+        "saga_succeeded",
         "compensating",
         "compensation_failed",
         "caller_skipped",
@@ -114,6 +119,8 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     # The remaining fields also cover the descendants that a retry would repeat.
     has_started_step: bool = False
     may_hide_step: bool = False
+    has_succeeded_saga: bool = False
+    may_hide_saga: bool = False
     cleanup: Literal["done", "due", "running", "stuck"] = "done"
 
 
@@ -143,7 +150,8 @@ def decide(facts: Facts, include: Collection[Includable] = ()) -> Decision:
         (facts.cleanup != "done", "compensating"),
         # This follows the compensations, because a cancelled invocation needs only those.
         (facts.is_cancelled, "cancelled"),
-        (facts.may_hide_step, "unverified"),
+        (facts.has_succeeded_saga, "saga_succeeded"),
+        (facts.may_hide_step or facts.may_hide_saga, "unverified"),
         (facts.is_caller_skipped, "caller_skipped"),
     )
     for applies, code in rules:

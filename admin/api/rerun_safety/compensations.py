@@ -157,6 +157,17 @@ def has_compensated(store: PartitionStore, id: InvocationId, row: Invocation) ->
     return bool(_ending_of(store, id, row).undone)
 
 
+def has_succeeded_saga(store: PartitionStore, id: InvocationId, row: Invocation) -> bool:
+    """Returns whether a completed invocation has reported a saga whose work still stands."""
+    return _ending_of(store, id, row).succeeded_sagas > 0
+
+
+def was_cut_short(journal: list[Entry]) -> bool:
+    """Returns whether a run has steps or calls, but no Output to report on its sagas."""
+    has_output = any(entry.type == T.OUTPUT_COMMAND for entry in reversed(journal))
+    return not has_output and any(read_operations(journal))
+
+
 def is_cleanup_run(store: PartitionStore, id: InvocationId, row: Invocation) -> bool:
     """Returns whether an invocation is a rerun that started after a saga had failed."""
     kept = kept_commands(row)

@@ -1,13 +1,13 @@
 """Surveys the work that retrying an invocation would repeat.
 
-A retry starts from the beginning and makes its calls again, so the at-most-once steps and failed
-compensations of its descendants count as well as its own. Only a partition's leader can read a
-journal, so other nodes use an internal route.
+A retry starts from the beginning and makes its calls again, so the at-most-once steps and sagas of
+its descendants count as well as its own. Only a partition's leader can read a journal, so other
+nodes use an internal route.
 """
 
 import asyncio
 from collections.abc import Container
-from typing import Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 import msgspec
 
@@ -17,14 +17,18 @@ from perdure.admin.api.http.requests import Request, parse_invocation
 from perdure.admin.api.rerun_safety.compensations import (
     Cleanup,
     SagaState,
+    has_succeeded_saga,
     kept_commands,
     read_operations,
     read_saga,
+    was_cut_short,
 )
 from perdure.admin.api.rerun_safety.repeated_calls import has_been_stopped
 from perdure.admin.api.rerun_safety.started_steps import has_started_step
 from perdure.core.errors import PartitionUnavailable, PerdureError
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of, partition_of
+from perdure.engine.invocations.children import calls_in
+from perdure.engine.outcomes import CANCELED, QUEUE_FULL
 from perdure.engine.tables.calls import REPEATED
 from perdure.engine.tables.invocations import (
     CancelReason,
@@ -34,16 +38,28 @@ from perdure.engine.tables.invocations import (
     Started,
     origin_of,
 )
+from perdure.engine.tables.journal import Entry
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.access.permissions import Permission
+from perdure.proto.journal_commands import decode_entry
 
 _PATH = "/internal/invocations/{id}/work"
 # A batch checks all of its invocations concurrently, so each one reads only a few journals at once.
 _CONCURRENT_READS_MAX = 8
+# The results of calls that were dropped before they started, and therefore have no row.
+_UNSTARTED = {(each.code, each.message) for each in (CANCELED, QUEUE_FULL)}
 ROUTES = Routes("invocations")
 
 _State = Literal["gone", "unfinished", "cancelling", "succeeded", "failed", "stopped"]
 _Role = Literal["call", "compensation", "failed_compensation", "resumed_saga"]
+
+
+class CallTrace(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a caller's journal shows about a call, even after the callee has expired."""
+
+    handler: str = ""
+    failure: Literal["none", "unstarted", "failed"] = "none"
+    has_idempotency_key: bool = False
 
 
 class InvocationWork(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -51,14 +67,17 @@ class InvocationWork(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
 
     - `has_started_step` is true if it has started an at-most-once step.
     - `has_full_journal` is false if part of its work is no longer, or not yet, in its journal.
+    - `has_succeeded_saga` is true if it has reported a saga whose work still stands.
+    - `was_cut_short` is true if it has done work, but hasn't reported on its sagas.
     - `is_withdrawn` is true if its callers have cancelled it.
-    - `calls` maps the ID of each callee to the purpose of the call.
+    - `calls` maps the ID of each callee to the purpose of the call, and `traces` to its details.
     - `origin_id` is the first invocation in its chain of reruns, and `rerun_id` is the next one.
     """
 
     state: _State = "gone"
     kind: Literal["call", "workflow", "reusable_workflow"] = "call"
     has_started_step: bool = False
+    has_journal: bool = False
     has_full_journal: bool = False
     is_cleanup: bool = False
     is_withdrawn: bool = False
@@ -66,6 +85,10 @@ class InvocationWork(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     calls: dict[str, _Role] = {}
     origin_id: str = ""
     rerun_id: str = ""
+    handler: str = ""
+    has_succeeded_saga: bool = False
+    was_cut_short: bool = False
+    traces: dict[str, CallTrace] = {}
 
 
 class Survey(msgspec.Struct):
@@ -76,6 +99,11 @@ class Survey(msgspec.Struct):
     is_cleaning_up: bool = False
     is_stuck: bool = False
     due: list[Cleanup] = []
+    has_succeeded_saga: bool = False
+    # The handlers of the runs that have no complete report on their sagas.
+    unreported: set[str] = set()
+    # The handlers of the failed calls whose journals are gone.
+    lost_failures: set[str] = set()
 
     @property
     def cleanup(self) -> Literal["done", "due", "running", "stuck"]:
@@ -92,6 +120,9 @@ class _Visit(NamedTuple):
     # The invocation that is being retried made this call itself.
     is_child: bool = False
     is_caller_cleanup: bool = False
+    trace: CallTrace = CallTrace()
+    # False for compensations, for the reruns of calls with a key, and for their descendants.
+    repeats_sagas: bool = True
 
 
 @ROUTES.add("GET", _PATH, permission=Permission.LOOK, routing=by_invocation, errors=(400, 503))
@@ -139,12 +170,31 @@ def _add(found: Survey, visit: _Visit, work: InvocationWork, target: str) -> lis
     found.has_started_step |= work.has_started_step
     found.has_gaps |= not (work.has_full_journal or is_target)
     is_covered = work.is_cleanup or work.saga != "done"
-    visits = [_Visit(id, purpose, is_target, is_covered) for id, purpose in work.calls.items()]
-    if work.rerun_id and role == "call":
-        visits.append(_Visit(work.rerun_id, "resumed_saga" if work.saga == "resumed" else role))
-    elif work.rerun_id:
-        visits.append(_Visit(work.rerun_id, role))
+    if repeats_sagas := visit.repeats_sagas and role in ("call", "resumed_saga"):
+        _add_sagas(found, visit.trace, work, is_target=is_target)
+    visits = [
+        _Visit(id, purpose, is_target, is_covered, work.traces.get(id, CallTrace()), repeats_sagas)
+        for id, purpose in work.calls.items()
+    ]
+    if work.rerun_id:
+        role = "resumed_saga" if role == "call" and work.saga == "resumed" else role
+        # A call with a key is retried before its caller, so that the caller attaches to the rerun.
+        repeats_sagas &= not visit.trace.has_idempotency_key
+        visits.append(_Visit(work.rerun_id, role, trace=visit.trace, repeats_sagas=repeats_sagas))
     return visits
+
+
+def _add_sagas(found: Survey, trace: CallTrace, work: InvocationWork, *, is_target: bool) -> None:
+    found.has_succeeded_saga |= work.has_succeeded_saga
+    handler = work.handler or trace.handler
+    if not handler or (work.state == "gone" and trace.failure == "unstarted"):
+        return
+    has_gap = not (work.has_full_journal or is_target)
+    # A rerun from a step replays the sagas, and reports on them itself.
+    if has_gap or (work.was_cut_short and work.saga != "resumed"):
+        found.unreported.add(handler)
+    if trace.failure == "failed" and not work.has_journal:
+        found.lost_failures.add(handler)
 
 
 def _add_cleanup(found: Survey, id: str, role: _Role, work: InvocationWork) -> None:
@@ -199,6 +249,7 @@ def _read_local(store: PartitionStore, id: InvocationId) -> InvocationWork:
     work = InvocationWork(
         state=_state_of(store, id, row),
         has_started_step=has_started_step(journal),
+        has_journal=bool(journal),
         has_full_journal=isinstance(row, Completed) and bool(journal) and not has_lost_runs,
         is_cleanup=row.spec.source.is_cleanup,
         is_withdrawn=_is_withdrawn(row),
@@ -206,11 +257,29 @@ def _read_local(store: PartitionStore, id: InvocationId) -> InvocationWork:
         calls=calls,
         origin_id=format_invocation_id(origin_of(id, row.spec)),
         rerun_id=format_invocation_id(rerun) if rerun is not None else "",
+        handler=row.spec.target.handler_name(),
+        has_succeeded_saga=has_succeeded_saga(store, id, row),
+        was_cut_short=was_cut_short(journal),
+        traces=_read_traces(journal),
     )
     if row.spec.target.kind != HandlerKind.WORKFLOW_RUN:
         return work
     kind = "reusable_workflow" if store.workflow_uses.get(id) else "workflow"
     return msgspec.structs.replace(work, kind=kind)
+
+
+def _read_traces(journal: list[Entry]) -> dict[str, CallTrace]:
+    traces = {}
+    for call in calls_in(journal):
+        entry = journal[call.index]
+        message: Any = decode_entry(entry.type, entry.payload)
+        handler = f"{message.service_name}/{message.handler_name}"
+        trace = CallTrace(handler, has_idempotency_key=call.has_idempotency_key)
+        if call.result is not None and call.result.HasField("failure"):
+            has_started = (call.result.failure.code, call.result.failure.message) not in _UNSTARTED
+            trace = msgspec.structs.replace(trace, failure="failed" if has_started else "unstarted")
+        traces[format_invocation_id(call.callee)] = trace
+    return traces
 
 
 def _is_withdrawn(row: Invocation) -> bool:

@@ -748,7 +748,15 @@ def retries_repeat_every_failure(history: History) -> Verdicts:
         site
         for record, site in _failed_calls(history, history.ledger.before_retry)
         if history.ledger.skipped.get(record.id)
-        in ("handled", "superseded", "cancelled", "cleaned_up", "unverified", "caller_skipped")
+        in (
+            "handled",
+            "superseded",
+            "cancelled",
+            "cleaned_up",
+            "unverified",
+            "saga_succeeded",
+            "caller_skipped",
+        )
     }
     for record, site in _failed_calls(history, history.ledger.before_retry):
         has_newer_use = history.is_reusable(site) and _has_newer_use(history, site, record)

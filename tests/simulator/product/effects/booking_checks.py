@@ -71,6 +71,16 @@ def nothing_is_booked_twice(history: History) -> Verdicts:
         yield len(earlier) <= sum(each.sent < booking.at for each in repeats), booking
 
 
+def retries_repeat_no_standing_booking(history: History) -> Verdicts:
+    """By default, a bulk retry repeats a saga's booking only after it has been refunded."""
+    for old, new in _find_repeats(history):
+        lineage = history.places.lineage(history.sites[old.work.place].handler)
+        is_manual = any(each.sent < new.at for each in history.requests(*RERUNS, at=lineage))
+        is_requested = is_manual or history.world.sagas_included_at < new.at
+        if history.places.saga_of(old.work.place) is not None and not is_requested:
+            yield old.refunded < new.at, (old, new)
+
+
 def refunds_run_in_reverse(history: History) -> Verdicts:
     """A saga refunds only after its block has failed, and starts with its latest booking."""
     for run, saga, _ in history.visits(t.Saga):
@@ -119,6 +129,7 @@ CHECKS = (
     failed_refunds_are_visible,
     refunds_precede_new_bookings,
     nothing_is_booked_twice,
+    retries_repeat_no_standing_booking,
     refunds_run_in_reverse,
     newest_write_wins,
 )

@@ -170,6 +170,8 @@ def retries_repeat_what_is_wanted(history: History) -> Verdicts:
                 may_be_unsafe = _may_have_dependencies(call) or _has_interrupted_saga(
                     history, place
                 )
+                if retry.sent < history.world.sagas_included_at:
+                    may_be_unsafe |= _may_have_standing_saga(history, place, retry.sent)
                 if retry.status == 200 and not (may_be_unwanted or may_be_unsafe):
                     yield runs != before, (place, "not retried", retry.response)
             elif all(
@@ -220,6 +222,21 @@ def _has_interrupted_saga(history: History, root: str) -> bool:
         or (("undoing", saga) in run.notes and history.was_cut_short(run))
         for run, saga, _ in history.visits(t.Saga)
         if root in history.places.lineage(run.place)
+    )
+
+
+def _may_have_standing_saga(history: History, root: str, at: float) -> bool:
+    """Returns whether a saga below a call has succeeded, or the server can't rule that out."""
+    sagas = [(run, saga) for run, saga, _ in history.visits(t.Saga)]
+    runs = [run for run in history.runs if root in history.places.lineage(run.place)]
+    if any(run in runs and run.began < at and ("ended", saga) in run.notes for run, saga in sagas):
+        return True
+    # All calls share a few handlers, so any saga may have marked them.
+    return bool(sagas) and any(
+        history.was_cut_short(run)
+        or (run.place != root and (run.part or history.record(run).completed > at))
+        for run in runs
+        if history.record(run).created < at
     )
 
 

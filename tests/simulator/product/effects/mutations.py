@@ -109,6 +109,12 @@ _BOOKINGS = [
         _two((_SHARED,), (_SHARED,)),
     ),
     Mutation(
+        "retries-repeat-no-standing-booking",
+        "a bulk retry skips an invocation with a succeeded saga",
+        patch.object(retries, "decide", lambda facts, *_: _decide(facts, ["saga_succeeded"])),
+        _one(t.Saga(2, (t.Book(3),)), _BUG),
+    ),
+    Mutation(
         "refunds-run-in-reverse",
         "a saga starts with its latest compensation",
         patch.object(sagas._Rollback, "__iter__", _oldest_first),

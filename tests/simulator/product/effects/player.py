@@ -24,6 +24,7 @@ from tests.simulator.product.scenario import Action, Deploy, Disrupt
 
 from perdure import InvocationPaused, Started, TerminalError, Unreachable
 
+_SAGA_SKIPS = ("saga_succeeded", "unverified")
 _POLL_S = 8
 _PATIENCE_S = 70  # without any progress; longer than all sleeps, delays and backoffs
 _RESULT_WAIT_S = 20
@@ -221,16 +222,24 @@ class Player:
             world.is_fixed |= is_fixed
             if all(record.outcome != "failed" for record in world.records.values()):
                 break
-            retrying = asyncio.create_task(self._retry())
-            if not await self._settle(retrying):
-                retrying.cancel()
+            if not await self._retry_and_settle():
                 return False
+        reports = (r.response for r in world.requests if r.verb == "retry" and r.status == 200)
+        if any(skip.code in _SAGA_SKIPS for report in reports for skip in report.skips):
+            world.sagas_included_at = world.now()
+            return await self._retry_and_settle(_SAGA_SKIPS)
         return True
 
-    async def _retry(self) -> None:
+    async def _retry_and_settle(self, include: tuple[str, ...] = ()) -> bool:
+        retrying = asyncio.create_task(self._retry(include))
+        has_settled = await self._settle(retrying)
+        retrying.cancel()
+        return has_settled
+
+    async def _retry(self, include: tuple[str, ...] = ()) -> None:
         with self._request("retry") as request:
             request.detail = await list_invocations(self._backend, self._world.origin_ms)
-            request.response = await self._client.list(status="failed").retry()
+            request.response = await self._client.list(status="failed").retry(include=include)
 
     async def _settle(self, *tasks: asyncio.Task[None]) -> bool:
         """Helps invocations along, and returns whether they and the tasks have all ended."""

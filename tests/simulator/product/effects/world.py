@@ -99,6 +99,7 @@ class World:
         self.runs: dict[object, Run] = {}
         self.requests: list[Request] = []
         self.records: dict[str, Record] = {}  # the latest listing
+        self.sagas_included_at = inf  # when a bulk retry was told to repeat sagas' work
         self.is_fixed = self.has_faults = False
         self.resumed: set[str] = set()  # the keys of steps that no longer pause
         self.stumbled: set[str] = set()

@@ -1,0 +1,70 @@
+"""Decides whether a run without a report on its sagas may have left work that still stands.
+
+That depends on whether its handler has ever opened a saga, in any partition.
+"""
+
+from collections.abc import Collection
+
+import msgspec
+
+from perdure.admin.api.http.context import Context, Routes
+from perdure.admin.api.http.forwarding import by_partition_parameter
+from perdure.admin.api.http.requests import Request
+from perdure.admin.api.http.scatter import query_partitions
+from perdure.admin.api.http.table_scan import store_of
+from perdure.admin.api.rerun_safety.descendants import Survey
+from perdure.core.ids import PartitionId
+from perdure.engine.tables.saga_handlers import handler_digest, list_saga_handlers
+from perdure.node.access.permissions import Permission
+from perdure.node.registry.catalogue import Catalogue
+
+_PATH = "/internal/retries/saga-handlers"
+ROUTES = Routes("invocations")
+
+
+class SagaHandlers(msgspec.Struct, frozen=True):
+    """The handlers that have opened a saga. `is_complete` is false if a partition is missing."""
+
+    digests: tuple[str, ...] = ()
+    is_complete: bool = False
+
+
+@ROUTES.add(
+    "GET", _PATH, permission=Permission.LOOK, routing=by_partition_parameter, errors=(400, 503)
+)
+async def get_saga_handlers(context: Context, request: Request) -> SagaHandlers:
+    """List the handlers that have ever opened a saga. Used by bulk retries."""
+    return await read_saga_handlers(context, dict(request.query))
+
+
+async def read_saga_handlers(context: Context, query: dict[str, str]) -> SagaHandlers:
+    """Combines the sets of all partitions, unless ``query`` selects one."""
+
+    async def read(partition: int) -> SagaHandlers:
+        return SagaHandlers((*list_saga_handlers(store_of(context, PartitionId(partition))),), True)
+
+    parts = await query_partitions(context, _PATH, SagaHandlers, query, read_local=read)
+    digests = {digest for part in parts.results.values() for digest in part.digests}
+    return SagaHandlers((*sorted(digests),), is_complete=not parts.missing)
+
+
+def may_hide_saga(work: Survey, known: SagaHandlers, catalogue: Catalogue) -> bool:
+    """Returns whether any of the surveyed runs may have had a saga that nothing reports."""
+    # A failure may have come from a nested call, which can no longer be found.
+    handlers = work.unreported | _list_programs(work.lost_failures, catalogue)
+    if any(handler_digest(each) in known.digests for each in handlers):
+        return True
+    routes = (catalogue.latest(*each.rsplit("/", 1)) for each in handlers)
+    return not known.is_complete and any(each is None or each.is_perdure_sdk for each in routes)
+
+
+def _list_programs(handlers: Collection[str], catalogue: Catalogue) -> set[str]:
+    """Returns all handlers that are deployed together with any of ``handlers``."""
+    registry = catalogue.registry
+    ids = {registry.latest.get(each.rpartition("/")[0]) for each in handlers}
+    return {
+        f"{service.name}/{name}"
+        for id in filter(None, ids)
+        for service in registry.deployments[id].services.values()
+        for name in service.handlers
+    }
