@@ -8,8 +8,8 @@ from django.test import override_settings
 from tests.frameworks import django_app as tasks
 from tests.frameworks import django_pipeline as pipeline
 
-from perdure import Cancelled
-from perdure.django import run_task, task_options
+from perdure import Cancelled, RetryLater
+from perdure.django import as_call, execution, run_task, task_options
 from perdure.django.program import load_task_services
 from perdure.embed.engine import Embedded
 from perdure.sdk.errors import OutsideHandler
@@ -68,6 +68,25 @@ def test_stub_replaces_a_task(durable):
 def test_stub_replaces_a_task_that_has_its_own_process(durable):
     durable.stub(pipeline.block)
     assert durable.run(pipeline.describe_failure, "block").result == []
+
+
+@pytest.mark.parametrize("is_old", [False, True], ids=["current", "0.8.0"])
+def test_journal_of_a_cancelled_task_replays(durable, monkeypatch, is_old):
+    report_ending = execution._report_ending
+
+    async def report_only_on_replay(*args):
+        return await report_ending(*args) if execution.current().journal.peek() else None
+
+    if is_old:
+        monkeypatch.setattr(execution, "_report_ending", report_only_on_replay)
+    durable.stub(tasks.add, 1, fails=[RetryLater(3600)])
+    run = durable.start(*as_call(tasks.add, 1))
+    durable.advance(minutes=1)
+    run.cancel()
+    durable.advance(minutes=1)
+    with pytest.raises(Cancelled):
+        _ = run.result
+    assert ("step task_finished" in run.journal) != is_old
 
 
 def test_only_handlers_can_run_tasks():
