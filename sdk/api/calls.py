@@ -261,12 +261,11 @@ class CallOptions(Generic[P, R]):
         if attempt.payloads.codec is not None:
             read = partial(read, payloads=payloads_of(self._handler, attempt.payloads))
         attempt.expect_into(made, read)
-        command = plain = commands.call(request, id_completion=id_completion, completion=completion)
+        command = commands.call(request, id_completion=id_completion, completion=completion)
         if (sagas := attempt.loop.sagas) is not None:
             command = sagas.mark(command)
         journal.add(commands.with_digest(command, attempt.signals_digest))
-        if command is plain:  # it isn't part of a compensation
-            made._tie_to_caller()
+        made._tie_to_caller()
         if sagas is not None:
             sagas.tree.add_command(made)
         made.place = journal.last_place

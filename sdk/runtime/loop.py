@@ -79,7 +79,7 @@ class DurableTask(asyncio.Task[T]):
     cancellations = 0  # excludes those from its own timeouts and task groups
     is_timed_out = False  # it is unwinding because of a timeout
     is_shielded = False
-    has_sparing_creator = False  # see ``spares_calls``
+    is_protected = False  # it is compensating, or has inherited ``spares_calls`` from its creator
     _has_lost_race = False  # ``asyncio.wait`` or ``shield`` has stopped waiting for it
 
     def __init__(
@@ -102,9 +102,9 @@ class DurableTask(asyncio.Task[T]):
 
     @property
     def spares_calls(self) -> bool:
-        """True if the task is shielded or cleaning up, or was started by such a task."""
+        """True if the calls that the task makes now outlive the invocation's cancellation."""
         is_cleaning_up = self.cancellations > 0 or self.is_timed_out
-        return is_cleaning_up or self.is_shielded or self.has_sparing_creator
+        return is_cleaning_up or self.is_shielded or self.is_protected
 
     def remove_done_callback(self, fn: Callable[..., object], /) -> int:
         self._has_lost_race = not self.done()
@@ -525,7 +525,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
         if creator is not None:
             task.creator = creator._number
             if creator.spares_calls:
-                task.has_sparing_creator = True
+                task.is_protected = True
         if self.sagas is not None:
             self.sagas.tree.add_task(task, creator)
         self.tasks[task._number] = task

@@ -154,9 +154,11 @@ class SagaScopes:
         scope = self.tree.open(task)
         self._cleanups[scope] = _Cleanup(block, first_command, scope, is_task_ending)
         attempt.cancellation.raise_shield()
+        was_protected, task.is_protected = task.is_protected, True
         try:
             yield
         finally:
+            task.is_protected = was_protected
             del self._cleanups[scope]
             self.tree.close(scope, is_detached=True)
             self._released.append(task)

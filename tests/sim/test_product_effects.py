@@ -247,3 +247,13 @@ def test_a_saga_stays_cancelled_if_a_siblings_error_does_not_recur(rest: t.Nodes
 def test_a_rerun_waits_for_the_refund_of_a_cancelled_send() -> None:
     call = t.Call(1, (t.Call(3, SLOW_REFUND.body, mode="send"),))
     assert play(call, s.Manage("cancel", 3, after=2), s.Rerun(1)) == ["book", "refund", "book"]
+
+
+@pytest.mark.parametrize("is_sync", [False, True])
+def test_a_deadline_cancels_unawaited_calls_unless_they_are_shared(is_sync: bool) -> None:
+    shared = t.Call(3, (t.Book(4, t.Step(6)),), key=3, sharing="idempotency")
+    race = t.Wait(2, (shared, t.Call(5, (t.Book(6, t.Step(6)),))), cancels_losers=False)
+    stories = s.Story(t.Call(1, (race,), deadline=3)), s.Story(t.Call(7, (shared,)), at=1)
+    report = simulate(s.Scenario(stories, has_sync_handlers=is_sync))
+    assert not report.violations, report.ledger.format()
+    assert [each.work.place for each in report.ledger.effects.values()] == ["3.4"]

@@ -100,13 +100,20 @@ async def cleans_up() -> None:
 
 
 async def has_compensated_before() -> None:
+    closed = asyncio.Event()
+
+    async def follow_up():
+        await closed.wait()
+        await work("late refund")
+
     async def refund():
-        await asyncio.wait([asyncio.create_task(fan_out("refund"))], timeout=1)
+        await asyncio.wait([work("refund"), asyncio.create_task(follow_up())], timeout=1)
 
     with suppress(TerminalError):
         async with Saga() as saga:
             saga.undo(refund)
             raise TerminalError("sold out")
+    closed.set()
     await waits()
 
 
