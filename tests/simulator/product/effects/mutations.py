@@ -112,7 +112,7 @@ _BOOKINGS = [
         "retries-repeat-no-standing-booking",
         "a bulk retry skips an invocation with a succeeded saga",
         patch.object(retries, "decide", lambda facts, *_: _decide(facts, ["saga_succeeded"])),
-        _one(t.Saga(2, (t.Book(3),)), _BUG),
+        _two((t.Saga(3, (t.Book(4),)), _BUG), (t.Saga(5, (t.Book(6), _BUG)),)),
     ),
     Mutation(
         "refunds-run-in-reverse",
