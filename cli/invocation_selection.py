@@ -88,16 +88,18 @@ def matching_rows(page: Document, query: dict[str, str]) -> list[Document]:
     """Returns the invocations in one page of a listing that match ``query``.
 
     Older nodes ignore filters that they don't know, so the ``children`` filter is reapplied here
-    and the ``label`` filter is verified.
+    and the ``label`` and ``saga`` filters are verified.
 
     Raises:
-        click.ClickException: The node ignored the label filter.
+        click.ClickException: The node ignored one of those filters.
     """
     rows = rows_of(page, "invocations")
     wanted = set(parse_labels(query.get("label", "")))
     for row in rows:
         if not wanted <= cast(dict[str, str], row.get("labels", {})).items():
             raise click.ClickException("--label requires a node of perdure 0.6 or later")
+        if "saga" in query and "has_incomplete_saga" not in row:
+            raise click.ClickException("--saga requires a node of perdure 0.9 or later")
     if query.get("children") == "hide":  # older nodes ignore this filter
         return [row for row in rows if row.get("invoked_by") != "service"]
     return rows

@@ -64,6 +64,8 @@ _LIMIT_MAX = 100_000
 _PAGE = 500
 _JOURNAL_LIMIT = 200
 _SCREEN_LINES = 20
+_FLAGS = {"has_incomplete_saga": "saga incomplete", "moved": "moved to new code"}
+_SAGA_FIELDS = ("has_incomplete_saga", "saga_reports")
 # A failure message can be an entire HTML page, and a key can be thousands of characters long.
 _CELL_WIDTH_MAX = 120
 # Status reasons that add nothing to the status itself.
@@ -130,6 +132,11 @@ class SelectionOptions(TypedDict):
     "--hide-children", is_flag=True, help="Omit invocations that another invocation started."
 )
 @click.option(
+    "--saga",
+    type=click.Choice(("incomplete",)),
+    help="Show only invocations in which a compensation failed or was skipped.",
+)
+@click.option(
     "--limit",
     type=click.IntRange(1, _LIMIT_MAX),
     default=_LIMIT,
@@ -145,12 +152,15 @@ def list_(
     status: tuple[str, ...],
     label: tuple[str, ...],
     hide_children: bool,
+    saga: str | None,
     limit: int,
 ) -> None:
     """List invocations, newest first."""
     query = {**filters(service, handler, key, status, label), "order": "newest"}
     if hide_children:
         query["children"] = "hide"
+    if saga:
+        query["saga"] = saga
     rows: list[Document] = []
     document: Document = {}
     while len(rows) < limit:
@@ -170,7 +180,7 @@ def list_(
                     row.get("target"),
                     _status(row),
                     row.get("created_at"),
-                    _note_with_move(row),
+                    _note_with_flags(row),
                 ]
                 for row in rows
             ),
@@ -243,14 +253,14 @@ def _fetch_awaited(context: CliContext, path: str, document: Document) -> list[D
 
 def _show(document: Document, awaited: list[Document]) -> None:
     why = cast(Document, document.get("why", {}))
-    hidden = ("journal", "events", "next_from", "reason", "why", *ATTEMPT_FIELDS)
+    hidden = ("journal", "events", "next_from", "reason", "why", *_SAGA_FIELDS, *ATTEMPT_FIELDS)
     journal = rows_of(document, "journal")
     completions = name_completions(journal + awaited)
     fields = {**document, "status": status_word(document)}
     if "awaiting" in fields:
         fields["awaiting"] = awaited_text(cast(Document, fields["awaiting"]), completions)
     facts = [_fact(name, value) for name, value in fields.items() if name not in hidden]
-    emit_facts([("why", why.get("sentence")), *describe_cause(why), *facts])
+    emit_facts([("why", why.get("sentence")), *describe_cause(why), *_saga_facts(document), *facts])
     if journal:
         click.echo()
         emit_table(
@@ -273,6 +283,13 @@ def _show(document: Document, awaited: list[Document]) -> None:
     if len(journal) > _SCREEN_LINES and (cause := describe_cause(why)):
         click.echo()
         emit_facts(cause)  # repeated, because the summary has scrolled off the screen
+
+
+def _saga_facts(document: Document) -> list[tuple[str, object]]:
+    if "has_incomplete_saga" not in document:
+        return []
+    reports = document.get("saga_reports", ["a compensation failed or was skipped"])
+    return [("saga incomplete", report) for report in cast(list[str], reports)]
 
 
 def _event_cause(event: Document, completions: dict[int, str]) -> object:
@@ -325,9 +342,10 @@ def _status(row: Document) -> str:
     return f"{status}, cancelling" if row.get("is_cancelling") else status
 
 
-def _note_with_move(row: Document) -> str:
-    # Mention the move first, because long notes are truncated.
-    return "; ".join(filter(None, ("moved to new code" if "moved" in row else "", _note(row))))
+def _note_with_flags(row: Document) -> str:
+    # The flags come first, because long notes are truncated.
+    flags = (text for field, text in _FLAGS.items() if field in row)
+    return "; ".join(filter(None, (*flags, _note(row))))
 
 
 def _note(row: Document) -> str:

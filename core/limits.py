@@ -430,6 +430,8 @@ EAGER_STATE_BYTES_MAX = MESSAGE_BYTES_MAX
 EVENTS_PER_INVOCATION_MAX = 100
 EVENT_TEXT_CHARACTERS_MAX = 8 * KIB
 EVENT_AWAITED_MAX = 256
+# Total size of the saga reports in an invocation's row. A typical report takes 300 bytes.
+SAGA_REPORTS_BYTES_MAX = 8 * KIB
 # Number of attempts in a step's or handler's history, which holds the first and the latest ones.
 # `apply` reads this, so a change needs a new apply version.
 RECORDED_ATTEMPTS_MAX = 10

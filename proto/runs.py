@@ -133,6 +133,8 @@ class Ending(msgspec.Struct, frozen=True, array_like=True, gc=False):
     has_concurrent_steps: bool = False
     # How many sagas with compensations have succeeded, so that their work still stands.
     succeeded_sagas: _Number = 0
+    # Whether the run ends as cancelled because its handler failed before it could be cancelled.
+    has_missed_cancel: bool = False
 
 
 encode = msgspec.msgpack.encode

@@ -77,6 +77,12 @@ NODE: tuple[Row[NodeStatistics], ...] = (
         "Bytes received from services, including HTTP framing.",
         lambda n: n.client.received_bytes,
     ),
+    # This has no labels, because `increase` misses the first event of a series that starts at 1.
+    counter(
+        "perdure_incomplete_sagas_total",
+        "Runs in which a saga's compensation failed or was skipped, whatever their outcome.",
+        lambda n: n.flagged_runs,
+    ),
     counter(
         "restate_bifrost_replicatedloglet_read_record_total",
         "Records that partitions have read from their logs, including replay.",

@@ -49,6 +49,8 @@ class NodeStatistics(msgspec.Struct, frozen=True, kw_only=True):
     # Debounced or batched calls and the resulting runs, keyed by ``Service/handler``.
     coalesced_calls: Mapping[str, int] = {}
     coalesced_runs: Mapping[str, int] = {}
+    # Runs that have left a saga incomplete.
+    flagged_runs: int = 0
     # Connected workers and the invocations waiting for them, keyed by service.
     service_processes: Mapping[str, int] = {}
     service_waiting: Mapping[str, int] = {}

@@ -33,12 +33,18 @@ from perdure.admin.sql.status_index import (
 )
 from perdure.admin.sql.target_index import TARGET_KEY_COLUMNS, object_range, target_ranges
 from perdure.engine.tables.invocations import (
+    FLAGGED_SECTION,
     TIME_AND_ID_BYTES,
     Status,
     split_status_key,
     split_target_key,
 )
-from perdure.engine.tables.keys import invocation_key, split_invocation_key, split_object_group
+from perdure.engine.tables.keys import (
+    after_prefix,
+    invocation_key,
+    split_invocation_key,
+    split_object_group,
+)
 from perdure.engine.tables.partition_store import TableId
 
 # The most per-object ranges to merge. A service with more objects is read through ``statuses``.
@@ -92,6 +98,20 @@ def invocation_rows(
     for batch in batches:
         rows = (read(view, raw) for raw in batch)
         yield [row for row in rows if row is not None]
+
+
+def flagged_ranges(need: ScanRequirements, count: int) -> list[Range]:
+    """Returns the index ranges of the invocations that have an incomplete saga."""
+    prefix = bytes((TableId.OUTCOMES, FLAGGED_SECTION))
+    return [Range(partition, prefix, after_prefix(prefix)) for partition in range(count)]
+
+
+def flagged_rows(
+    view: ReadView, need: ScanRequirements, ranges: list[Range]
+) -> Iterator[list[InvocationRow]]:
+    """Yields batches of the rows in ``flagged_ranges``, whose keys end like those of targets."""
+    for batch in view.scan(ranges):
+        yield [row for raw in batch if (row := _row_by_target(view, raw)) is not None]
 
 
 def _is_search_by_key(names: StatusNames, need: ScanRequirements) -> bool:

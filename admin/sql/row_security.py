@@ -30,6 +30,7 @@ _TARGETS = {
     "sys_invocation": _INVOCATION,
     "sys_invocation_status": _INVOCATION,
     "perdure_invocations": _INVOCATION,
+    "perdure_incomplete_sagas": _INVOCATION,
     "sys_inbox": _OBJECT,
     "sys_keyed_service_status": _OBJECT,
     "sys_promise": _OBJECT,

@@ -144,6 +144,7 @@ _TABLES = {
 }
 # This is a separate table because older nodes reject a `select *` that includes unknown columns.
 _TABLES["perdure_invocations"] = _TABLES["sys_invocation"] + " labels deadline_at:time"
+_TABLES["perdure_incomplete_sagas"] = _TABLES["perdure_invocations"]
 
 
 PAYLOADS: dict[str, frozenset[str]] = {

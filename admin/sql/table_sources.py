@@ -17,7 +17,13 @@ from perdure.admin.sql import (
     queue_tables,
     value_formatting,
 )
-from perdure.admin.sql.access_path import access_ranges, can_order, invocation_rows
+from perdure.admin.sql.access_path import (
+    access_ranges,
+    can_order,
+    flagged_ranges,
+    flagged_rows,
+    invocation_rows,
+)
 from perdure.admin.sql.invocation_columns import INVOCATION, STATE, STATUS
 from perdure.admin.sql.key_ranges import (
     Range,
@@ -568,6 +574,9 @@ _INVOCATIONS = Source(
 SOURCES: dict[str, Source] = {
     "sys_invocation": _INVOCATIONS,
     "perdure_invocations": _INVOCATIONS,
+    "perdure_incomplete_sagas": Source(
+        columns=INVOCATION, rows=flagged_rows, ranges=flagged_ranges, needs_sessions=True
+    ),
     "sys_invocation_status": Source(
         columns=STATUS,
         rows=partial(invocation_rows, STORED_STATUS_NAMES),

@@ -78,6 +78,12 @@ groups:
         annotations:
           summary: "{{ $value }} invocations in {{ $labels.cluster_name }} keep failing and are being retried"
           description: "`perdure invocations list --status backing-off` shows the errors. Check the systems that the failing steps call. Retries continue automatically."
+      - alert: PerdureSagaIncomplete
+        expr: sum by (cluster_name) (increase(perdure_incomplete_sagas_total[1h])) > 0
+        labels: { severity: warn }
+        annotations:
+          summary: "compensations in {{ $labels.cluster_name }} have failed or were skipped in the last hour"
+          description: "Run `perdure invocations list --saga incomplete`. `perdure invocations describe ID` shows what is left to undo."
       - alert: PerdureCodeDoesNotFit
         expr: sum by (node_name) (perdure_invoker_misfits) > 0
         for: 5m

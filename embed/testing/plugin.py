@@ -3,10 +3,12 @@
 The engine isn't imported until a test requests one of the fixtures.
 """
 
+import logging
 import os
 import sys
+import warnings
 from collections.abc import Generator, Iterator
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -81,7 +83,10 @@ def durable(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> 
     seed = request.config.getoption("--durable-seed")
     module = getattr(request.node.getparent(pytest.Module), "module", None)
     terminal = request.config.stash.get(_TERMINAL, 2)
-    with closing(Durable(monkeypatch, seed, getattr(module, "__name__", ""), terminal)) as fixture:
+    with (
+        _warning_of_incomplete_sagas(request.node),
+        closing(Durable(monkeypatch, seed, getattr(module, "__name__", ""), terminal)) as fixture,
+    ):
         request.node.stash[_FIXTURE] = fixture
         yield fixture
         del request.node.stash[_FIXTURE]  # pytest retains its items until the session ends
@@ -94,3 +99,33 @@ def durable_async(durable: "Durable") -> "Iterator[AsyncDurable]":
 
     with closing(AsyncDurable(durable)) as fixture:
         yield fixture
+
+
+@contextmanager
+def _warning_of_incomplete_sagas(item: pytest.Item) -> Iterator[None]:
+    """Adds a test's incomplete sagas to the warnings summary, as pytest hides a passing test's log.
+
+    This bypasses ``warnings.warn``, which would fail the test if warnings are treated as errors.
+    """
+    from perdure.sdk.own_log import log
+    from perdure.sdk.runtime.saga_reports import LOG_FORMAT
+
+    reports: dict[str, str] = {}  # A test may repeat the same mistake in many invocations.
+
+    def collect(record: logging.LogRecord) -> bool:
+        if record.msg == LOG_FORMAT and isinstance(record.args, tuple):
+            reports.setdefault(str(record.args[-1]), record.getMessage())
+        return True
+
+    log.addFilter(collect)
+    try:
+        yield
+    finally:
+        log.removeFilter(collect)
+        for text in reports.values():
+            path, line = str(item.path), (item.location[1] or 0) + 1
+            warning = warnings.WarningMessage(RuntimeWarning(text), RuntimeWarning, path, line)
+            context = {"when": "runtest", "nodeid": item.nodeid, "location": None}
+            item.ihook.pytest_warning_recorded.call_historic(
+                kwargs={"warning_message": warning, **context}
+            )

@@ -102,6 +102,13 @@ class InvocationEnded(msgspec.Struct, frozen=True, eq=False):
         return hash((self.id, self.result))
 
 
+class SagaFlagged(msgspec.Struct, frozen=True):
+    """Tells observers that a run has reported its first incomplete saga."""
+
+    target: Target
+    deployment: str
+
+
 class SetTimer(msgspec.Struct, frozen=True):
     """Tells the leader to wake up when a newly stored timer is due."""
 
@@ -240,6 +247,7 @@ Action = (
     | ScheduleChanged
     | RunCounted
     | HookCalled
+    | SagaFlagged
     | CallsCoalesced
     | CallRejected
     | SubscriptionsChanged

@@ -171,6 +171,8 @@ DISTINCT_SEEDS = 9
 """Runs that reuse an ID get different seeds, even while the partition's time stands still."""
 SAGA_HANDLERS = 9
 """A partition remembers which handlers have opened a saga."""
+SAGA_FLAGS = 9
+"""An invocation is flagged and indexed if one of its sagas is incomplete."""
 
 
 def version_of_release(release: str) -> int:

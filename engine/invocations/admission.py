@@ -240,7 +240,8 @@ def add_early_notification(
     progress = journal.progress()
     seed_of = spec.prefix.seed_of if spec.prefix is not None else target
     prefix = Prefix(
-        progress.journal_length, progress.command_count, progress.pin, seed_of, progress.host
+        *(progress.journal_length, progress.command_count, progress.pin, seed_of, progress.host),
+        saga_flag=progress.saga_flag,
     )
     changed = msgspec.structs.replace(row, spec=msgspec.structs.replace(spec, prefix=prefix))
     context.store.invocations.put(target, changed)
@@ -249,13 +250,15 @@ def add_early_notification(
 def first_progress(spec: Spec, has_attachers: bool, now_ms: int) -> Progress:
     """Returns the initial ``Progress`` for an invocation starting at ``now_ms``."""
     prefix = spec.prefix
-    length, commands, pin = (
-        (1, 1, None)
-        if prefix is None
-        else (prefix.journal_length, prefix.command_count, prefix.pin)
+    if prefix is None:
+        return Progress(1, 1, None, now_ms, now_ms, 0, has_attachers, None, spec.host)
+    return Progress(
+        *(prefix.journal_length, prefix.command_count, prefix.pin, now_ms, now_ms),
+        event_count=0,
+        has_attachers=has_attachers,
+        host=spec.host or prefix.host,
+        saga_flag=prefix.saga_flag,
     )
-    host = spec.host or ("" if prefix is None else prefix.host)
-    return Progress(length, commands, pin, now_ms, now_ms, 0, has_attachers, None, host)
 
 
 def add_attacher(

@@ -41,7 +41,7 @@ from perdure.engine.commands.effects import (
     Suspend,
     Yield,
 )
-from perdure.engine.invocations import notifications
+from perdure.engine.invocations import incomplete_sagas, notifications
 from perdure.engine.invocations.attempt_history import record_in_history
 from perdure.engine.invocations.await_tree import evaluate, sample
 from perdure.engine.invocations.child_workflows import identify_start
@@ -87,6 +87,7 @@ from perdure.proto.runs import ENDING_TAG
 from perdure.proto.step_marks import MARK_BASE
 
 _STORED = (Append, CompleteRun)
+_RUN_COMMAND = int(MessageType.RUN_COMMAND)
 _RUN_COMPLETION = int(MessageType.RUN_COMPLETION)
 
 
@@ -112,11 +113,10 @@ def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale |
                 if (apply_command := EFFECTS.get(effect.type_code)) is not None:
                     invocation = CommandContext(context, command.id, row.spec, journal, group)
                     apply_command(invocation, effect)
+                elif effect.type_code == _RUN_COMMAND:
+                    incomplete_sagas.note_step(context, command.id, row.spec, journal, effect)
             else:
-                id = effect.completion_id
-                index = journal.complete(_RUN_COMPLETION, id, effect.payload, effect.failed)
-                if id >= MARK_BASE:
-                    _note_step_mark(context)
+                index = _complete_step(context, journal, effect)
             indices.append(index)
             completions.append(journal.length - index - 1)
             continue
@@ -157,6 +157,15 @@ def _note_attempts(
 ) -> None:
     if effect.failure is not None:
         hooks.on_retrying(context, target, row.spec, effect.failure)
+
+
+def _complete_step(context: ApplyContext, journal: JournalWriter, effect: CompleteRun) -> int:
+    id = effect.completion_id
+    if id >= MARK_BASE:
+        _note_step_mark(context)
+    elif journal.saga_flag is not None and journal.saga_flag.completion_id == id:
+        journal.saga_flag = incomplete_sagas.add_report(journal.saga_flag, effect.payload)
+    return journal.complete(_RUN_COMPLETION, id, effect.payload, effect.failed)
 
 
 def _note_step_mark(context: ApplyContext) -> None:
@@ -289,6 +298,9 @@ def _end_run(
         return False
     if entry.payload[0] == ENDING_TAG[0] and store.apply_version >= RUNS:
         ending = notifications.output_ending(entry.payload)
+        if ending:
+            incomplete_sagas.note_ending(context, target, row.spec, journal, ending)
+            progress = journal.progress()
         if ending and ending.continuation and isinstance(result, Success):
             current = Invoked(row.spec, progress, row.session, row.is_pausing)
             continue_as_new(context, target, current, ending.continuation, result.value)

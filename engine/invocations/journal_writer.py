@@ -79,6 +79,7 @@ class JournalWriter:
         "length",
         "modified_at_ms",
         "pin",
+        "saga_flag",
         "steps",
     )
 
@@ -98,6 +99,7 @@ class JournalWriter:
         self._code_move = progress.code_move
         self.has_attempt_history = progress.has_attempt_history
         self._last_accepted_command = progress.last_accepted_command
+        self.saga_flag = progress.saga_flag
 
     def append(self, type_code: int, payload: bytes, call: CallInfo | None = None) -> int:
         """Appends an entry and returns its index."""
@@ -176,6 +178,7 @@ class JournalWriter:
             self._code_move,
             self.has_attempt_history,
             self._last_accepted_command,
+            self.saga_flag,
         )
 
     def set_pin(self, pin: Pin, *, is_requested: bool = False) -> None:

@@ -20,6 +20,7 @@ from perdure.engine.invocations import (
     callers,
     children,
     idempotent_signals,
+    incomplete_sagas,
     invocation_streams,
     key_holders,
     records,
@@ -295,6 +296,13 @@ RESOURCES = (
         on_rerun=records.supersede_record,
         on_end=records.write_record,
         on_purge=records.delete_record,
+    ),
+    Resource(
+        name="saga flag",
+        on_continue=incomplete_sagas.carry_over,
+        on_rerun=incomplete_sagas.keep_retained,
+        on_end=If("progress.saga_flag", incomplete_sagas.forget_unless_retained),
+        on_purge=incomplete_sagas.forget,
     ),
     Resource(
         name="labels",

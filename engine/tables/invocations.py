@@ -217,6 +217,15 @@ class Pin(msgspec.Struct, frozen=True, array_like=True, gc=False):
     protocol_version: int
 
 
+class SagaFlag(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Marks an invocation in which a compensation has failed or was skipped."""
+
+    # The latest distinct reports, as payloads. Their total size <= SAGA_REPORTS_BYTES_MAX.
+    reports: tuple[bytes, ...] = ()
+    # The step that holds the current run's latest report, or None if this run has made none.
+    completion_id: int | None = None
+
+
 class Prefix(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Describes the journal entries that a run starts with.
 
@@ -238,6 +247,8 @@ class Prefix(msgspec.Struct, frozen=True, array_like=True, gc=False):
     cleanups: int = 0
     # True for the rerun of a workflow whose caller awaited the original run.
     was_awaited: bool = False
+    # The flag that this run inherits.
+    saga_flag: SagaFlag | None = None
 
 
 class Spec(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -367,6 +378,7 @@ class Progress(msgspec.Struct, frozen=True, array_like=True, gc=False):
     has_attempt_history: bool = False
     # An operator has allowed the commands up to this number to be replayed with any arguments.
     last_accepted_command: int = 0
+    saga_flag: SagaFlag | None = None
 
 
 class Scheduled(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):
@@ -483,6 +495,8 @@ STATUS_OF: dict[type[Invocation], Status] = {
     Queued: Status.QUEUED,
 }
 SCOPE_MARK = "\x01"
+# In the ``outcomes`` table, this takes the place of an outcome to index the ``SagaFlag``.
+FLAGGED_SECTION = 0x80
 _STATUSES = tuple(Status)
 _STATUS_BYTES = tuple(status.to_bytes(1) for status in Status)
 # The size of the key suffix in ``statuses`` and ``targets``.
@@ -520,6 +534,12 @@ def modified_at_ms(row: Invocation) -> int:
             return row.completed_at_ms
         case _:
             return row.progress.modified_at_ms
+
+
+def saga_flag_of(row: Invocation) -> SagaFlag | None:
+    """Returns an invocation's flag, or None if none of its sagas is incomplete."""
+    holder = row.spec.prefix if isinstance(row, Scheduled | Inboxed) else row.progress
+    return holder.saga_flag if holder is not None else None
 
 
 def result_bytes(result: Result) -> int:

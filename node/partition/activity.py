@@ -12,6 +12,7 @@ from perdure.engine.commands.actions import (
     HookCalled,
     InvocationEnded,
     NotificationsAppended,
+    SagaFlagged,
     StartAttempt,
 )
 from perdure.engine.commands.commands import Announce, Command, Complete, FireTimers
@@ -56,6 +57,7 @@ class Activity:
         # The number of coalesced runs and of the calls in them, keyed by ``Service/handler``.
         self.coalesced_runs: Counter[str] = Counter()
         self.coalesced_calls: Counter[str] = Counter()
+        self.flagged_runs = 0  # runs that have left a saga incomplete
 
     def observe(
         self, store: PartitionStore, command: Command, actions: list[Action], is_leading: bool
@@ -74,6 +76,10 @@ class Activity:
                     handler = action.target.text()
                     self.coalesced_runs[handler] += 1
                     self.coalesced_calls[handler] += action.count
+                elif type(action) is SagaFlagged:
+                    self.flagged_runs += 1
+                    key = action.target.service, action.target.handler, action.deployment
+                    self.history.add_flag(key, store.time_ms)
         if self.change_feed.is_invocation_due:
             self._publish_changes(store, command, actions)
         if type(command) is Announce:

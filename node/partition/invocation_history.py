@@ -81,11 +81,12 @@ class StepSample(msgspec.Struct, frozen=True):
 class HistoryInterval:
     """Totals for the invocations that finished in one interval."""
 
-    __slots__ = ("count", "duration_ms", "durations", "failed", "number", "turn_ms")
+    __slots__ = ("count", "duration_ms", "durations", "failed", "flagged", "number", "turn_ms")
 
     def __init__(self, number: int, has_durations: bool) -> None:
         self.number = number
         self.count = self.failed = self.duration_ms = self.turn_ms = 0
+        self.flagged = 0  # runs that left a saga incomplete, whether or not they have finished
         # A histogram, indexed by ``duration_class``.
         self.durations = array("I", bytes(4 * _CLASSES)) if has_durations else None
 
@@ -102,16 +103,24 @@ class _Ring:
 
     def add(self, ended: EndedInvocation) -> None:
         number = ended.at_ms // self._length_ms
-        index = number % len(self._steps)
-        step = self._steps[index]
+        step = self._steps[number % len(self._steps)]
         if step is None or step.number < number:
-            step = self._steps[index] = HistoryInterval(number, self._has_durations)
+            step = self.interval_at(ended.at_ms)
         step.count += 1
         step.failed += ended.has_failed
         step.duration_ms += ended.duration_ms
         step.turn_ms += ended.turn_ms
         if step.durations is not None:
             step.durations[duration_class(ended.duration_ms)] += 1
+
+    def interval_at(self, at_ms: int) -> HistoryInterval:
+        """Returns the interval for a time, replacing an expired one if necessary."""
+        number = at_ms // self._length_ms
+        index = number % len(self._steps)
+        step = self._steps[index]
+        if step is None or step.number < number:
+            step = self._steps[index] = HistoryInterval(number, self._has_durations)
+        return step
 
     def since(self, start_ms: int) -> Iterator[tuple[int, HistoryInterval]]:
         """Yields (start time, interval) for each interval that starts at ``start_ms`` or later.
@@ -176,13 +185,20 @@ class InvocationHistory:
     def add(self, ended: EndedInvocation) -> HandlerHistory:
         """Records a finished invocation and returns its handler's history."""
         index = (ended.service, ended.handler, ended.deployment)
-        history = self.handlers.get(index)
-        if history is None:
-            if len(self.handlers) >= HISTORY_HANDLERS_MAX:
-                index = OTHERS
-            history = self.handlers.setdefault(index, HandlerHistory())
+        history = self.handlers.get(index) or self._add_handler(index)
         history.add(ended)
         return history
+
+    def add_flag(self, index: tuple[str, str, str], at_ms: int) -> None:
+        """Counts a run that has left a saga incomplete."""
+        history = self.handlers.get(index) or self._add_handler(index)
+        history.fine.interval_at(at_ms).flagged += 1
+        history.coarse.interval_at(at_ms).flagged += 1
+
+    def _add_handler(self, index: tuple[str, str, str]) -> HandlerHistory:
+        if len(self.handlers) >= HISTORY_HANDLERS_MAX:
+            index = OTHERS
+        return self.handlers.setdefault(index, HandlerHistory())
 
     def forget_examples(self) -> None:
         """Discards the sampled steps and the lists of slowest invocations, but keeps the totals.

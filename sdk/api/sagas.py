@@ -34,7 +34,8 @@ class Saga:
     ``TerminalError`` or ``StepFailed``, and the error is then re-raised. A retryable error doesn't
     trigger them, because the handler will resume where it left off. They do run if the handler is
     cancelled while waiting for that retry. Don't catch a retryable error outside the block: there
-    is then no retry, and the compensations are only reported as skipped.
+    is then no retry, so the compensations are skipped and the invocation is flagged. List such
+    errors in the handler's ``final`` option to make them terminal.
 
     Before it compensates, the saga cancels the steps, calls and tasks that its block has started,
     and waits for them to end. A cancellation that arrives from then on is delivered after the
@@ -94,6 +95,7 @@ class Saga:
     def _enter(self) -> None:
         if (block := _open_block()) is not None:
             self._blocks.append(block)
+            block.sagas.reports.open(self._list_compensations)
 
     def _take_block(self) -> "_Block | None":
         """Returns the block that the running task is leaving, or None outside a handler."""
@@ -125,6 +127,8 @@ class Saga:
             yield None
             return
         block = self._take_block()
+        if block is not None:
+            block.sagas.reports.close(self._list_compensations, error)
         try:
             faults = block and block.sagas.cancelled_faults
             if error is not None and find_continuation(error):
@@ -244,7 +248,8 @@ class _Rollback:
         skipped = self._saga._list_compensations()
         if _is_retryable(error):
             sagas.on_fault(scope, error)
-            sagas.reports.postpone(error, [each.name for each in self._failures] + skipped)
+            names = [each.name for each in self._failures] + skipped
+            sagas.reports.postpone(error, names, is_compensating=True)
         elif self._failures or skipped:
             sagas.reports.add(self._cause, self._failures, skipped)
 

@@ -389,6 +389,8 @@ class Client:
             since: The earliest creation time, as a ``datetime`` or as a duration before now. If you
                 filter by outcome, it is the earliest completion time instead.
             until: The exclusive upper bound for the same time, in the same form.
+            saga: Pass ``"incomplete"`` for the invocations in which a compensation has failed or
+                was skipped.
         """
         from perdure.sdk.client.selection import Selection  # rarely needed
 

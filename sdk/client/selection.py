@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Generator, Iterable
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any, Generic, TypedDict, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypedDict, TypeVar
 from urllib.parse import urlencode
 
 import msgspec
@@ -41,6 +41,7 @@ class Filters(TypedDict, total=False):
     status: str | Iterable[str] | None
     since: datetime | Duration | None
     until: datetime | Duration | None
+    saga: Literal["incomplete"] | None
 
 
 class Page(msgspec.Struct, Generic[T], frozen=True):
@@ -173,6 +174,8 @@ class Selection:
                 raise TerminalError("label filters require perdure 0.6 or later", code=501)
             if not all(map(self._has_completed_in_range, found.invocations)):
                 raise TerminalError("completion filters require perdure 0.6 or later", code=501)
+            if "saga" in query and not all(row.has_incomplete_saga for row in found.invocations):
+                raise TerminalError("the saga filter requires perdure 0.9 or later", code=501)
             items += (_to_listed(row, self._client, self._codec) for row in found.invocations)
             cursor = found.cursor
             if cursor is None or len(items) >= limit:
@@ -365,6 +368,7 @@ class _Row(msgspec.Struct):
     completed_at: datetime | None = None
     deadline_at: datetime | None = None
     cancel_reason: str | None = None
+    has_incomplete_saga: bool = False
     reason: _Reason = _Reason()
     result: _Failure | None = None
     last_failure: _Failure | None = None
@@ -396,6 +400,7 @@ def _to_listed(row: _Row, client: "Client", codec: Codec) -> Listed:
         completed_at=row.completed_at,
         deadline=row.deadline_at,
         cancel_reason=row.cancel_reason,
+        has_incomplete_saga=row.has_incomplete_saga,
     )
     listed.__dict__["origin"] = client, codec
     return listed
@@ -433,6 +438,9 @@ def _to_query(filters: Filters, now: datetime) -> dict[str, str]:
                 f"{', '.join(sorted(_ENDINGS))} with other statuses: got {sorted(names)}"
             )
         query["result" if names <= _ENDINGS else "status"] = ",".join(sorted(names))
+    if (saga := filters.get("saga")) not in (None, "incomplete"):
+        raise ValueError(f"saga must be 'incomplete', not {saga!r}")
+    query["saga"] = saga
     event = "completed" if "result" in query else "created"
     query[f"{event}_after"] = _to_time("since", filters.get("since"), now)
     query[f"{event}_before"] = _to_time("until", filters.get("until"), now)

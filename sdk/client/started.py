@@ -369,6 +369,7 @@ class Details(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     completed_at: datetime | None
     deadline: datetime | None
     cancel_reason: str | None = None
+    has_incomplete_saga: bool = False
 
 
 class Listed(Details, Handle[Any], frozen=True):
@@ -391,6 +392,7 @@ class Listed(Details, Handle[Any], frozen=True):
         deadline: When the invocation will be cancelled, or None if it has no deadline.
         cancel_reason: Why the invocation is being cancelled or ended as cancelled, such as
             ``"deadline"`` or ``"replaced"``. Otherwise None.
+        has_incomplete_saga: Whether a compensation has failed or was skipped.
     """
 
 

@@ -44,8 +44,8 @@ def make_output(
     else:
         return error
     if sagas is not None:
-        sagas.warn_of_open_sagas()
-        sagas.reports.add_postponed()
+        attempt.run.has_missed_cancel = sagas.has_taken_cancel and not task.cancelled()
+        sagas.reports.add_abandoned()
         if isinstance(result, Failure):
             result = sagas.reports.annotate(result)
     output = commands.output(result)

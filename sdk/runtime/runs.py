@@ -28,6 +28,7 @@ class RunState(msgspec.Struct):
     has_concurrent_steps: bool = False
     skipped_compensations: int = 0
     succeeded_sagas: int = 0
+    has_missed_cancel: bool = False
 
     def enter_part(self, journal: Journal, run: runs.Run) -> None:
         """Sets the random seed and awakeable IDs for the next part of the journal.
@@ -74,7 +75,12 @@ class RunState(msgspec.Struct):
             continuation = runs.Continuation(
                 self.next_declaration, last_awakeable, signals, cancels, signals_digest
             )
-        elif not (self.undone or self.skipped_compensations or self.succeeded_sagas):
+        elif not (
+            self.undone
+            or self.skipped_compensations
+            or self.succeeded_sagas
+            or self.has_missed_cancel
+        ):
             return b""
         ending = runs.Ending(
             continuation,
@@ -83,6 +89,7 @@ class RunState(msgspec.Struct):
             self.skipped_compensations,
             self.has_concurrent_steps,
             self.succeeded_sagas,
+            self.has_missed_cancel,
         )
         return runs.encode(ending)
 

@@ -16,7 +16,6 @@ import msgspec
 from perdure.proto.frames import MessageType
 from perdure.proto.runs import SAGA_SCOPE
 from perdure.sdk.errors import JournalMismatch, TerminalError
-from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol.commands import Command, as_compensation
 from perdure.sdk.runtime.abandoned_sagas import AbandonedSagas
 from perdure.sdk.runtime.asyncio_internals import CancelOrigin, error_of, has_pending_cancel
@@ -323,14 +322,6 @@ class SagaScopes:
         """Returns whether compensations were skipped, and no command precedes the signal."""
         has_skipped = bool(self.abandoned.count or self._faults)
         return has_skipped and not self._attempt.journal.count_commands_before_cancel()
-
-    def warn_of_open_sagas(self) -> None:
-        if self._blocks and self._attempt.runs_steps:
-            _log.warning(
-                "a run of %s ended while one of its tasks was still in a saga. The saga will "
-                "neither finish nor compensate. Await the task, or cancel it",
-                self._attempt.description,
-            )
 
 
 def _before_mismatch(recorded: Command) -> None:

@@ -285,7 +285,7 @@ def test_open_sagas_compensate_unless_the_handler_continues(start, caplog, conti
 
     assert start(main).describe().status == "succeeded"
     assert done == (["cancelled"] if continues else ["cancelled", "open"])
-    assert ("neither finish nor compensate" in caplog.text) == continues
+    assert ("neither finished nor compensated" in caplog.text) == continues
 
 
 @pytest.mark.parametrize("is_sync", [False, True])
@@ -354,7 +354,9 @@ def test_saga_is_reported_if_its_retryable_error_is_swallowed(start, caplog, wor
     assert (run.describe().status, done) == ("succeeded", ["booked", "carried on"])
     [report] = [each for each in caplog.messages if "is incomplete" in each]
     assert "KeyError: 'custmer'" in report
-    assert f"skipped: {skipped}. To make a saga compensate, raise TerminalError" in report
+    assert f"skipped: {skipped}. The error was raised at test_sagas.py:" in report
+    assert ("@handler(final=KeyError)" in report) == (skipped == "note")
+    assert run.describe().has_incomplete_saga
 
 
 def test_failure_lists_compensations_that_a_converted_error_skipped(durable, start) -> None:

@@ -59,6 +59,7 @@ from perdure.engine.invocations.pools import pools_with_waiting
 from perdure.engine.state_machine import Origin, StateMachine
 from perdure.engine.tables.futures import Combinator, Future
 from perdure.engine.tables.invocations import (
+    FLAGGED_SECTION,
     STATUS_OF,
     Completed,
     Failure,
@@ -75,6 +76,7 @@ from perdure.engine.tables.invocations import (
     Suspended,
     Target,
     outcome_key,
+    saga_flag_of,
     split_status_key,
     status_key,
     target_key,
@@ -440,6 +442,8 @@ def check_indexes(store: PartitionStore) -> None:
         labels |= {label_key(label, created_at_ms, id): 0 for label in row.spec.labels}
         if isinstance(row, Completed) and row.outcome and not row.is_success:
             outcomes[outcome_key(row.outcome, created_at_ms, id)] = 0
+        if saga_flag_of(row):
+            outcomes[outcome_key(FLAGGED_SECTION, created_at_ms, id)] = 0
         if isinstance(row, Invoked) and store.apply_version >= INVOKED_INDEX:
             host = store.invoked.host_of(id)
             expected = row.progress.host if store.apply_version >= HOST_QUEUES else ""

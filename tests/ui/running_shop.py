@@ -29,6 +29,7 @@ class RunningShop:
             environment=environment,
         )
         self.url = str(node["admin_url"]).rstrip("/")
+        self.node_url = str(node["node_url"])
         self.shop = Shop(str(node["ingress_url"]))
         self.deploy("shop.py")
 

@@ -136,7 +136,8 @@ class History(msgspec.Struct, kw_only=True):
 
     `points` omits intervals in which nothing finished. The data begins at `since`, which is later
     than the start of the requested range if a node started recently. `missing` lists the partitions
-    led by nodes that didn't respond.
+    led by nodes that didn't respond. `incomplete_sagas` is the number of runs that skipped a
+    compensation or failed to run one.
     """
 
     since: Time
@@ -144,6 +145,7 @@ class History(msgspec.Struct, kw_only=True):
     handlers: list[HandlerTotals]
     points: list[HistoryPoint]
     missing: Given[list[Count]] = UNSET
+    incomplete_sagas: Count = 0
 
 
 @ROUTES.add(
@@ -182,6 +184,7 @@ def _read(context: Context, request: Request) -> History:
     start_ms = now_ms - step_ms * count
     handlers: list[HandlerTotals] = []
     points: dict[int, HistoryPoint] = {}
+    flagged = 0
     for (service, handler, deployment), recorded in history.handlers.items():
         if not request.caller.may(Permission.LOOK, service, handler):
             continue
@@ -195,6 +198,9 @@ def _read(context: Context, request: Request) -> History:
                 totals.steps = _steps(recorded.steps, start_ms)
                 handlers.append(totals)
             for at_ms, step in (recorded.coarse if is_day else recorded.fine).since(start_ms):
+                flagged += step.flagged
+                if not step.count:
+                    continue
                 point = points.setdefault(at_ms, HistoryPoint(at=format_time(at_ms)))
                 point.ended += step.count
                 point.failed += step.failed
@@ -205,6 +211,7 @@ def _read(context: Context, request: Request) -> History:
     return History(
         since=format_time(max(history.since_ms, start_ms)),
         step_ms=step_ms,
+        incomplete_sagas=flagged,
         handlers=handlers,
         points=[points[at_ms] for at_ms in sorted(points)],
     )
@@ -278,9 +285,10 @@ def merge(parts: Iterable[History]) -> History:
     """Merges several nodes' histories, listing the handlers with the most failures first."""
     handlers: dict[tuple[str, str, str], HandlerTotals] = {}
     points: dict[str, HistoryPoint] = {}
-    since, step_ms = "", 0
+    since, step_ms, flagged = "", 0, 0
     for part in parts:
         since, step_ms = max(since, part.since), part.step_ms
+        flagged += part.incomplete_sagas
         for incoming in part.handlers:
             group_key = (incoming.service, incoming.handler, incoming.deployment)
             known = handlers.setdefault(group_key, incoming)
@@ -299,6 +307,7 @@ def merge(parts: Iterable[History]) -> History:
     return History(
         since=since,
         step_ms=step_ms,
+        incomplete_sagas=flagged,
         handlers=sorted(handlers.values(), key=lambda each: (-each.failed, -each.ended)),
         points=[points[at] for at in sorted(points)],
     )

@@ -20,6 +20,7 @@ from perdure.admin.api.invocations.invocation_json import (
 )
 from perdure.admin.api.invocations.reading import ENTRIES_SHOWN, EncodedRows, InvocationReader
 from perdure.admin.api.invocations.running_steps import attempts_of, report_of
+from perdure.admin.api.invocations.skipped_cleanup import read_saga_reports
 from perdure.core.errors import NotFound
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of
 from perdure.core.limits import (
@@ -91,6 +92,8 @@ async def get_invocation(context: Context, request: Request) -> InvocationDetail
         invocation.step_attempts = attempts_of(report_of(steps))
     if attempt_count := count_attempts(store, target, row, reader.session(target, row)):
         invocation.attempt_count = attempt_count
+    if reader.shows_progress(row) and (reports := read_saga_reports(row)):
+        invocation.saga_reports = reports
     events = EncodedRows(_EVENTS_COUNT)
     for _, event in reversed(store.events.scan(target)[-_EVENTS_COUNT:]):
         if not events.is_full:

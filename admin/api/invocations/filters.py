@@ -31,6 +31,7 @@ from perdure.engine.tables.invocations import (
     Inboxed,
     Invoked,
     Scheduled,
+    saga_flag_of,
 )
 from perdure.engine.tables.streams import STREAMS_SERVICE as STREAMS
 from perdure.node.access.caller import Caller
@@ -65,6 +66,7 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
     deployment: str | None = None
     caller: InvocationId | None = None
     hides_children: bool = False
+    needs_incomplete_saga: bool = False
     # A lowercase substring of the failure message.
     error: str | None = None
     created_after_ms: int | None = None
@@ -97,6 +99,7 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
             and target.handler not in self.not_handlers
             and (self.caller is None or row.spec.source.invocation == self.caller)
             and not (self.hides_children and row.spec.source.kind in FROM_SERVICES)
+            and not (self.needs_incomplete_saga and saga_flag_of(row) is None)
             and (self.outcomes is None or self._may_match_outcome(row))
             and (self.error is None or _may_have_failed(row))
             and (self.created_after_ms is None or created_at_ms >= self.created_after_ms)
@@ -140,6 +143,7 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
                 self.caller is None or invocation.invoked_by_id == format_invocation_id(self.caller)
             )
             and not (self.hides_children and invocation.invoked_by == "service")
+            and (not self.needs_incomplete_saga or invocation.has_incomplete_saga is True)
             and (not self.needs_completion or self._admits_completion(_completed_at_ms(invocation)))
             and self.labels.issubset((invocation.labels or {}).items())
             and invocation.service not in self.not_services
@@ -359,11 +363,17 @@ CHILDREN = parameters.choice(
     ("show", "hide"),
     "show",
 )
+SAGA = parameters.choice(
+    "saga",
+    "Use `incomplete` for only the invocations in which a compensation failed or was skipped.",
+    ("any", "incomplete"),
+    "any",
+)
 
 FILTERS = (
     *(STATUS, RESULT, SERVICE, HANDLER, KEY, NOT_SERVICE, NOT_HANDLER, DEPLOYMENT, CALLER, ERROR),
     *(CREATED_AFTER, CREATED_BEFORE, COMPLETED_AFTER, COMPLETED_BEFORE, ATTENTION, LABEL),
-    CHILDREN,
+    *(CHILDREN, SAGA),
 )
 
 
@@ -389,6 +399,7 @@ def filter_of(request: Request, now_ms: int) -> Filter:
         deployment=request.get(DEPLOYMENT),
         caller=request.get(CALLER),
         hides_children=request.get(CHILDREN) == "hide",
+        needs_incomplete_saga=request.get(SAGA) == "incomplete",
         error=error.lower() if error is not None else None,
         created_after_ms=request.get(CREATED_AFTER),
         created_before_ms=request.get(CREATED_BEFORE),

@@ -12,7 +12,12 @@ from typing import NamedTuple
 from perdure.admin.api.http.parameters import parse_time
 from perdure.core.ids import InvocationId, parse_invocation_id
 from perdure.engine.commands.apply_version import LIFECYCLE
-from perdure.engine.tables.invocations import TIME_AND_ID_BYTES, InvocationOutcome, Status
+from perdure.engine.tables.invocations import (
+    FLAGGED_SECTION,
+    TIME_AND_ID_BYTES,
+    InvocationOutcome,
+    Status,
+)
 from perdure.engine.tables.labels import label_prefix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import UNINDEXED_OUTCOMES
@@ -94,6 +99,11 @@ def sort_keys_of_outcomes(
         store.outcomes.keys_back, outcomes, before, max(oldest, indexed_from)
     )
     yield from sort_keys_after(store, (Status.COMPLETED,), min(before, indexed_from), oldest)
+
+
+def sort_keys_of_flagged(store: PartitionStore, before: bytes, oldest: bytes) -> Iterator[bytes]:
+    """Yields the sort keys in ``[oldest, before)`` of invocations with an incomplete saga."""
+    return _sort_keys_under(store.outcomes.keys_back, (FLAGGED_SECTION,), before, oldest)
 
 
 def sort_keys_of_target(

@@ -111,6 +111,7 @@ class Invocation(msgspec.Struct, kw_only=True):
       waiting for this one.
     - `sticky_host` is the host that runs all attempts, if there is one.
     - `rerun_as` is the ID of the invocation's latest rerun or retry.
+    - `has_incomplete_saga` is true if a compensation has failed or was skipped.
     """
 
     id: str
@@ -150,6 +151,7 @@ class Invocation(msgspec.Struct, kw_only=True):
     reason: Given[Reason] = UNSET
     moved: Given[DeploymentMove] = UNSET
     rerun_as: Given[str] = UNSET
+    has_incomplete_saga: Given[bool] = UNSET
 
 
 class Invocations(msgspec.Struct, kw_only=True):
@@ -209,6 +211,7 @@ class InvocationDetail(Invocation, kw_only=True):
     - `previous_definition` is set if one of a Python handler's previous definitions issued the
       last command.
     - `program_source` is the file or module to pass to `perdure debug`, if it is known.
+    - `saga_reports` describes the latest incomplete sagas. It requires the `read` permission.
     """
 
     completion_retention_ms: Count
@@ -228,6 +231,7 @@ class InvocationDetail(Invocation, kw_only=True):
     run_number: Given[Count] = UNSET
     previous_definition: Given[str] = UNSET
     program_source: Given[str] = UNSET
+    saga_reports: Given[list[str]] = UNSET
 
 
 def summary(
@@ -258,6 +262,7 @@ def summary(
         labels=dict(spec.labels) or UNSET,
         deadline_at=format_time(spec.deadline_ms) if spec.deadline_ms else UNSET,
         sticky_host=spec.host or UNSET,
+        has_incomplete_saga=invocations.saga_flag_of(row) is not None or UNSET,
     )
     if not isinstance(row, Scheduled | Inboxed):
         _add_progress(invocation, row.progress)

@@ -1,7 +1,7 @@
 """Endpoints for listing invocations, with cursor-based pagination.
 
 By default, partitions are read one after another in table order, and the cursor is the last ID
-read. With ``order=newest``, or a filter on status, result or label, the partitions' indexes are
+read. With ``order=newest``, or a filter that has an index, the partitions' indexes are
 merged, and the cursor is a sort key.
 
 Tables are read on the event loop in small batches, so a page isn't a consistent snapshot. However,
@@ -49,6 +49,7 @@ from perdure.admin.api.invocations.index_merge import (
     sort_key_of_time,
     sort_keys_after,
     sort_keys_in_all,
+    sort_keys_of_flagged,
     sort_keys_of_label,
     sort_keys_of_outcomes,
     sort_keys_of_target,
@@ -154,8 +155,9 @@ async def _list_page(context: Context, request: Request) -> Response:
     criteria = filter_of(request, context.clock.now_ms())
     has_id_cursor = (request.get(CURSOR) or "").startswith(_ID_PREFIX)
     has_status = criteria.statuses is not None or criteria.outcomes is not None
+    has_index = has_status or bool(criteria.labels) or criteria.needs_incomplete_saga
     # An older node that requests a single partition expects the cursor to be an ID.
-    prefers_index = (has_status or bool(criteria.labels)) and request.get(ONE_PARTITION) is None
+    prefers_index = has_index and request.get(ONE_PARTITION) is None
     if (request.get(ORDER) == _NEWEST or prefers_index) and not has_id_cursor:
         page = await _list_newest(context, request, criteria)
         if page is not None:
@@ -285,6 +287,8 @@ def _sort_keys(
     if criteria.outcomes is not None and "succeeded" not in criteria.outcomes:
         outcomes = [each for each, name in OUTCOME_NAMES.items() if name in criteria.outcomes]
         indexes.append(partial(sort_keys_of_outcomes, store, outcomes, oldest=oldest))
+    if criteria.needs_incomplete_saga:
+        indexes.append(partial(sort_keys_of_flagged, store, oldest=oldest))
     # Few invocations are unfinished, so for them the status index is the more selective one.
     if "completed" in names and (groups := _groups(store, criteria)):
         indexes.append(of_targets)

@@ -24,6 +24,7 @@ from perdure.admin.api.invocations.awaited import (
 from perdure.admin.api.invocations.pool_wait import PoolWait, pool_wait_of
 from perdure.admin.api.invocations.queue_position import find_pool_wait
 from perdure.admin.api.invocations.redaction import visible_reason
+from perdure.admin.api.invocations.skipped_cleanup import describe_missed_cancel
 from perdure.admin.api.invocations.status_reason import Queue, ReasonInputs, reason_of
 from perdure.admin.api.invocations.wait_graph import (
     Chain,
@@ -246,6 +247,8 @@ class InvocationReader:
                 ),
             )
         )
+        if isinstance(row, Completed):
+            invocation.reason.sentence += describe_missed_cancel(store, id, row)
         return invocation
 
     def _home_of(self, pool: str) -> PartitionStore | None:

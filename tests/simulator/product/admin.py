@@ -72,4 +72,5 @@ def _to_record(row: dict[str, Any], origin_ms: int) -> Record:
         created=time("created_at"),
         completed=time("completed_at"),
         deadline=time("deadline_at"),
+        has_incomplete_saga=row.get("has_incomplete_saga", False),
     )

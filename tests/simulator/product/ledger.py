@@ -115,6 +115,7 @@ class Record(NamedTuple):
     created: float
     completed: float
     deadline: float
+    has_incomplete_saga: bool = False
 
 
 @dataclass

@@ -214,6 +214,7 @@ test("a rounded share is neither none nor all", () => {
 test("the overview's headline agrees with its totals", () => {
   const headline = (overview) => verdict([], { failures: [], statuses: [], missing: [], ...overview });
   assert.equal(headline({}), "No problems detected");
+  assert.equal(verdict([], { failures: [] }, 2), "2 runs left a saga incomplete in the last hour");
   assert.equal(headline({ statuses: [{ status: "paused", count: 1 }] }), "1 invocation is paused");
   assert.equal(headline({ statuses: [{ status: "backing-off", count: 2 }] }), "2 invocations are failing");
   assert.match(headline({ failures: [{ count: 5, paused: 3 }] }), /^5 invocations are failing or paused/);

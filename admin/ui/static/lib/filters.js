@@ -13,13 +13,14 @@ const WORDS = {
   caller: { is: "caller" },
   result: { is: "result" },
   children: { is: "children" },
+  saga: { is: "saga" },
   range: { is: "range" },
   after: { is: "created_after" },
   before: { is: "created_before" },
 };
 const isTime = (/** @type {string} */ text) => /^\d{4}-\d\d-\d\dT.+(Z|[+-]\d\d:\d\d)$/.test(text) && !Number.isNaN(Date.parse(text));
 /** @type {Record<string, (value: string) => boolean>} */
-const CHECKS = { range: (text) => range(text) !== null, created_after: isTime, created_before: isTime, label: (text) => text.indexOf("=") > 0, children: (text) => text === "hide" };
+const CHECKS = { range: (text) => range(text) !== null, created_after: isTime, created_before: isTime, label: (text) => text.indexOf("=") > 0, children: (text) => text === "hide", saga: (text) => text === "incomplete" };
 
 /** All parameters that a filter can set. */
 export const PARAMETERS = Object.values(WORDS).flatMap((word) => Object.values(word));
@@ -73,7 +74,7 @@ export function formatFilter(parameters) {
 const quote = (value) => (/^[^\s"]+$/.test(value) ? value : `"${value.replace(/["\\]/g, "\\$&")}"`);
 
 const ENDINGS = ["succeeded", "failed", "cancelled", "killed"];
-const COMPLETIONS_MAX = 12;
+const COMPLETIONS_MAX = 13;
 
 /** @typedef {{ services: { name: string, handlers: { name: string }[] }[], deployments: { id: string }[] }} Registered */
 
@@ -93,6 +94,7 @@ export function completions(text, { services, deployments }) {
     deployment: deployments.map(({ id }) => id),
     result: ENDINGS,
     children: ["hide"],
+    saga: ["incomplete"],
     range: ["5m", "1h", "24h", "7d"],
   };
   const names = Object.entries(WORDS).filter(([, word]) => !minus || "not" in word).map(([word]) => `${minus}${word}:`);

@@ -21,12 +21,13 @@ export function sum(totals, statuses) {
 
 /**
  * Returns the overview's headline, which reports the most serious issue: a cluster problem, a
- * deadlock, failures or paused invocations.
+ * deadlock, failures, incomplete sagas or paused invocations.
  * @param {{ severity: string, what: string }[]} problems
  * @param {any} overview
+ * @param {number} incompleteSagas  The number in the last hour.
  * @returns {string}
  */
-export function verdict(problems, overview) {
+export function verdict(problems, overview, incompleteSagas = 0) {
   const critical = problems.find(({ severity }) => severity === "critical");
   if (critical) return headline(critical.what);
   const [deadlock, ...further] = overview.deadlocks ?? [];
@@ -41,6 +42,7 @@ export function verdict(problems, overview) {
     const verb = worst.paused === worst.count ? (worst.count === 1 ? "is paused" : "are paused") : worst.paused > 0 ? "are failing or paused" : worst.count === 1 ? "fails" : "fail";
     return `${overview.is_complete === false ? "At least " : ""}${counted(worst.count, "invocation")} ${verb} at ${worst.service}/${worst.handler}: ${worst.text}`;
   }
+  if (incompleteSagas > 0) return `${counted(incompleteSagas, "run")} left a saga incomplete in the last hour`;
   const warning = problems.find(({ severity }) => severity === "warning");
   if (warning) return headline(warning.what);
   // Totals also cover invocations that are in no group, such as those that an operator has paused.

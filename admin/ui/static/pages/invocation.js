@@ -9,7 +9,7 @@ import { duration } from "../lib/times.js";
 import { Actions } from "../parts/actions.js";
 import { path, useData } from "../parts/api.js";
 import { CurrentFailure } from "../parts/attempts.js";
-import { Ago, At, Heading, Id, Missing, Status } from "../parts/basics.js";
+import { Ago, At, Heading, Id, Missing, Problems, Status } from "../parts/basics.js";
 import { Callers } from "../parts/callers.js";
 import { Chain } from "../parts/chain.js";
 import { html, lazy } from "../parts/html.js";
@@ -47,11 +47,12 @@ export default function Invocation({ parts }) {
   const isOnFormer = isStuck && latest && latest !== found.deployment;
   return html`
     <header class="subject">
-      <p class="subject-line"><${Status} of=${found} /><${Subject} of=${found} />${found.moved && html`<span class="tag">moved to new code</span>`}</p>
+      <p class="subject-line"><${Status} of=${found} /><${Subject} of=${found} />${found.has_incomplete_saga && html`<span class="tag bad">saga incomplete</span>`}${found.moved && html`<span class="tag">moved to new code</span>`}</p>
       <${Heading} title=${`${found.target} ${statusOf(found)}`}><${Verdict} of=${found} why=${why.value} /><//>
       <${Actions} id=${id} names=${isOnFormer ? [names[0], "resume-latest", ...names.slice(1)] : names} onDone=${reload}
         failure=${isStuck ? found.last_failure?.message : ""} />
     </header>
+    <${Problems} of=${(found.saga_reports ?? []).map((/** @type {string} */ report) => ({ severity: "critical", what: "A saga is incomplete", advice: visible(report) }))} />
     <${Awaited} why=${why.value} invocation=${found} onDone=${reload} />
     <${Chain} why=${why.value} id=${id} onDone=${reload} />
     <${CurrentFailure} invocation=${found} times=${times} />
@@ -94,7 +95,7 @@ function Subject({ of }) {
 export function Verdict({ of, why }) {
   if (of.status === "completed") {
     const took = duration(Date.parse(of.completed_at) - Date.parse(of.created_at));
-    if (of.cancel_reason) return html`<${Headline} text=${`${capital(of.reason.sentence)}, after ${took}`} />`;
+    if (of.cancel_reason) return html`<${Headline} text=${capital(of.reason.sentence).replace(/;|$/, `, after ${took}$&`)} />`;
     const failure = of.result?.kind === "failure" ? `: ${of.result.message ?? ""}` : "";
     return html`<${Headline} text=${`${capital(statusOf(of))} after ${took}${failure}`} />`;
   }

@@ -85,7 +85,7 @@ function Filter({ query }) {
     <label class="check"><input type="checkbox" checked=${query.get("children") === "hide"}
       onChange=${(/** @type {any} */ event) => change({ children: event.target.checked ? "hide" : undefined })} />Hide children</label>
     <p id="filter-help" class=${wrong.length ? "filter-help wrong" : "filter-help"} role="status">
-      ${wrong.length ? html`Invalid filter: <mark>${wrong.join(" ")}</mark>. Use service:, handler:, key:, label:name=value, error:, deployment:, caller:, result:, children:hide, range:, after: or before:.` : ""}
+      ${wrong.length ? html`Invalid filter: <mark>${wrong.join(" ")}</mark>. Use service:, handler:, key:, label:name=value, error:, deployment:, caller:, result:, children:hide, saga:incomplete, range:, after: or before:.` : ""}
     </p>
   </form>`;
 }

@@ -48,13 +48,15 @@ export default function Overview() {
   const found = data.value;
   if (!found || !cluster.value) return html`<${Heading} title="Overview">Overview<//><${Missing} data=${data} what="the overview" />`;
   const failing = sum(found.statuses, ["backing-off"]);
+  const incompleteSagas = history.value?.incomplete_sagas ?? 0;
   const title = failing.count ? `● ${failing.text} failing – Overview` : "Overview";
   return html`
-    <${Heading} title=${title}><${Headline} text=${verdict(cluster.value.problems, found)} /><//>
+    <${Heading} title=${title}><${Headline} text=${verdict(cluster.value.problems, found, incompleteSagas)} /><//>
     <${Problems} of=${cluster.value.problems} />
     ${deployments.all && history.value && html`<${DeployWatch} all=${deployments.all} handlers=${history.value.handlers} failures=${found.failures} onDone=${deployments.reload} isOnlyBad=${true} />`}
     <ul class="numbers">${NUMBERS.map((number) => html`<${Number} key=${number.view} of=${number} statuses=${found.statuses} points=${inFlight?.points ?? []} minute=${minute} />`)}</ul>
     ${history.value?.points.length > 0 && html`<${LastHour} of=${history.value} minute=${minute} />`}
+    ${incompleteSagas > 0 && html`<${IncompleteSagas} count=${incompleteSagas} />`}
     ${found.deadlocks.length > 0 && html`<${Deadlocks} of=${found.deadlocks} />`}
     ${found.failures.length > 0 && html`<${Failures} of=${found.failures} isComplete=${found.is_complete} deployments=${deployments.all ?? []} onDone=${data.reload} />`}
     ${found.queues.length > 0 && html`<${Queues} of=${found.queues} />`}
@@ -131,6 +133,14 @@ function LastHour({ of, minute }) {
     </svg>
     <p class="axis" aria-hidden="true"><span>${time(columns[0].at, minute)}</span><span>now</span></p>
   </figure>`;
+}
+
+/** @param {{ count: number }} props */
+function IncompleteSagas({ count }) {
+  return html`<section aria-labelledby="sagas">
+    <h2 id="sagas">Incomplete sagas</h2>
+    <p>Compensations failed or were skipped in ${counted(count, "run")} in the last hour. <a href=${address(["invocations"], { saga: "incomplete" })}>Show flagged invocations</a></p>
+  </section>`;
 }
 
 /** Objects whose invocations wait for each other. @param {{ of: any[] }} props */

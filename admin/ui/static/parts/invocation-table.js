@@ -18,11 +18,12 @@ export function Labels({ of }) {
   return Object.entries(of).map(([name, value]) => html`<div><a href=${address(["invocations"], { label: encodeLabel(`${name}=${value}`) })}>${name}=${value}</a></div>`);
 }
 
-/** A row's labels, and whether it has moved to new code. @param {{ of: any }} props */
-function Tags({ of: { labels = {}, moved } }) {
+/** A row's flags and labels. @param {{ of: any }} props */
+function Tags({ of: { labels = {}, moved, has_incomplete_saga: isFlagged } }) {
   const texts = Object.entries(labels).map(([name, value]) => `${name}=${value}`);
-  if (texts.length === 0 && !moved) return null;
+  if (texts.length === 0 && !moved && !isFlagged) return null;
   return html`<div class="tags">
+    ${isFlagged && html`<a class="tag bad" href=${address(["invocations"], { saga: "incomplete" })}>saga incomplete</a>`}
     ${moved && html`<span class="tag moved" title=${`${moved.cause === "resume" ? "Resumed" : "Moved automatically"} from ${moved.from_deployment}`}>moved to new code</span>`}
     ${texts.slice(0, LABELS_SHOWN).map((text) => html`<a class="tag" title=${visible(text)} href=${address(["invocations"], { label: encodeLabel(text) })}>${visible(text)}</a>`)}
     ${texts.length > LABELS_SHOWN && html`<span class="tag" title=${visible(texts.slice(LABELS_SHOWN).join("\n"))}>+${texts.length - LABELS_SHOWN}</span>`}

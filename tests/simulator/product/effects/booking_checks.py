@@ -44,6 +44,17 @@ def failed_refunds_are_visible(history: History) -> Verdicts:
             yield is_reported or "compensation" in result.response, (booking, result.response)
 
 
+def skipped_refunds_are_flagged(history: History) -> Verdicts:
+    """Whatever its outcome, an invocation is flagged if an unsuccessful saga has kept a booking."""
+    for booking in history.world.bookings():
+        run = _find_unsuccessful(history, booking) if booking.refunded == inf else None
+        if run and not history.was_cut_short(run):
+            record = history.record(run)
+            is_replaced = record.is_rerun and record.created > run.began  # as a workflow can be
+            if record.outcome and not is_replaced:
+                yield record.has_incomplete_saga, (booking, record)
+
+
 def refunds_precede_new_bookings(history: History) -> Verdicts:
     """An item isn't booked again while the refund of an earlier booking is outstanding."""
     for old, new in _find_repeats(history):
@@ -127,6 +138,7 @@ CHECKS = (
     success_means_booked,
     failure_means_refunded,
     failed_refunds_are_visible,
+    skipped_refunds_are_flagged,
     refunds_precede_new_bookings,
     nothing_is_booked_twice,
     retries_repeat_no_standing_booking,
@@ -142,6 +154,12 @@ def _find_repeats(history: History) -> list[tuple[Effect, Effect]]:
 
 def _find_debtor(history: History, booking: Effect) -> Run | None:
     """Returns the run whose saga owes a refund for a booking, if there is one."""
+    run, saga = _find_unsuccessful(history, booking), history.places.saga_of(booking.work.place)
+    return None if run is None or was_interrupted(history, run, saga) else run
+
+
+def _find_unsuccessful(history: History, booking: Effect) -> Run | None:
+    """Returns the run whose saga has made a booking, unless that saga has succeeded."""
     item = booking.work.place
     saga, booker = history.places.saga_of(item), history.sites[item].handler
     if saga is None or history.was_duplicated(booker):
@@ -152,7 +170,7 @@ def _find_debtor(history: History, booking: Effect) -> Run | None:
         if run.invocation == booking.work.invocation and run.when("book", item) < booking.work.began
     ]
     run = runs[-1] if history.sites[saga].handler == booker else _find_caller(history, runs[-1])
-    return None if run.when("ended", saga) < inf or was_interrupted(history, run, saga) else run
+    return None if run.when("ended", saga) < inf else run
 
 
 def _find_caller(history: History, callee: Run) -> Run:

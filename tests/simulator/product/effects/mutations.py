@@ -18,6 +18,7 @@ from perdure.engine.invocations import (
     attempts,
     cancellation,
     children,
+    incomplete_sagas,
     journal_commands,
     rerun_cleanup,
     workflow_state,
@@ -94,6 +95,12 @@ _BOOKINGS = [
         "failed-refunds-are-visible",
         "an invocation's error lists its failed compensations",
         patch.object(SagaReports, "add", Mock()),
+        _one(t.Saga(2, (t.Book(3, refund=t.Step(failure="declined")), t.Raise(4)))),
+    ),
+    Mutation(
+        "skipped-refunds-are-flagged",
+        "the engine flags an invocation that reports an incomplete saga",
+        patch.object(incomplete_sagas, "SAGA_FLAGS", inf),
         _one(t.Saga(2, (t.Book(3, refund=t.Step(failure="declined")), t.Raise(4)))),
     ),
     Mutation(
