@@ -238,6 +238,7 @@ def _fail(
     if effect.is_cancellation and effect.failure == DEADLINE_EXCEEDED and not journal.cancellation:
         # The leader noticed the missed deadline before the timer fired.
         journal.cancellation = Cancellation(CancelReason.DEADLINE, context.now_ms)
+    incomplete_sagas.note_forced_end(context, target, row.spec, journal)
     end(context, target, row, journal.progress(), effect.failure, outcome)
 
 

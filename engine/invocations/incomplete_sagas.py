@@ -28,12 +28,17 @@ from perdure.engine.tables.invocations import (
     outcome_key,
 )
 from perdure.engine.tables.journal import Entry
+from perdure.engine.tables.saga_handlers import is_saga_handler
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType
 from perdure.proto.runs import SAGA_INCOMPLETE, Ending
 
 # Searching for these bytes is much cheaper than decoding every step's command.
 _REPORT_NAME = SAGA_INCOMPLETE.encode()
+_FORCED_END_REPORT = (
+    b'"the server ended this invocation without its handler, which uses sagas, so compensations '
+    b'may have been skipped. Check the journal for work to undo"'
+)
 
 
 def note_step(
@@ -53,16 +58,22 @@ def note_ending(
         _set_flag(context, id, spec, journal, _read_reports(None, entries) or SagaFlag())
 
 
+def note_forced_end(
+    context: ApplyContext, id: InvocationId, spec: Spec, journal: JournalWriter
+) -> None:
+    """Flags an invocation that the server gives up or cancels while a saga may be open."""
+    if journal.command_count > 1 and is_saga_handler(context.store, spec.target.handler_name()):
+        flag = _with_report(journal.saga_flag or SagaFlag(), _FORCED_END_REPORT)
+        _set_flag(context, id, spec, journal, flag)
+
+
 def add_report(flag: SagaFlag, completion: bytes) -> SagaFlag:
-    """Adds a step's result to the flag if it is the expected report. The oldest ones make room."""
+    """Adds a step's result to the flag if it is the expected report."""
     message = pb.NotificationMessage.FromString(completion)
     report = message.value.content
     if message.completion_id != flag.completion_id or not 0 < len(report) <= SAGA_REPORTS_BYTES_MAX:
         return flag
-    reports = [*(each for each in flag.reports if each != report), report]
-    while sum(map(len, reports)) > SAGA_REPORTS_BYTES_MAX:
-        del reports[0]
-    return SagaFlag(tuple(reports), flag.completion_id)
+    return _with_report(flag, report)
 
 
 def carry_over(handover: ContinueHandover | RerunHandover) -> None:
@@ -110,6 +121,13 @@ def _set_flag(
         deployment = journal.pin.deployment_id if journal.pin is not None else ""
         context.actions.append(SagaFlagged(spec.target, deployment))
     journal.saga_flag = flag
+
+
+def _with_report(flag: SagaFlag, report: bytes) -> SagaFlag:
+    reports = [*(each for each in flag.reports if each != report), report]
+    while sum(map(len, reports)) > SAGA_REPORTS_BYTES_MAX:
+        del reports[0]
+    return SagaFlag(tuple(reports), flag.completion_id)
 
 
 def _expect_report(flag: SagaFlag | None, command: bytes) -> SagaFlag | None:

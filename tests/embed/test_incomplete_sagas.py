@@ -7,7 +7,7 @@ import anyio
 import pytest
 from tests.embed.admin_requests import admin
 
-from perdure import Saga, Service, TerminalError, continue_as_new, step, sync
+from perdure import Retry, Saga, Service, TerminalError, continue_as_new, step, sync
 
 refunds: list[str] = []
 
@@ -126,6 +126,18 @@ def test_flag_survives_a_kill(durable) -> None:
     run = start(durable, abandons_and_continues)
     assert durable.client.list(saga="incomplete").kill().done == 1
     assert [each.id for each in durable.client.list(saga="incomplete", status="killed")] == [run.id]
+
+
+@pytest.mark.parametrize("has_saga", [False, True])
+def test_giving_up_flags_only_a_handler_with_sagas(durable, has_saga) -> None:
+    async def main() -> None:
+        await (book(ConnectionError("down")) if has_saga else asyncio.sleep(1))
+        raise ConnectionError("down")
+
+    run = start(durable, main, retry=Retry(tries=2), give_up=True)
+    assert (run.describe().status, run.describe().has_incomplete_saga) == ("failed", has_saga)
+    reports = admin(durable, "GET", f"/perdure/invocations/{run.id}").get("saga_reports")
+    assert ("may have been skipped" in str(reports)) == has_saga
 
 
 @pytest.mark.parametrize("has_saga", [False, True])
