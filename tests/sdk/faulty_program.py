@@ -16,7 +16,7 @@ _LEAVES = ("work", "work", "send", "sleep", "bug", "late bug")
 _BRANCHES = ("saga", "saga", "late saga", "gather", "gather", "group", "group body", "sequence")
 _CATCHES = (
     *("catch", "reject", "gather all", "alert", "cleanup", "race", "late await", "review"),
-    *("repair", "repair"),
+    *("repair", "repair", "faulty cleanup", "faulty refund"),
 )
 _REPAIRS = ("by hand", "void", "by hand, raise", "void, raise", "again", "finish")
 _ERRORS = (KeyError, KeyError, KeyError, PauseForPeople, RetryLater)
@@ -89,7 +89,7 @@ class _Node:
                 raise TerminalError(await self.do("work"))
             case "bug" | "late bug":
                 await self.meet_bug()
-            case "saga" | "late saga":
+            case "saga" | "late saga" | "faulty refund":
                 await self.sell(self.left, self.right)
             case "repair":
                 await self.sell_and_repair()
@@ -107,11 +107,11 @@ class _Node:
                 except Exception:
                     self.send("tell")
                     raise
-            case "cleanup":
+            case "cleanup" | "faulty cleanup":
                 try:
                     await self.left()
                 finally:
-                    await self.do("tell")
+                    await self.clean_up("tell")
             case _:
                 await self.play_concurrently()
 
@@ -142,17 +142,28 @@ class _Node:
     async def meet_bug(self):
         if self.kind == "late bug":
             await self.do("work")
+        self.raise_unless_fixed()
+        if self.dice.random() < 0.6:
+            await self.do("ship")
+
+    def raise_unless_fixed(self):
         if not self.program.is_fixed:
             self.program.has_raised, kind = True, self.dice.choice(_ERRORS)
             raise RetryLater(1, TYPO) if kind is RetryLater else kind(TYPO)
-        if self.dice.random() < 0.6:
-            await self.do("ship")
+
+    async def clean_up(self, name):
+        if self.kind.startswith("faulty"):
+            self.raise_unless_fixed()
+        await self.do(name)
 
     async def sell(self, *parts):
         async with Saga() as saga:
             if self.kind == "late saga":  # it registers the compensation after the action
                 self.send("book")
-            saga.undo(self.operations["undo"], self.path)
+            if self.kind == "faulty refund":
+                saga.undo(self.clean_up, "undo")
+            else:
+                saga.undo(self.operations["undo"], self.path)
             if self.kind != "late saga":
                 await self.do("book")
             for part in parts:
