@@ -142,7 +142,7 @@ class Saga:
                 yield None
             elif self._has_failed(error, block):
                 yield from _Rollback(self, block, error).provide()
-            elif self._undo and self._claim_cancel(block) and _is_cancelled():
+            elif self._undo and self._claim_cancel(error, block) and _is_cancelled():
                 yield from self._cancel(block, error, is_taken=True)
             else:
                 if block is not None and self._undo and _is_retryable(error):
@@ -153,8 +153,8 @@ class Saga:
             if block is not None:
                 block.sagas.leave(block.scope)
 
-    def _claim_cancel(self, block: "_Block | None") -> bool:
-        return block is None or block.sagas.abandoned.claim_cancel(_name_of(self._undo[-1]))
+    def _claim_cancel(self, error: BaseException, block: "_Block | None") -> bool:
+        return block is None or block.sagas.abandoned.claim_cancel(error, _name_of(self._undo[-1]))
 
     def _cancel(
         self, block: "_Block | None", error: BaseException | None, *, is_taken: bool

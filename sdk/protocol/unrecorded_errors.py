@@ -63,7 +63,7 @@ def explain_vanished_error(index: int, label: str) -> str:
     return (
         f"Entry #{index} was recorded after an error that no longer occurs: {label}. The fixed "
         "code can't continue past what the handler did next. Check the effects of the entries from "
-        "there on, then use `perdure invocations rerun --interrupt`."
+        "there on, then use `perdure invocations rerun --interrupt --from-step`."
     )
 
 

@@ -11,24 +11,26 @@ would keep fixed code from continuing.
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.commands import Command
 from perdure.sdk.protocol.journal import Journal
+from perdure.sdk.runtime.saga_reports import SagaReports
 
 
 class AbandonedSagas:
     """Counts the abandoned sagas of one attempt."""
 
-    def __init__(self, journal: Journal) -> None:
-        self.count = 0
+    def __init__(self, journal: Journal, reports: SagaReports) -> None:
+        self._count = 0
         self._journal = journal
+        self._reports = reports
         self._stamp = journal.stamp
         self._has_adopted_refund = False
 
     def add(self) -> None:
-        self.count += 1
+        self._count += 1
         # A higher number would tell replays that the saga with that refund was abandoned.
         if not self._has_adopted_refund:
-            self._journal.stamp = self._stamp + commands.encode_abandoned_sagas(self.count)
+            self._journal.stamp = self._stamp + commands.encode_abandoned_sagas(self._count)
 
-    def claim_cancel(self, compensation: str) -> bool:
+    def claim_cancel(self, error: BaseException, compensation: str) -> bool:
         """Returns whether a saga may take a cancellation, given its first compensation's name."""
         journal = self._journal
         following, last = journal.peek(), journal.last_recorded
@@ -39,9 +41,12 @@ class AbandonedSagas:
             return False
         if not before_cancel:
             return True
-        is_adopted = commands.starts(following, compensation) and self._can_adopt(following)
-        self._has_adopted_refund |= is_adopted
-        return is_adopted
+        if not (commands.starts(following, compensation) and self._can_adopt(following)):
+            return False
+        self._has_adopted_refund = True
+        if isinstance(error, Exception):  # only the names match, so it may refund something else
+            self._reports.postpone(error, [compensation])
+        return True
 
     def _can_adopt(self, refund: Command) -> bool:
         """Returns whether a refund that the handler made itself can serve as the compensation.
@@ -56,4 +61,4 @@ class AbandonedSagas:
         return not is_finished or self._journal.count_commands_before_cancel() == 1
 
     def _follows_abandonment(self, recorded: Command) -> bool:
-        return commands.read_abandoned_sagas(recorded) > self.count
+        return commands.read_abandoned_sagas(recorded) > self._count

@@ -49,7 +49,7 @@ class SagaScopes:
         self.tree = ScopeTree(attempt)
         self.reports = SagaReports(attempt)
         self.group_faults = GroupFaults(attempt)
-        self.abandoned = AbandonedSagas(attempt.journal)
+        self.abandoned = AbandonedSagas(attempt.journal, self.reports)
         self.is_delaying_end = False
         self.has_taken_cancel = False  # a cancellation replaces the handler's retryable error
         self._attempt = attempt
@@ -105,7 +105,7 @@ class SagaScopes:
         if block.work:
             block.emptied = self._attempt.loop.create_future()
             await block.emptied
-        self._raise_lost_fault()
+        self._raise_lost_fault(has_handler_ended=self.is_delaying_end)
 
     def on_cancelled_fault(self, block: Scope, undo_count: int) -> None:
         """Records that a saga compensates for a cancellation, in place of a retryable error."""
@@ -127,12 +127,21 @@ class SagaScopes:
     def _is_cancelled(self, block: Scope) -> bool:
         return block.task is not None and block.task.cancellations > self._blocks[block]
 
-    def _raise_lost_fault(self) -> None:
-        """Fails the attempt if such an error has ended a task, which nothing may be awaiting."""
+    def _raise_lost_fault(self, *, has_handler_ended: bool) -> None:
+        """Fails the attempt if such an error has ended a task, which nothing may be awaiting.
+
+        If a cancellation is pending, the server wouldn't retry, so the saga is reported instead.
+        """
+        attempt = self._attempt
         for task, error in self._faults:
             if task.done() and error_of(task) is error and self.applies():
                 task.exception()  # so that asyncio doesn't log it too
-                self._attempt.abort(error)
+                if not (attempt.journal.has_cancel() and self._must_report()):
+                    attempt.abort(error)
+                self._faults.clear()
+                if has_handler_ended and attempt.run.next_declaration is None:
+                    self.has_taken_cancel |= attempt.take_cancel()
+                return
 
     # --- Protecting compensations -----------------------------------------------------------------
 
@@ -268,7 +277,7 @@ class SagaScopes:
         error = error_of(main)
         if not (isinstance(error, TerminalError | None) or self._take_cancel(error)):
             return False  # the next attempt continues the sagas
-        self._raise_lost_fault()
+        self._raise_lost_fault(has_handler_ended=True)
         while self._awaited and not self._awaited[-1].is_open:
             self._awaited.pop()
         if self._awaited:
@@ -320,8 +329,9 @@ class SagaScopes:
 
     def _must_report(self) -> bool:
         """Returns whether compensations were skipped, and no command precedes the signal."""
-        has_skipped = bool(self.abandoned.count or self._faults)
-        return has_skipped and not self._attempt.journal.count_commands_before_cancel()
+        return (
+            self.reports.are_postponed and not self._attempt.journal.count_commands_before_cancel()
+        )
 
 
 def _before_mismatch(recorded: Command) -> None:

@@ -170,6 +170,7 @@ class _Operator:
     def supervise(self):
         """Runs the invocation as far as possible, and returns how it has ended."""
         server, program, failures = self.server, self.program, 0
+        error_before_cancel = None  # unknown if a restored journal has the signal
         while server.output is None:
             is_due = server.is_waiting and server.deliveries >= program.seed % 13 % 4
             cancels = self.action == "cancel early" and is_due
@@ -177,7 +178,7 @@ class _Operator:
                 self.last_error, failures = error, failures + 1
                 if "match the journal" in error:
                     return "mismatch after a fix" if program.is_fixed else "mismatch"
-                if TYPO in error and server.has_pending_cancel:
+                if server.has_pending_cancel and error_before_cancel in (error, None):
                     return "failed 409"  # a real server ends it
                 if TYPO not in error or failures > _FAILURES_MAX:
                     return "keeps failing"
@@ -185,6 +186,7 @@ class _Operator:
                 cancels = self.action != "fix"
             since_cancel = server.list_since_cancel()
             if cancels and not since_cancel:
+                error_before_cancel = self.last_error
                 server.cancel()
                 self.settle(server.deliver, server.due[-1])
                 continue

@@ -211,3 +211,34 @@ def test_cancelled_handler_that_keeps_failing_reports_its_saga(is_in_compensatio
     order.cancel_between_attempts()
     assert order.proceed() is None
     assert order.list_commands()[-2:] == [_REPORT, _CANCELLED]
+
+
+def test_cancellation_reports_a_faulty_compensation_that_nothing_awaits():
+    async def book():
+        async with Saga() as saga:
+            saga.undo({}.pop, "tea")
+            await signal("shipped", str)
+
+    async def main() -> None:
+        await asyncio.wait([asyncio.create_task(book())], timeout=1)
+
+    order = Order(main)
+    assert "KeyError" in order.proceed()
+    order.cancel_between_attempts()
+    assert order.proceed() is None
+    assert order.list_commands()[-2:] == [_REPORT, _CANCELLED]
+
+
+def test_saga_is_reported_if_another_refund_takes_the_place_of_its_own():
+    async def main() -> None:
+        try:
+            await sell("tea", fails=True)
+        finally:
+            await refund("deposit")
+
+    order = Order(main)
+    assert "KeyError" in order.proceed()
+    order.cancel_between_attempts()
+    assert order.proceed() is None
+    assert order.list_calls() == ["charge tea", "refund deposit"]
+    assert order.list_commands()[-2:] == [_REPORT, _CANCELLED]
