@@ -263,6 +263,7 @@ class CallOptions(Generic[P, R]):
         attempt.expect_into(made, read)
         command = commands.call(request, id_completion=id_completion, completion=completion)
         if (sagas := attempt.loop.sagas) is not None:
+            sagas.abandoned.note_operation((self._handler.name, self._key, args, kwargs))
             command = sagas.mark(command)
         journal.add(commands.with_digest(command, attempt.signals_digest))
         made._tie_to_caller()

@@ -9,7 +9,9 @@ from types import TracebackType
 from typing import Any, NamedTuple, ParamSpec, Self, TypeGuard
 
 from perdure.proto.runs import SAGA_FAILED
+from perdure.sdk.api.handlers import BoundHandler
 from perdure.sdk.errors import TerminalError
+from perdure.sdk.runtime.abandoned_sagas import Operation
 from perdure.sdk.runtime.causes import find_result
 from perdure.sdk.runtime.handler_attempt import current, is_in_handler, running_handler_attempt
 from perdure.sdk.runtime.runs import find_continuation
@@ -146,7 +148,7 @@ class Saga:
                 yield from self._cancel(block, error, is_taken=True)
             else:
                 if block is not None and self._undo and _is_retryable(error):
-                    block.sagas.abandon(block.scope, error)
+                    block.sagas.abandon(block.scope, error, _operation_of(self._undo[-1]))
                     block.sagas.reports.postpone(error, self._list_compensations())
                 yield None
         finally:
@@ -273,6 +275,12 @@ def _name_of(undo: partial[Any]) -> str:
     function = getattr(undo.func, "_options", undo.func)  # a synchronous handler with options
     function = getattr(function, "_handler", function)
     return str(getattr(function, "name", "") or getattr(function, "__name__", "a function"))
+
+
+def _operation_of(undo: partial[Any]) -> Operation:
+    callee = getattr(undo.func, "_options", undo.func)
+    key = callee.target[1] if isinstance(callee, BoundHandler) else getattr(callee, "_key", "")
+    return _name_of(undo), key if isinstance(key, str) else "", undo.args, undo.keywords
 
 
 def _is_blocking(function: Callable[..., Any]) -> bool:

@@ -212,6 +212,8 @@ class Step(Generic[P, R]):
         fingerprint = take_fingerprint(values, kwargs) if values or kwargs else b""
         if attempt.observer is not None:
             attempt.observer.on_step(self, args, kwargs)
+        if (sagas := attempt.loop.sagas) is not None:
+            sagas.abandoned.note_operation((self.name, "", args, kwargs))
         if self.is_once:
             attempt.steps.announce(self.name)
         completion = journal.next_completion()
@@ -222,7 +224,7 @@ class Step(Generic[P, R]):
             command = commands.timed_run(completion, self.name, attempt.clock.now_ms())
         if self.options.at_most_once:
             command = commands.at_most_once(command)
-        if (sagas := attempt.loop.sagas) is not None:
+        if sagas is not None:
             command = sagas.mark(command)
         is_derived = journal.start is not None and journal.start.derived_at_ms
         if is_derived:

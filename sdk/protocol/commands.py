@@ -23,7 +23,7 @@ _RUN = int(MessageType.RUN_COMMAND)
 _SUBJECT = 1  # the key of state or of a promise, or the id of an invocation or awakeable
 _CALLEE_ID_COMPLETION, _RESULT_COMPLETION, _NAME = 10, 11, 12
 _VOID, _VALUE, _FAILURE = 13, 14, 15  # the result in an output, or in an eager read of state
-_EARLIER_ERROR, _ABANDONED_SAGAS = 1022, 1023  # SDK extensions
+_EARLIER_ERROR, _ABANDONED_SAGAS, _REFUNDED_SAGA = 1022, 1023, 1024  # SDK extensions
 # These belong to particular commands:
 _STATE_VALUE = 3
 _ENDING = _IS_COMPENSATION = 1000
@@ -491,14 +491,18 @@ def read_earlier_error(command: Command) -> str:
     return label.decode()
 
 
-def encode_abandoned_sagas(count: int) -> bytes:
-    """Builds the field for the number of sagas that retryable errors have left before a command."""
-    return wire.number(_ABANDONED_SAGAS, count)
+def encode_abandoned_sagas(count: int, refunded: int) -> bytes:
+    """Builds the fields for the sagas that retryable errors have left before a command.
+
+    ``refunded`` is the position among them of one whose compensation the handler has called, or 0.
+    """
+    refund = wire.number(_REFUNDED_SAGA, refunded) if refunded else b""
+    return wire.number(_ABANDONED_SAGAS, count) + refund
 
 
-def read_abandoned_sagas(command: Command) -> int:
-    count: int = dict(wire.fields(command.payload)).get(_ABANDONED_SAGAS, 0)
-    return count
+def read_abandoned_sagas(command: Command) -> tuple[int, int]:
+    fields = dict(wire.fields(command.payload))
+    return fields.get(_ABANDONED_SAGAS, 0), fields.get(_REFUNDED_SAGA, 0)
 
 
 def with_ending(output: Command, ending: bytes) -> Command:

@@ -8,10 +8,16 @@ Commands therefore carry the number of sagas that were abandoned before them. An
 would keep fixed code from continuing.
 """
 
+from typing import Any
+
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.commands import Command
+from perdure.sdk.protocol.fingerprints import take_fingerprint
 from perdure.sdk.protocol.journal import Journal
 from perdure.sdk.runtime.saga_reports import SagaReports
+
+Operation = tuple[str, str, tuple[Any, ...], dict[str, Any]]
+"""A step's or handler's name, its object's key or "", and its arguments."""
 
 
 class AbandonedSagas:
@@ -23,12 +29,19 @@ class AbandonedSagas:
         self._reports = reports
         self._stamp = journal.stamp
         self._has_adopted_refund = False
+        # The first compensations of the sagas abandoned since the last step or call.
+        self._skipped: dict[tuple[str, str, bytes], int] = {}
 
-    def add(self) -> None:
+    def add(self, compensation: Operation) -> None:
         self._count += 1
-        # A higher number would tell replays that the saga with that refund was abandoned.
-        if not self._has_adopted_refund:
-            self._journal.stamp = self._stamp + commands.encode_abandoned_sagas(self._count)
+        self._skipped.setdefault(_identify(compensation), self._count)
+        self._update_stamp(refunded=0)
+
+    def note_operation(self, operation: Operation) -> None:
+        """Marks the next command if it is a compensation that a saga has just skipped."""
+        if self._skipped:
+            self._update_stamp(self._skipped.get(_identify(operation), 0))
+            self._skipped.clear()
 
     def claim_cancel(self, error: BaseException, compensation: str) -> bool:
         """Returns whether a saga may take a cancellation, given its first compensation's name."""
@@ -44,7 +57,7 @@ class AbandonedSagas:
         if not (commands.starts(following, compensation) and self._can_adopt(following)):
             return False
         self._has_adopted_refund = True
-        if isinstance(error, Exception):  # only the names match, so it may refund something else
+        if isinstance(error, Exception):  # equal names and fingerprints prove nothing
             self._reports.postpone(error, [compensation])
         return True
 
@@ -55,10 +68,23 @@ class AbandonedSagas:
         """
         if not self._follows_abandonment(refund):
             return True  # releases up to 0.8.0 always did this, and may have recorded the rest
-        if commands.is_compensation(refund):
-            return False  # it belongs to another saga
+        _, refunded = commands.read_abandoned_sagas(refund)
+        if refunded != self._count + 1 or commands.is_compensation(refund):
+            return False  # it has other arguments, or belongs to another saga
         is_finished = self._journal.has_completion_before_cancel(commands.read_completion(refund))
         return not is_finished or self._journal.count_commands_before_cancel() == 1
 
     def _follows_abandonment(self, recorded: Command) -> bool:
-        return commands.read_abandoned_sagas(recorded) > self._count
+        count, _ = commands.read_abandoned_sagas(recorded)
+        return count > self._count
+
+    def _update_stamp(self, refunded: int) -> None:
+        # A higher count would tell replays that the saga with the adopted refund was abandoned.
+        if not self._has_adopted_refund:
+            fields = commands.encode_abandoned_sagas(self._count, refunded)
+            self._journal.stamp = self._stamp + fields
+
+
+def _identify(operation: Operation) -> tuple[str, str, bytes]:
+    name, key, args, kwargs = operation
+    return name, key, take_fingerprint(args, kwargs)

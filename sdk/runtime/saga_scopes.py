@@ -17,7 +17,7 @@ from perdure.proto.frames import MessageType
 from perdure.proto.runs import SAGA_SCOPE
 from perdure.sdk.errors import JournalMismatch, TerminalError
 from perdure.sdk.protocol.commands import Command, as_compensation
-from perdure.sdk.runtime.abandoned_sagas import AbandonedSagas
+from perdure.sdk.runtime.abandoned_sagas import AbandonedSagas, Operation
 from perdure.sdk.runtime.asyncio_internals import CancelOrigin, error_of, has_pending_cancel
 from perdure.sdk.runtime.cancelled_faults import CancelledFaults
 from perdure.sdk.runtime.group_faults import GroupFaults
@@ -112,9 +112,9 @@ class SagaScopes:
         # The entry implies the rules, so that the tasks that only a replay starts are stopped too.
         self._is_recorded |= self.cancelled_faults.record(block, undo_count)
 
-    def abandon(self, block: Scope, error: Exception) -> None:
+    def abandon(self, block: Scope, error: Exception, compensation: Operation) -> None:
         """Notes a saga that a retryable error has left without running its compensations."""
-        self.abandoned.add()
+        self.abandoned.add(compensation)
         self._attempt.journal.note_error(error)
         if self._is_cancelled(block):
             self.on_fault(block, error)

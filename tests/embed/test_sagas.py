@@ -414,6 +414,25 @@ def test_cancellation_reaches_the_sagas_of_a_handler_that_keeps_failing(durable,
     assert (run.describe().status, done) == ("cancelled", ["hotel"])
 
 
+@pytest.mark.filterwarnings("ignore:a saga of")
+def test_synchronous_saga_leaves_a_later_cancellation_to_the_open_one(durable, start) -> None:
+    def stay(hotel: str, seconds: str) -> None:
+        with sync.Saga() as saga:
+            saga.undo(note, f"refund {hotel}")
+            sync.wait(note(f"charge {hotel}"))
+            sync.sleep(int(seconds))
+
+    def main() -> None:
+        with suppress(ValueError):
+            stay("a", "long")
+        stay("b", "1000")
+
+    run = start(main)
+    run.cancel()
+    durable.advance(seconds=20)
+    assert (run.describe().status, done) == ("cancelled", ["charge a", "charge b", "refund b"])
+
+
 @pytest.mark.parametrize("is_caught", [False, True])
 def test_retryable_error_in_a_task_group_compensates_only_if_caught(
     durable, start, is_caught

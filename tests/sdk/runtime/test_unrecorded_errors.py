@@ -229,16 +229,18 @@ def test_cancellation_reports_a_faulty_compensation_that_nothing_awaits():
     assert order.list_commands()[-2:] == [_REPORT, _CANCELLED]
 
 
-def test_saga_is_reported_if_another_refund_takes_the_place_of_its_own():
+@pytest.mark.parametrize("item", ["tea", "deposit"])
+def test_saga_is_reported_if_the_handler_makes_a_refund_itself(item):
     async def main() -> None:
         try:
             await sell("tea", fails=True)
-        finally:
-            await refund("deposit")
+        except KeyError:
+            await refund(item)
+            raise
 
     order = Order(main)
     assert "KeyError" in order.proceed()
     order.cancel_between_attempts()
     assert order.proceed() is None
-    assert order.list_calls() == ["charge tea", "refund deposit"]
+    assert order.list_calls() == ["charge tea", f"refund {item}"]
     assert order.list_commands()[-2:] == [_REPORT, _CANCELLED]
