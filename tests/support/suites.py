@@ -39,6 +39,7 @@ _MODULES = {
     "tests/storage/test_object_store.py": Suite.ALL,
     "tests/libraries/*": Suite.ALL,
     "tests/ai/*": Suite.ALL,
+    "tests/differential/*": Suite.ALL,
     "examples/python/chat_agent/*": Suite.ALL,
     "examples/python/test_chat.py": Suite.ALL,
     "examples/python/test_spending.py": Suite.ALL,
