@@ -1,0 +1,52 @@
+"""Ties each cell of the manual's table of what is durable to the entry that demonstrates it."""
+
+import ast
+from pathlib import Path
+
+import pytest
+
+FOLDER = Path(__file__).parent
+# For each column, a pattern that matches its modules, and the entry for each row.
+ENTRIES = {
+    "pydantic-ai": (
+        "test_pydantic*.py",
+        {},
+    ),
+    "OpenAI Agents": (
+        "test_openai*.py",
+        {},
+    ),
+    "Google ADK": (
+        "test_google*.py",
+        {},
+    ),
+    "LangChain, LangGraph": (
+        "test_lang*.py",
+        {},
+    ),
+}
+
+
+def read_column(framework):
+    section = (FOLDER.parents[1] / "docs/agents.md").read_text().split("## What is durable")[1]
+    table = next(each for each in section.split("\n\n") if each.startswith("|"))
+    header, _, *rows = ([cell.strip() for cell in row.split("|")] for row in table.splitlines())
+    return {row[1]: cell for row in rows if (cell := row[header.index(framework)])}
+
+
+def read_decorators(pattern):
+    return {
+        node.name: {ast.unparse(each).partition("(")[0] for each in node.decorator_list}
+        for path in FOLDER.glob(pattern)
+        for node in ast.parse(path.read_text()).body
+        if isinstance(node, ast.FunctionDef)
+    }
+
+
+@pytest.mark.parametrize("framework", ENTRIES)
+def test_each_cell_has_an_entry_that_agrees_unless_the_cell_mentions_a_warning(framework):
+    pattern, entries = ENTRIES[framework]
+    cells, decorators = read_column(framework), read_decorators(pattern)
+    assert cells.keys() == entries.keys()
+    for row, cell in cells.items():
+        assert ("reports" if "warning" in cell else "agrees") in decorators[entries[row]], row
