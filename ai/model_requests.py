@@ -6,12 +6,13 @@ from datetime import UTC
 from email.utils import parsedate_to_datetime
 from typing import Any
 
-from perdure.ai.refusals import causes_of, is_refused
+from perdure.ai.refusals import causes_of, is_bad_response, is_refused
 from perdure.core.clock import SystemClock
 from perdure.sdk.api.steps import step
 from perdure.sdk.errors import RetryLater, StepFailed
 from perdure.sdk.retries import Retry
 from perdure.sdk.runtime.handler_attempt import is_in_handler
+from perdure.sdk.steps.caller_policy import CallerPolicy, using_policy
 
 _LONGEST_WAIT_S = 86_400.0
 _clock = SystemClock()
@@ -22,12 +23,14 @@ async def request_model(
     retry: Retry,
     request: Callable[[], Awaitable[Any]],
     is_final: Callable[[Exception], bool] = is_refused,
+    is_delivered: Callable[[BaseException], bool] = is_bad_response,
 ) -> Any:
     """Calls a model provider by running ``request`` as a step, and returns the response.
 
     The response must be JSON-serializable. Retries honour the provider's ``Retry-After`` header,
-    and errors for which ``is_final`` returns True aren't retried. Outside a handler, ``request`` is
-    simply awaited.
+    and errors for which ``is_final`` returns True aren't retried. Nor are those for which
+    ``is_delivered`` does, and they keep their class so that the framework can handle them. Outside
+    a handler, ``request`` is simply awaited.
     """
     if not is_in_handler():
         return await request()
@@ -36,6 +39,8 @@ async def request_model(
         try:
             return await request()
         except Exception as error:  # bulkhead: the step decides whether to retry
+            if is_delivered(error):
+                raise
             text = f"{type(error).__name__}: {error}"
             if is_final(error):
                 raise StepFailed(text) from error
@@ -44,7 +49,19 @@ async def request_model(
                 raise RetryLater(delay_s, text) from error
             raise
 
-    return await step(attempt, name=name, retry=retry)()
+    with using_policy(RequestPolicy(is_delivered)):
+        response = step(attempt, name=name, retry=retry)()
+    return await response
+
+
+class RequestPolicy(CallerPolicy):
+    """Hands an error in a delivered response to the framework, so that it is paid for only once."""
+
+    def __init__(self, is_delivered: Callable[[BaseException], bool] = is_bad_response) -> None:
+        self._is_delivered = is_delivered
+
+    def takes_over(self, error: BaseException, attempt: int, *, has_own_retry: bool) -> bool:
+        return self._is_delivered(error)
 
 
 def retry_after(error: Exception, now_ms: int) -> float | None:

@@ -11,6 +11,7 @@ None if it can't tell.
 
 import re
 from collections.abc import Iterator, Mapping
+from traceback import walk_tb
 from typing import Any
 
 # Retryable statuses below 500. Groq uses 498 for lack of capacity, and Google 499 for CANCELLED.
@@ -34,6 +35,12 @@ _CODE_IN_MESSAGE = re.compile(
 )
 _KNOWN_FINAL = re.compile("invalid_|_policy|content_filter|context_length|insufficient_quota")
 _CAUSES_MAX = 8
+# The class names of errors that clients raise for a complete response that they can't use.
+_BAD_RESPONSE = re.compile(
+    "FinishReasonError$|^APIResponseValidationError$|^OutputParserException$"
+)
+_NO_RESPONSE = re.compile("Connect(ion)?Error$|Timeout|^TransportError$")
+_RESPONSE_MODULES = ("openai.types", "anthropic.types", "google.genai.types", "litellm.types")
 
 
 def is_refused(error: BaseException) -> bool:
@@ -46,10 +53,43 @@ def is_refused(error: BaseException) -> bool:
     for each in causes_of(error):
         if isinstance(each, BaseExceptionGroup):
             return all(map(is_refused, each.exceptions))
-        for classify in (_by_flag, _by_aws_response, _by_status, _by_message):
-            if (found := classify(each)) is not None:
-                return found
+        if (is_final := _classify(each)) is not None:
+            return is_final
+    return is_bad_response(error)
+
+
+def is_outage(error: BaseException) -> bool:
+    """Returns whether an error is known to be transient, like a rate limit or a lost connection."""
+    for each in causes_of(error):
+        if isinstance(each, BaseExceptionGroup):
+            return any(map(is_outage, each.exceptions))
+        if (is_final := _classify(each)) is not None:
+            return not is_final
+        if has_class(each, _NO_RESPONSE):
+            return True
     return False
+
+
+def is_bad_response(error: BaseException) -> bool:
+    """Returns whether an error concerns a response that the provider has delivered and billed.
+
+    For example, structured output may be truncated or fail validation. Parsers raise all kinds of
+    built-in exceptions, so those count if the failing code was holding a response.
+    """
+    return not is_outage(error) and any(
+        has_class(each, _BAD_RESPONSE)
+        or (
+            isinstance(each, AttributeError | LookupError | TypeError | ValueError)
+            and not _is_garbled(each)
+            and _had_response(each)
+        )
+        for each in causes_of(error)
+    )
+
+
+def has_class(error: BaseException, names: re.Pattern[str]) -> bool:
+    """Returns whether the name of an exception's class, or of a base class, matches a pattern."""
+    return any(names.search(kind.__name__) for kind in type(error).__mro__)
 
 
 def has_final_status(error: BaseException) -> bool:
@@ -79,6 +119,26 @@ def causes_of(error: BaseException) -> Iterator[BaseException]:
         if error.__cause__ is None:
             return
         error = error.__cause__
+
+
+def _is_garbled(error: BaseException) -> bool:
+    """Returns whether a client failed to decode an event, as it does if a stream is cut off."""
+    modules = (frame.f_globals.get("__name__", "") for frame, _ in walk_tb(error.__traceback__))
+    return any(each.endswith("._streaming") for each in modules)
+
+
+def _had_response(error: BaseException) -> bool:
+    return any(
+        str(type(value).__module__).startswith(_RESPONSE_MODULES)
+        and any(getattr(value, name, None) for name in ("usage", "usage_metadata", "choices"))
+        for frame, _ in walk_tb(error.__traceback__)
+        for value in frame.f_locals.values()
+    )
+
+
+def _classify(error: BaseException) -> bool | None:
+    verdicts = (each(error) for each in (_by_flag, _by_aws_response, _by_status, _by_message))
+    return next((each for each in verdicts if each is not None), None)
 
 
 def _by_flag(error: BaseException) -> bool | None:

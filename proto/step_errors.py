@@ -9,6 +9,8 @@ CLASSES = "perdure-step-classes"
 MESSAGE = "perdure-step-message"
 LOCATION = "perdure-step-location"
 TRACEBACK = "perdure-step-traceback"
+# The exception's arguments and attributes as JSON. Present only if the SDK is to rebuild it.
+STATE = "perdure-step-state"
 
 
 def class_name(classes: str) -> str:

@@ -94,4 +94,4 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
         return min(delay, to_seconds("longest", self.longest))
 
 
-UNTIL_IT_WORKS = Retry()
+UNTIL_IT_WORKS = Retry()  # its identity distinguishes the default from an explicit ``Retry()``

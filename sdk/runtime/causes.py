@@ -12,6 +12,7 @@ from typing import Any
 from perdure.sdk import errors
 from perdure.sdk.errors import OutsideStep, PauseForPeople, RetryLater, TerminalError, text_of
 from perdure.sdk.runtime.asyncio_internals import TIMEOUT_PACKAGES, package_of
+from perdure.sdk.runtime.rebuilt_errors import RebuiltError
 from perdure.sdk.serialization.responses import is_about_recorded
 from perdure.sdk.source_location import is_users
 
@@ -37,7 +38,7 @@ def find_result(
     while error is not None and id(error) not in seen:
         seen.add(id(error))
         if isinstance(error, TerminalError):
-            return error
+            return error.step_failure if isinstance(error, RebuiltError) else error
         if isinstance(error, RetryLater | PauseForPeople):
             return None
         if isinstance(error, final) or (is_replayed and _recurs_on_replay(error)):

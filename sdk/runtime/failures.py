@@ -28,6 +28,7 @@ MISMATCH, PROTOCOL_VIOLATION, FAILED = 570, 571, 500
 NEEDS_CORRECTION = 572
 """The error code for ``NeedsCorrection``. Waiting clients then receive ``InvocationPaused``."""
 _PAUSE = 1
+_ADVICE = "_perdure_advice"
 _UNAWAITED = re.compile(
     r"('|of type )(StepResult|Call|DurableFuture|coroutine"
     r"|PendingResult|_PendingCoroutine|Pending)\b"
@@ -168,6 +169,11 @@ def _count(*cause: object) -> int:
     return times
 
 
+def add_advice(error: BaseException, advice: str) -> None:
+    """Attaches a sentence that ``describe_error`` appends to the exception's message."""
+    vars(find_fault(error))[_ADVICE] = advice
+
+
 def describe_error(error: BaseException) -> str:
     """Formats an exception's message together with its location in user code.
 
@@ -189,6 +195,8 @@ def describe_error(error: BaseException) -> str:
             ". Handlers run without calling __init__, so declare "
             f"`{primary.name} = state(...)` in the class"
         )
+    if advice := vars(primary).get(_ADVICE):
+        message = f"{message.rstrip('.')}. {advice}"
     origin = find_raising_line(primary) or find_raising_line(error)
     if origin not in message:
         message += f" ({origin})"

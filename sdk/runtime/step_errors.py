@@ -2,7 +2,7 @@
 
 import traceback
 
-from perdure.proto.step_errors import CLASSES, LOCATION, MESSAGE, TRACEBACK
+from perdure.proto.step_errors import CLASSES, LOCATION, MESSAGE, STATE, TRACEBACK
 from perdure.sdk.errors import (
     Failure,
     OriginalError,
@@ -13,18 +13,23 @@ from perdure.sdk.errors import (
     text_of,
 )
 from perdure.sdk.runtime.payloads import Payloads
+from perdure.sdk.runtime.rebuilt_errors import encode_state, rebuild_error
 from perdure.sdk.source_location import find_raising_line, skip_to_users
 
 # The message and the traceback are each shortened to this, so that failures stay small.
 STEP_ERROR_CHARACTERS_MAX = 8_000
 
 
-def encode_step_error(error: TerminalError, payloads: Payloads) -> Failure:
+def encode_step_error(
+    error: TerminalError, payloads: Payloads, *, is_rebuilt: bool = False
+) -> Failure:
     """Converts a step's final error to the failure to record.
 
     The failure includes the original exception's class, message, source location and traceback. The
     original is ``error`` itself, or its cause if the SDK created ``error`` as a wrapper. The class
     and location bypass the payload codec.
+
+    With ``is_rebuilt``, the handler will receive a ``RebuiltError``.
     """
     failure = payloads.encode_error(error)
     exception = error if error.__traceback__ is not None else error.__cause__
@@ -39,6 +44,8 @@ def encode_step_error(error: TerminalError, payloads: Payloads) -> Failure:
         MESSAGE: payloads.encode_text(shorten(text_of(exception)), "message", None),
         TRACEBACK: payloads.encode_text(shorten(trace), "stack trace", None),
     }
+    if is_rebuilt:
+        details[STATE] = payloads.encode_text(encode_state(exception), "attributes", None)
     return failure._replace(metadata=failure.metadata | details)
 
 
@@ -49,15 +56,15 @@ def restore_step_error(error: TerminalError, payloads: Payloads) -> TerminalErro
     subclass, ``error`` itself is returned. Either way, the details added by ``encode_step_error``
     are removed from ``error.metadata``.
     """
-    classes, location, message, trace = (
-        error.metadata.pop(key, "") for key in (CLASSES, LOCATION, MESSAGE, TRACEBACK)
+    classes, location, message, trace, state = (
+        error.metadata.pop(key, "") for key in (CLASSES, LOCATION, MESSAGE, TRACEBACK, STATE)
     )
     if type(error) not in (TerminalError, OutcomeUnknown):  # the step raised its own subclass
         return error
     failed = error if isinstance(error, StepFailed) else StepFailed(error.message, code=error.code)
     message, trace = payloads.decode_text(message), payloads.decode_text(trace)
     failed._original = OriginalError(tuple(classes.split()), message, location, trace)
-    return failed
+    return rebuild_error(failed, payloads.decode_text(state)) if state else failed
 
 
 def shorten(text: str) -> str:

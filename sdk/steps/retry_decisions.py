@@ -49,6 +49,8 @@ class FailedAttempt(NamedTuple):
     is_at_most_once: bool = False
     # True if the function was interrupted, or if the error occurred after it had returned.
     is_inconclusive: bool = False
+    # True if a ``CallerPolicy`` wants to receive the error.
+    is_for_caller: bool = False
 
 
 class Record(NamedTuple):
@@ -57,6 +59,7 @@ class Record(NamedTuple):
     result: TerminalError
     error: BaseException | None = None  # the error to log; None if the step failed deliberately
     is_retryable: bool = False  # true if only the retry limit prevents another attempt
+    is_for_caller: bool = False  # if true, the handler receives the original exception's class
 
 
 class Pause(NamedTuple):
@@ -91,6 +94,7 @@ def classify(error: BaseException, attempt: FailedAttempt, options: StepOptions)
     # Jitter never costs an attempt, so that ``is_last_attempt`` can be known in advance.
     wait_s = min(delay_s * (1 + attempt.jitter), max(attempt.time_left_s, delay_s))
     is_last = is_exhausted(retry, attempt.number, delay_s, attempt.time_left_s)
+    is_last = is_last or attempt.is_for_caller
     result = find_result(error, options.final, is_replayed=False)
     is_deliberate = isinstance(error, TerminalError | PauseForPeople | TasksUnsent)
 
@@ -104,6 +108,9 @@ def classify(error: BaseException, attempt: FailedAttempt, options: StepOptions)
     fault = find_fault(error)
     if isinstance(fault, PauseForPeople):
         return Pause(error)
+    if attempt.is_for_caller and not isinstance(fault, TasksUnsent):
+        failure = give_up(attempt, name_error(fault), fault)
+        return Record(failure, error, is_retryable=True, is_for_caller=True)
     if retry.is_mistake(fault) and (is_last or attempt.number >= TRIES_OF_MISTAKES):
         return Pause(_ask_for_correction(attempt, error))
     if is_last and not isinstance(fault, TasksUnsent):

@@ -38,6 +38,7 @@ from perdure.sdk.runtime.step_errors import encode_step_error
 from perdure.sdk.runtime.stream_address import StepPieces, step_pieces
 from perdure.sdk.source_location import describe_function
 from perdure.sdk.steps import running
+from perdure.sdk.steps.caller_policy import consult_caller
 from perdure.sdk.steps.current_step import running_step
 from perdure.sdk.steps.failure_history import (
     find_crash,
@@ -459,8 +460,9 @@ class StepExecution:
                     await self._hand_over(error)
                     return None
                 match self._decide(error, is_shutdown or attempt.is_inconclusive):
-                    case Record(result):
-                        return encode_step_error(result, self._handler_attempt.payloads)
+                    case Record(result, is_for_caller=is_for_caller):
+                        payloads = self._handler_attempt.payloads
+                        return encode_step_error(result, payloads, is_rebuilt=is_for_caller)
                     case Pause(reason):
                         await self._pause(reason)
                         return None
@@ -529,6 +531,7 @@ class StepExecution:
             is_in_doubt=record is not None and record.is_used and record.may_be_committed,
             is_at_most_once=self._guard is not None,
             is_inconclusive=is_inconclusive,
+            is_for_caller=consult_caller(error, number, retry),
         )
         self._report_attempt(error)
         decision = classify(error, attempt, self._step.options)

@@ -7,7 +7,7 @@ import msgspec
 
 from perdure.core.limits import STOP_GRACE_MS, STOP_GRACE_MS_MAX
 from perdure.sdk.options import Duration, check_duration, to_exceptions, to_seconds
-from perdure.sdk.retries import Retry
+from perdure.sdk.retries import UNTIL_IT_WORKS, Retry
 
 
 class DeclaredSteps:
@@ -49,7 +49,7 @@ class StepOptions(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     name: str | None = None
-    retry: Retry = Retry()
+    retry: Retry = UNTIL_IT_WORKS
     final: type[BaseException] | tuple[type[BaseException], ...] = ()
     timeout: Duration | None = None
     stall_timeout: Duration | None = None
