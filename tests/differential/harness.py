@@ -11,10 +11,12 @@ import re
 import traceback
 import warnings
 from collections import defaultdict
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from copy import deepcopy
-from functools import partial, wraps
+from functools import cached_property, partial, wraps
 from pathlib import Path
+
+from tests.differential.provider import Provider
 
 from perdure import Service
 from perdure.embed.testing.durable import Durable
@@ -34,6 +36,12 @@ class Side:
         self.requests = []
         self.messages = []
         self.error = None
+        self.resources = ExitStack()
+
+    @cached_property
+    def model_url(self):
+        """The address of a scripted model provider, whose requests count as part of this run."""
+        return self.resources.enter_context(Provider(self.request)).url
 
     def pick(self, plain, durable):
         """Returns the argument that applies to this run."""
@@ -163,7 +171,7 @@ def _observing(side):
     collector = _Collector(side.messages)
     logger = logging.getLogger("perdure")
     logger.addHandler(collector)
-    with warnings.catch_warnings(record=True) as caught:
+    with side.resources, warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         try:
             yield

@@ -64,10 +64,11 @@ class Provider(ThreadingHTTPServer):
 
     request_queue_size = 128
 
-    def __init__(self):
+    def __init__(self, on_request=lambda _: None):
         super().__init__(("127.0.0.1", 0), _Handler)
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.requests = []
+        self._on_request = on_request
         self._attempts = Counter()
         self._lock = threading.Lock()
 
@@ -89,6 +90,7 @@ class Provider(ThreadingHTTPServer):
         turn = turns[number] if number < len(turns) else {}
         with self._lock:
             self.requests.append(request)
+            self._on_request(request.body)
             key = (request.path, json.dumps(turns), start, number)
             statuses = turn.get("statuses", [])[self._attempts[key] :]
             self._attempts[key] += 1
