@@ -29,6 +29,7 @@ from perdure.sdk.api.inputs import read_input
 from perdure.sdk.api.labels import LabelValues
 from perdure.sdk.api.members import check_members, check_settable
 from perdure.sdk.api.middleware import around_handlers, enter_handler
+from perdure.sdk.api.mistaken_attributes import MistakenAttribute
 from perdure.sdk.api.promises import check_completed
 from perdure.sdk.api.rerun_states import RerunStates
 from perdure.sdk.api.schedules import check_schedule
@@ -36,7 +37,7 @@ from perdure.sdk.api.server_options import warn_of_declared_options
 from perdure.sdk.api.states import StateField, States, StatesOfStep
 from perdure.sdk.api.unique import Unique
 from perdure.sdk.options import Duration, make_options, to_exceptions
-from perdure.sdk.own_log import warn_unsupported
+from perdure.sdk.own_log import warn_once, warn_unsupported
 from perdure.sdk.runtime import tracing
 from perdure.sdk.runtime.awaited import check_unawaited
 from perdure.sdk.runtime.causes import find_result, without_results
@@ -62,6 +63,11 @@ R = TypeVar("R")
 S = TypeVar("S", bound="Object")
 
 SERVICE, OBJECT, WORKFLOW = "SERVICE", "VIRTUAL_OBJECT", "WORKFLOW"
+_USE_SEND = "Use `handler.send(...)` in a handler, or `client.send(handler, ...)` elsewhere"
+_DECLARE_SERVICE = (
+    'Write `shop = Service("Shop")` and decorate functions with @shop.handler. For a class with '
+    "state, subclass Object and decorate its methods with @handler"
+)
 
 
 class Handler(Generic[P, R]):
@@ -86,6 +92,11 @@ class Handler(Generic[P, R]):
     _definitions: "Definitions | None" = None
     has_middleware = True  # False for the test fixture's own handlers
     _has_checked_options = False  # true once options have been checked against an older server
+    _method: "Method[Any, ..., Any] | None" = None  # its declaration in an object or workflow
+
+    if not TYPE_CHECKING:  # type checkers report these mistakes statically
+        delay = MistakenAttribute(_USE_SEND)
+        apply_async = MistakenAttribute(_USE_SEND)
 
     def __init__(
         self,
@@ -335,6 +346,8 @@ class Service:
     service_kind = SERVICE
 
     def __init__(self, name: str, *, elsewhere: bool = False, **options: Any) -> None:
+        if callable(name):
+            raise TypeError(f"Service is not a decorator. {_DECLARE_SERVICE}")
         self.service_name = name
         self.handlers: dict[str, Handler[..., Any]] = {}
         self.service_options = _make_service_options(SERVICE, options)
@@ -345,9 +358,16 @@ class Service:
     def __repr__(self) -> str:
         return f"<service {self.service_name}>"
 
-    if not TYPE_CHECKING:  # type checkers report this mistake statically
+    if not TYPE_CHECKING:  # type checkers report these mistakes statically
+        step = MistakenAttribute(
+            "Steps don't belong to a service. Import `step` from perdure or perdure.sync, and "
+            "write @step"
+        )
+        task = MistakenAttribute("Declare a handler instead, as in @shop.handler")
 
-        def __call__(self, *_: Any, **__: Any) -> NoReturn:
+        def __call__(self, *args: Any, **_: Any) -> NoReturn:
+            if args and isinstance(args[0], type):
+                raise TypeError(f"a service can't decorate a class. {_DECLARE_SERVICE}")
             raise TypeError(
                 f"the service {self.service_name} is not callable. To declare a handler, add "
                 "`.handler` to the decorator, as in @shop.handler"
@@ -423,6 +443,12 @@ class BoundHandler(Generic[P, R]):
     runs as an ordinary method within the current invocation.
     """
 
+    _overridden: Handler[P, R] | None = None  # the base class's handler, after ``super()``
+
+    if not TYPE_CHECKING:  # type checkers report these mistakes statically
+        delay = MistakenAttribute(_USE_SEND)
+        apply_async = MistakenAttribute(_USE_SEND)
+
     def __init__(self, handler: Handler[P, R], instance: "Object") -> None:
         self._handler = handler
         self._instance = instance
@@ -432,7 +458,7 @@ class BoundHandler(Generic[P, R]):
 
     @property
     def __signature__(self) -> inspect.Signature:
-        return self._handler.signature.signature
+        return (self._overridden or self._handler).signature.signature
 
     @property
     def target(self) -> tuple[Handler[P, R], str | None]:
@@ -445,7 +471,7 @@ class BoundHandler(Generic[P, R]):
         A call through ``self`` runs as an ordinary method within the current invocation.
         """
         if self._instance._states is not None:
-            handler = self._handler
+            handler = self._overridden or self._handler
             if handler.is_async:
                 call = handler.function(self._instance, *args, **kwargs)
             else:
@@ -467,11 +493,20 @@ class BoundHandler(Generic[P, R]):
 
     def using(self, **options: Unpack[CallKeywords]) -> CallOptions[P, R]:
         """Returns the handler with options applied. See ``Handler.using``."""
+        if self._overridden is not None:
+            warn_once(
+                f"{find_user_code()} starts an invocation through super(), but a new invocation "
+                f"always runs the override, {self._handler}. Call the base class's handler "
+                "directly, or give the two handlers different names"
+            )
         return CallOptions(self._handler, self._instance.key, **options)
 
 
 class Method(Generic[S, P, R]):
     """The descriptor for a handler declared in an ``Object`` or ``Workflow``."""
+
+    _bound_class: type[BoundHandler[..., Any]] = BoundHandler
+    _first_handler: Handler[..., Any] | None = None  # each subclass makes another one
 
     def __init__(
         self, function: Callable[..., Any], is_shared: bool, options: dict[str, Any]
@@ -507,11 +542,23 @@ class Method(Generic[S, P, R]):
     def __get__(self, instance: S | None, owner: type[S]) -> Any:
         if instance is None:
             return self
-        return BoundHandler(owner.handlers[self.name], instance)
+        handler = owner.handlers.get(self.name)
+        if handler is None:  # a subclass has overridden it with an ordinary method
+            return partial(self.function, instance)
+        bound = self._bound_class(handler, instance)
+        if handler._method is not self:
+            # A mixin's method has no handler yet if every subclass overrides it.
+            bound._overridden = self._first_handler or owner._make_handler(self.name, self)
+        return bound
 
     if not TYPE_CHECKING:  # type checkers report this mistake statically
 
-        def __call__(self, *_: Any, **__: Any) -> NoReturn:
+        def __call__(self, *args: Any, **_: Any) -> NoReturn:
+            if args and isinstance(args[0], Object):
+                raise TypeError(
+                    f"{find_user_code()} calls {self.name} through its class. Use "
+                    f"super().{self.name}(...) or self.{self.name}(...)"
+                )
             _ = self.target
 
         @property
@@ -643,7 +690,7 @@ class Object:
     @classmethod
     def _make_handler(cls, key: str, method: Method[Any, ..., Any]) -> Handler[..., Any]:
         options = dict(method.options)
-        return Handler(
+        handler: Handler[..., Any] = Handler(
             method.function,
             service=cls,
             name=options.pop("name", None) or key,
@@ -652,6 +699,9 @@ class Object:
             options=make_options(HandlerOptions, options),
             has_self=True,
         )
+        handler._method = method
+        method._first_handler = method._first_handler or handler
+        return handler
 
     @classmethod
     def _kind_of(cls, key: str, method: Method[Any, ..., Any]) -> str:

@@ -68,6 +68,12 @@ class Saga:
             args: Its positional arguments.
             kwargs: Its keyword arguments.
         """
+        if not callable(function):
+            raise TypeError(
+                "saga.undo() needs a function, but got the result of calling one, so the "
+                "compensation may already have run. Write `saga.undo(refund, order)` instead of "
+                "`saga.undo(refund(order))`"
+            )
         self._undo.append(partial(function, *args, **kwargs))
 
     async def __aenter__(self) -> Self:

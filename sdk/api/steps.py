@@ -6,6 +6,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from functools import partial, update_wrapper
 from typing import (
+    TYPE_CHECKING,
     Any,
     Concatenate,
     Generic,
@@ -22,10 +23,12 @@ from msgspec import UNSET, UnsetType
 
 from perdure.sdk import strict_mode
 from perdure.sdk.api.middleware import around_steps, wrap_step
+from perdure.sdk.api.mistaken_attributes import MistakenAttribute
 from perdure.sdk.errors import (
     TerminalError,
 )
 from perdure.sdk.options import Duration, make_options, to_seconds
+from perdure.sdk.own_log import warn_once
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.fingerprints import find_bound_values, find_origin, take_fingerprint
 from perdure.sdk.protocol.notifications import Notification
@@ -46,7 +49,7 @@ from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.codecs import Use, codec_for
 from perdure.sdk.serialization.copies import ATOMS, copy_value, has_values, read_iterators
 from perdure.sdk.serialization.signature import explaining_type, result_type
-from perdure.sdk.source_location import find_user_code
+from perdure.sdk.source_location import describe_function, find_user_code
 from perdure.sdk.steps.current_step import DirectCall, check_not_repeatable, check_not_stubbed
 from perdure.sdk.steps.once.transactions import in_transaction
 from perdure.sdk.steps.process_functions import declare
@@ -63,6 +66,11 @@ P = ParamSpec("P")
 Q = ParamSpec("Q")
 R = TypeVar("R")
 S = TypeVar("S")
+
+_SEND_A_HANDLER = (
+    "A step runs only as part of a handler. To run it in the background, call it from a handler, "
+    "and start that with `handler.send(...)` or `client.send(handler, ...)`"
+)
 
 
 class Step(Generic[P, R]):
@@ -82,8 +90,14 @@ class Step(Generic[P, R]):
     _followed: Callable[..., Any] | None = None  # the original's function when it was last read
     _binding: tuple[Any, type[Any]] | None = None  # the instance and class of a bound method
 
+    if not TYPE_CHECKING:  # type checkers report these mistakes statically
+        delay = MistakenAttribute(_SEND_A_HANDLER)
+        apply_async = MistakenAttribute(_SEND_A_HANDLER)
+        send = MistakenAttribute(_SEND_A_HANDLER)
+
     def __init__(self, function: Callable[P, Any], options: StepOptions) -> None:
         track_threads()
+        _warn_of_generator(function)
         self.options = options
         self.is_once = options.once is not None
         self.name = options.name or getattr(function, "__name__", "step")
@@ -331,6 +345,15 @@ def step(function: Any = None, /, **options: Any) -> Any:
     if function is None:
         return lambda made: Step(made, settings)
     return Step(function, settings)
+
+
+def _warn_of_generator(function: Callable[..., Any]) -> None:
+    flags = getattr(getattr(function, "__code__", None), "co_flags", None)
+    if isinstance(flags, int) and flags & (inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR):
+        warn_once(
+            f"step {function.__name__} ({describe_function(function)}) is a generator, but a step "
+            "records a single result. Return a list, or remove @step and call a step for each item"
+        )
 
 
 def _report_ignored_options(step: Step[Any, Any], given: StepOptions) -> None:

@@ -174,7 +174,8 @@ class SyncBoundHandler(BoundHandler[P, R]):
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:  # type: ignore[override]
         """Calls the handler, and returns its result."""
         if self._instance._states is not None:
-            result: R = self._handler.function(self._instance, *args, **kwargs)
+            handler = self._overridden or self._handler
+            result: R = handler.function(self._instance, *args, **kwargs)
             return result
         return self.using()(*args, **kwargs)
 
@@ -196,14 +197,14 @@ class SyncBoundHandler(BoundHandler[P, R]):
 class SyncMethod(Method[S, P, R]):
     """The descriptor for a synchronous handler declared in an ``Object`` or ``Workflow``."""
 
+    _bound_class = SyncBoundHandler
+
     @overload
     def __get__(self, instance: None, owner: type[S]) -> "SyncMethod[S, P, R]": ...
     @overload
     def __get__(self, instance: S, owner: type[S]) -> SyncBoundHandler[P, R]: ...
     def __get__(self, instance: S | None, owner: type[S]) -> Any:
-        if instance is None:
-            return self
-        return SyncBoundHandler(owner.handlers[self.name], instance)
+        return super().__get__(instance, owner)
 
 
 class _MethodDecorator(Protocol):

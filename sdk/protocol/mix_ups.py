@@ -57,7 +57,8 @@ class MixUp(NamedTuple):
         return (
             f"  recorded #{index_of(self.recorded_command)}  {self.description}\n"
             f"  now          its arguments have moved to #{index_of(self.command)}{where}\n"
-            "  so results would be mixed up. Is this a loop over a set, or a reordered list?"
+            "  so results would be mixed up. Is this a loop over a set, or a reordered list?\n"
+            "  If an argument is a duration from time.monotonic(), measure it with now() instead."
         )
 
 

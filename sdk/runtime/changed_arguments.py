@@ -26,6 +26,7 @@ def warn_of_changed_arguments(invocation: str, comparison: "ArgumentComparison")
             _log.warning(
                 "%s replayed %s (#%d, %s) with different arguments, but the recorded result still "
                 "applies. Unless a deploy changed the arguments, the handler isn't deterministic, "
-                "for example because it iterates over a set",
+                "for example because it iterates over a set, or passes on a duration from "
+                "time.monotonic() instead of now()",
                 *(invocation, difference.description, difference.index, difference.location),
             )

@@ -4,6 +4,7 @@ import logging
 import re
 import traceback
 from contextvars import Context, copy_context
+from pathlib import Path
 from typing import Any, NamedTuple
 
 from perdure.sdk.errors import (
@@ -190,6 +191,8 @@ def describe_error(error: BaseException) -> str:
             f"{message.rstrip('.')}. Use `perdure.sync.wait(...)` in a synchronous handler, or "
             "`await` in async code. If the coroutine performs I/O, make it a @step"
         )
+    if isinstance(primary, TypeError) and "timedelta" in message and _is_from_asyncio(primary):
+        message += ". asyncio expects a number of seconds, so add `.total_seconds()`"
     if isinstance(primary, AttributeError) and _is_set_by_init(primary):
         message += (
             ". Handlers run without calling __init__, so declare "
@@ -207,6 +210,10 @@ def describe_error(error: BaseException) -> str:
         return message
     where = f" ({location})" if is_new else ""
     return f"{message}, caused by {name_error(root)}{where}"
+
+
+def _is_from_asyncio(error: BaseException) -> bool:
+    return Path(find_last_line(error)[0]).parent.name == "asyncio"
 
 
 def _is_set_by_init(error: AttributeError) -> bool:

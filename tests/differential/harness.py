@@ -20,6 +20,8 @@ from tests.differential.provider import Provider
 
 from perdure import Service
 from perdure.embed.testing.durable import Durable
+from perdure.sdk.api.handlers import declared
+from perdure.sdk.own_log import warn_once
 
 CALLERS = ("ada", "bob")
 MARKER = "# reported"
@@ -110,13 +112,16 @@ def _make_test(entry, check, ignoring=()):
     @wraps(entry)
     def test(record_property, **fixtures):
         plain, durable = Side(is_durable=False), Side(is_durable=True)
+        services = [*declared]
         with _observing(plain):
             asyncio.run(_run_plainly(plain, entry(plain, **fixtures)))
+        warn_once.cache_clear()  # the plain run has declared the same steps
         with Durable() as engine, _observing(durable):
             _run_durably(durable, entry(durable, **fixtures), engine)
         durable.messages = [
             text for text in durable.messages if not any(phrase in text for phrase in ignoring)
         ]
+        declared[:] = services  # later tests would serve the entry's services by default
         record_property("differential", _classify(plain, durable))
         check(plain, durable)
 
