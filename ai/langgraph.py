@@ -10,6 +10,7 @@ and steps. You don't need a checkpointer.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from functools import partial, wraps
 from inspect import getclosurevars, isawaitable, iscoroutinefunction
 from typing import Any, ParamSpec, TypeVar, cast, overload
@@ -32,6 +33,7 @@ try:
     from langchain_core.runnables import Runnable, RunnableBinding, RunnableConfig
     from langchain_core.tools import StructuredTool, ToolException
     from langgraph.errors import GraphRecursionError
+    from langgraph.runtime import get_runtime
 
     from perdure.ai import langgraph_memory as _memory  # noqa: F401
     from perdure.ai.langgraph_interrupts import Run, run_asking
@@ -47,6 +49,7 @@ from perdure.sdk.errors import OutsideStep
 from perdure.sdk.retries import UNTIL_IT_WORKS, Retry
 from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.runtime.loop import HandlerExecutor, executors
+from perdure.sdk.runtime.lost_changes import watch_changes
 from perdure.sdk.source_location import find_user_code
 
 errors.results += (GraphRecursionError, ToolException)
@@ -80,7 +83,8 @@ class _Steps(HandlerExecutor):
             def call_within() -> bytes:
                 return within(call)
 
-            return step(call_within, name=_name_of(function), **_options_of(function))()
+            work = step(call_within, name=_name_of(function), **_options_of(function))
+            return _watch_context(work(), function)
 
         result: R = await run_asking(record)
         return result
@@ -94,6 +98,16 @@ def _options_of(function: Any) -> dict[str, Any]:
     """Returns the step options that ``durable`` has attached to a synchronous tool, if any."""
     tool = getattr(function, "__self__", None)
     return getattr(getattr(tool, "func", None), _OPTIONS, {})
+
+
+def _watch_context(result: Awaitable[R], function: Any) -> Awaitable[R]:
+    """Warns if a node or tool modifies ``runtime.context``. Returns the step's ``result``."""
+    runtime: object = None
+    with suppress(RuntimeError, KeyError):  # no graph is running
+        runtime = get_runtime()
+    tool = getattr(function, "__self__", None)
+    watch_changes(result, _name_of(function), getattr(tool, "func", function), [runtime])
+    return result
 
 
 def _name_of(function: Any) -> str:
@@ -203,7 +217,7 @@ def _as_step(
                 return run.encode()
 
             work: Callable[[], Any] = wait if iscoroutinefunction(node) else call
-            return step(work, name=name, retry=retry, timeout=timeout)()
+            return _watch_context(step(work, name=name, retry=retry, timeout=timeout)(), node)
 
         result: R = await run_asking(record)
         return result

@@ -71,6 +71,7 @@ from perdure.sdk.errors import (
 )
 from perdure.sdk.retries import Retry
 from perdure.sdk.runtime.handler_attempt import current, is_in_handler
+from perdure.sdk.runtime.lost_changes import watch_changes
 from perdure.sdk.steps.current_step import current_step
 from perdure.sdk.steps.library_threads import IN_HANDLER
 
@@ -321,7 +322,7 @@ class _Steps(JournalCallableOperationBackend[StepOptions]):
             timeout=config.timeout,
             at_most_once=config.at_most_once,
         )
-        outcome = await work()
+        outcome = await _watch_deps(work(), cache_key)
         record_durable_unit(executed=has_run)
         if "error" in outcome:
             raise decode_error(outcome["error"])
@@ -384,3 +385,12 @@ def _is_final(error: Exception, is_request: bool) -> bool:
     if isinstance(error, _MAY_HEAL):
         return False
     return (is_refused if is_request else has_final_status)(error) or is_non_retryable(error)
+
+
+def _watch_deps(result: Awaitable[Any], inputs: tuple[object, ...]) -> Awaitable[Any]:
+    """Warns if a step is a tool that modifies ``ctx.deps``. Returns the step's ``result``."""
+    match inputs:
+        case str(name), _, RunContext() as ctx, tool:
+            schema = getattr(getattr(tool, "call_func", None), "__self__", None)
+            watch_changes(result, name, getattr(schema, "function", type(tool)), [ctx])
+    return result

@@ -35,6 +35,7 @@ from perdure.embed.testing.service_link import Interruption
 from perdure.embed.testing.services import call_by_name
 from perdure.embed.testing.stubs import Replaceable, Stub
 from perdure.embed.testing.task_runner import TaskRunner
+from perdure.sdk import mistakes
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method
 from perdure.sdk.api.resources import (
     close_resources,
@@ -85,6 +86,7 @@ class Durable(EngineDriver):
             terminal: The file descriptor that receives reports about a test that seems to hang.
         """
         super().__init__(seed, module, terminal)
+        mistakes.reported.clear()
         self._own_patches = Patches()
         self.patch = patch = patch or cast("pytest.MonkeyPatch", self._own_patches)
         self._seed = seed

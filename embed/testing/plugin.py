@@ -84,7 +84,7 @@ def durable(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> 
     module = getattr(request.node.getparent(pytest.Module), "module", None)
     terminal = request.config.stash.get(_TERMINAL, 2)
     with (
-        _warning_of_incomplete_sagas(request.node),
+        _summarizing_warnings(request.node),
         closing(Durable(monkeypatch, seed, getattr(module, "__name__", ""), terminal)) as fixture,
     ):
         request.node.stash[_FIXTURE] = fixture
@@ -102,18 +102,19 @@ def durable_async(durable: "Durable") -> "Iterator[AsyncDurable]":
 
 
 @contextmanager
-def _warning_of_incomplete_sagas(item: pytest.Item) -> Iterator[None]:
-    """Adds a test's incomplete sagas to the warnings summary, as pytest hides a passing test's log.
+def _summarizing_warnings(item: pytest.Item) -> Iterator[None]:
+    """Adds mistakes and incomplete sagas to the summary, as pytest hides a passing test's log.
 
     This bypasses ``warnings.warn``, which would fail the test if warnings are treated as errors.
     """
+    from perdure.sdk.mistakes import MISTAKE_FORMAT
     from perdure.sdk.own_log import log
     from perdure.sdk.runtime.saga_reports import LOG_FORMAT
 
     reports: dict[str, str] = {}  # A test may repeat the same mistake in many invocations.
 
     def collect(record: logging.LogRecord) -> bool:
-        if record.msg == LOG_FORMAT and isinstance(record.args, tuple):
+        if record.msg in (LOG_FORMAT, MISTAKE_FORMAT) and isinstance(record.args, tuple):
             reports.setdefault(str(record.args[-1]), record.getMessage())
         return True
 

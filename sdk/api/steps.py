@@ -42,6 +42,7 @@ from perdure.sdk.runtime.handler_attempt import (
     running_handler_attempt,
 )
 from perdure.sdk.runtime.loop import DurableFuture
+from perdure.sdk.runtime.lost_changes import watch_changes
 from perdure.sdk.runtime.results import read_declared
 from perdure.sdk.runtime.step_errors import restore_step_error
 from perdure.sdk.serialization.closures import find_scope
@@ -254,6 +255,7 @@ class Step(Generic[P, R]):
             result._creator = hash(attempt.loop.running_task)
         if strict_mode.is_enabled or attempt.loop.is_paused:
             watch_future(result, self.name)
+            watch_changes(result, self.name, self._function, (*values, *kwargs.values()))
         attempt.listen(completion, result.receive)
         if sagas is not None:
             sagas.tree.add_command(result)

@@ -23,7 +23,7 @@ from contextvars import Context
 from functools import partial
 from itertools import count
 from math import inf
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, cast
+from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeVar, cast
 
 from perdure.proto.runs import EXPLICIT_CANCEL
 from perdure.sdk.errors import AttemptOver, OutsideStep, TerminalError
@@ -233,6 +233,13 @@ executors: dict[str, HandlerExecutor] = {}
 """Replacements for the default executor, keyed by the module of the function to run."""
 
 
+class TurnObserver(Protocol):
+    """Is told when a handler's code starts to run, and when all of it is waiting again."""
+
+    def begin_turn(self) -> None: ...
+    def end_turn(self) -> None: ...
+
+
 class DurableLoop(asyncio.AbstractEventLoop):
     """A deterministic event loop for the tasks of one invocation.
 
@@ -246,6 +253,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
     on_file_read: Callable[[str], None] | None = None  # reports reads instead of rejecting them
     sagas: "SagaScopes | None" = None  # created by the first saga
     thread_task: DurableTask[Any] | None = None  # the task whose thread has paused the loop
+    turn_observer: TurnObserver | None = None  # see ``lost_changes``
     _has_explicit_cancel = False  # see ``record_explicit_cancel``
 
     def __init__(self, attempt: "HandlerAttempt") -> None:
@@ -282,6 +290,8 @@ class DurableLoop(asyncio.AbstractEventLoop):
         outer, task = events._get_running_loop(), None
         if outer is not self:
             self.outer = outer
+            if self.turn_observer is not None:
+                self.turn_observer.begin_turn()
             if _IS_TASK_PER_THREAD and outer and (task := asyncio.current_task(outer)):
                 asyncio._leave_task(outer, task)  # otherwise this loop couldn't enter its own tasks
         is_watched = self.watch is not None and sys.getprofile() is None
@@ -299,6 +309,8 @@ class DurableLoop(asyncio.AbstractEventLoop):
         events._set_running_loop(outer)
         if task is not None:
             asyncio._enter_task(outer, task)
+        if self.turn_observer is not None and outer is not self and not self.is_paused:
+            self.turn_observer.end_turn()
 
     @contextmanager
     def hidden(self) -> Iterator[None]:
@@ -429,7 +441,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
             future.exception()
         self.unseen_failures.clear()
         self.unawaited.clear()
-        self.attempt = self.sagas = self.thread_task = None
+        self.attempt = self.sagas = self.thread_task = self.turn_observer = None
 
     def fire(self, timer: asyncio.TimerHandle) -> None:
         """Schedules a timer's callback, and advances the loop's clock to the timer's due time."""

@@ -1,0 +1,20 @@
+"""Warns of likely mistakes in a program, without changing what the program does.
+
+The warnings are logged, because ``warnings.warn`` raises under ``-W error``. The pytest plugin adds
+them to the warnings summary.
+"""
+
+from perdure.sdk.own_log import log as _log
+
+MISTAKE_FORMAT = "likely mistake: %s"
+_REPORTED_MAX = 10_000  # far more than a program has faulty lines
+
+reported = set[str]()
+"""The warnings so far. Each test starts with an empty set."""
+
+
+def warn_of_mistake(text: str) -> None:
+    """Logs a warning once, however many invocations repeat the mistake."""
+    if text not in reported and len(reported) < _REPORTED_MAX:
+        reported.add(text)
+        _log.warning(MISTAKE_FORMAT, text)
