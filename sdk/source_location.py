@@ -11,6 +11,8 @@ from typing import Any, cast
 
 from perdure.sdk.installed_files import is_library_file
 
+UNKNOWN_LINE = "the handler"  # stands in for a location in messages
+
 _OURS = str(Path(sys._getframe().f_code.co_filename).parent.parent)  # matches paths in tracebacks
 _STANDARD = str(Path(asyncio.__file__).parent.parent)
 _TURNS = ("run_until_idle", "_run")  # the SDK functions that drive a handler
@@ -115,8 +117,8 @@ def _describe(path: str, line: int, function: str) -> str:
 def find_waiting_line(tasks: Iterable[object]) -> str:
     """Returns the location in user code at which a task is waiting, as in ``shop.py:41 in buy``.
 
-    The first task with a frame in user code is used. If there is no such task, returns the text
-    "the handler", which can stand in for a location in messages.
+    The first task with a frame in user code is used. If there is no such task, returns
+    ``UNKNOWN_LINE``.
     """
     for task in tasks:
         place: Any = task.get_coro() if isinstance(task, asyncio.Task) else None
@@ -127,4 +129,4 @@ def find_waiting_line(tasks: Iterable[object]) -> str:
             place = place.cr_await
         if found:
             return found
-    return "the handler"
+    return UNKNOWN_LINE

@@ -9,9 +9,10 @@ assumption against plain asyncio, and ``tests/test_tidy.py`` rejects the private
 """
 
 import asyncio
+import sys
 from collections.abc import Callable, Sequence
 from contextvars import Context, copy_context
-from functools import cache
+from functools import cache, wraps
 from types import FrameType
 from typing import Any, NamedTuple, NoReturn
 
@@ -274,6 +275,53 @@ def _read_cell(function: Any, name: str) -> Any:
 def _home_of(function: object) -> str:
     """Returns the top-level package that defines a function."""
     return str(getattr(function, "__module__", "")).partition(".")[0]
+
+
+# --- Locks, events and queues ---------------------------------------------------------------------
+
+
+def observe_primitives(
+    on_creation: Callable[[object], None], on_wait: Callable[[object, FrameType], None]
+) -> None:
+    """Patches asyncio's synchronization primitives and queues to call two functions.
+
+    ``on_wait`` receives the primitive and the frame of its method. It is called only if that method
+    has to wait, because a primitive doesn't look up its event loop otherwise.
+    """
+    mixin: Any = vars(asyncio)["mixins"]._LoopBoundMixin
+    get_loop = mixin._get_loop
+
+    def get_loop_observed(primitive: object) -> Any:
+        on_wait(primitive, sys._getframe(1))
+        return get_loop(primitive)
+
+    def observe(initialize: Callable[..., None]) -> Callable[..., None]:
+        @wraps(initialize)
+        def initialize_observed(self: object, /, *args: Any, **kwargs: Any) -> None:
+            initialize(self, *args, **kwargs)
+            on_creation(self)
+
+        return initialize_observed
+
+    mixin._get_loop = get_loop_observed
+    for kind in mixin.__subclasses__():
+        kind.__init__ = observe(kind.__init__)
+
+
+def find_primitive_caller(frame: FrameType) -> tuple[object, FrameType | None]:
+    """Returns the outermost primitive that a frame is working for, and the frame that awaits it.
+
+    For example, ``Queue.join`` waits for an internal event. There is no awaiting frame if the
+    primitive's method runs as a task.
+    """
+    primitive = None
+    while package_of(frame) in ("asyncio", "contextlib"):
+        if frame.f_code is CALLBACK_RUNNER or frame.f_back is None:
+            return primitive, None
+        if frame.f_globals["__name__"] in ("asyncio.locks", "asyncio.queues"):
+            primitive = frame.f_locals["self"]
+        frame = frame.f_back
+    return primitive, frame
 
 
 # --- Handles --------------------------------------------------------------------------------------

@@ -37,6 +37,7 @@ from perdure.sdk.runtime.awaited import log_unawaited
 from perdure.sdk.runtime.cancellation import Cancellation
 from perdure.sdk.runtime.causes import drop_tracebacks, find_fault
 from perdure.sdk.runtime.changed_arguments import warn_of_changed_arguments
+from perdure.sdk.runtime.dropped_tasks import warn_of_dropped_tasks
 from perdure.sdk.runtime.failures import (
     FAILED,
     MISMATCH,
@@ -758,6 +759,9 @@ class HandlerAttempt:
             if self.loop.unawaited:
                 log_unawaited(self.loop)
             self.loop.log_unseen_failures()
+            self.loop.has_handler_ended = True
+            if self.loop.tasks:
+                warn_of_dropped_tasks(self.loop, task)
             if self.journal.arguments is not None:
                 warn_of_changed_arguments(self.start.name, self.journal.arguments)
         if self.run.next_declaration is not None:

@@ -20,13 +20,14 @@ from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import Executor
 from contextlib import contextmanager
 from contextvars import Context
-from functools import partial
+from functools import cached_property, partial
 from itertools import count
 from math import inf
 from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeVar, cast
 
 from perdure.proto.runs import EXPLICIT_CANCEL
 from perdure.sdk.errors import AttemptOver, OutsideStep, TerminalError
+from perdure.sdk.mistakes import warn_of_mistake
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.runtime.asyncio_internals import (
     EXPLICIT,
@@ -79,6 +80,7 @@ class DurableTask(asyncio.Task[T]):
     cancellations = 0  # excludes those from its own timeouts and task groups
     is_timed_out = False  # it is unwinding because of a timeout
     is_shielded = False
+    closes_generator = False  # see ``DurableLoop.close_generator``
     is_protected = False  # it is compensating, or has inherited ``spares_calls`` from its creator
     _has_lost_race = False  # ``asyncio.wait`` or ``shield`` has stopped waiting for it
 
@@ -253,6 +255,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
     on_file_read: Callable[[str], None] | None = None  # reports reads instead of rejecting them
     sagas: "SagaScopes | None" = None  # created by the first saga
     thread_task: DurableTask[Any] | None = None  # the task whose thread has paused the loop
+    has_handler_ended = False  # stays false after a suspension, and in a replay that only checks
     turn_observer: TurnObserver | None = None  # see ``lost_changes``
     _has_explicit_cancel = False  # see ``record_explicit_cancel``
 
@@ -279,6 +282,11 @@ class DurableLoop(asyncio.AbstractEventLoop):
         if self.is_paused:
             return self.thread_task
         return cast("DurableTask[Any] | None", asyncio.current_task(self))
+
+    @cached_property
+    def token(self) -> object:
+        """Identifies the loop without keeping it alive."""
+        return object()
 
     @property
     def is_idle(self) -> bool:
@@ -454,7 +462,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
         If the attempt has ended, the cleanup runs immediately, because nothing else will drive the
         loop.
         """
-        self.create_task(generator.aclose())
+        cast("DurableTask[Any]", self.create_task(generator.aclose())).closes_generator = True
         if self.attempt is None:
             with self:
                 self.run_until_idle()
@@ -657,6 +665,8 @@ def forget_task(task: Any) -> None:
     loop.tasks.pop(task._number, None)
     if loop.sagas is not None:
         loop.sagas.end_task(task)
+    if loop.has_handler_ended and task.closes_generator:
+        _check_cleanup(error_of(task))
 
 
 def interrupt(waiter: Any) -> None:
@@ -682,6 +692,15 @@ def mark_shielded(future: object) -> None:
             if isinstance(each, DurableFuture | DurableTask):
                 each.is_shielded = True
             pending += [waiter_of(each), *children_of(each)]
+
+
+def _check_cleanup(error: BaseException | None) -> None:
+    """Warns if the end of the handler has interrupted the cleanup of an async generator."""
+    if isinstance(error, AttemptOver) and (location := find_raising_line(error)):
+        warn_of_mistake(
+            f"the generator's cleanup at {location} will never finish, because the handler has "
+            "ended. Iterate inside `async with contextlib.aclosing(...)`, which waits for it"
+        )
 
 
 async def _wait_for(future: "asyncio.Future[T]") -> T:

@@ -15,8 +15,10 @@ from functools import wraps
 from typing import Any
 
 from perdure.sdk.runtime import logs
+from perdure.sdk.runtime.asyncio_internals import observe_primitives
 from perdure.sdk.runtime.log_output import wrap_call_handlers, wrap_emit
 from perdure.sdk.runtime.loop import DurableFuture, DurableLoop
+from perdure.sdk.runtime.shared_primitives import check_wait, note_creation
 
 Job = Callable[..., Any]
 
@@ -34,6 +36,7 @@ def install_patches() -> None:
     patches = [
         _patch_as_completed,
         _patch_iscoroutine,
+        _patch_primitives,
         _patch_thread_start,
         _patch_submit,
         _patch_logger_filter,
@@ -84,6 +87,10 @@ def _patch_iscoroutine() -> None:
         AsyncioCoroutine if kind is Coroutine else kind for kind in names["_COROUTINE_TYPES"]
     )
     Coroutine.register(DurableFuture)
+
+
+def _patch_primitives() -> None:
+    observe_primitives(note_creation, check_wait)
 
 
 def _patch_task_group() -> None:

@@ -1,0 +1,62 @@
+"""Warns about the program's tasks that are still running when their handler ends.
+
+On a long-lived event loop they would finish in the background, but a handler's loop ends with it.
+``awaited`` only knows whether a task was ever awaited, and only in strict mode.
+"""
+
+import asyncio
+from typing import Any
+
+from perdure.sdk.mistakes import warn_of_mistake
+from perdure.sdk.runtime.asyncio_internals import (
+    callbacks_of,
+    dependent_of,
+    error_of,
+    outer_of,
+    waiter_of,
+)
+from perdure.sdk.runtime.loop import DurableFuture, DurableLoop, DurableTask
+from perdure.sdk.runtime.waiting import has_lost_race
+from perdure.sdk.source_location import UNKNOWN_LINE, find_waiting_line
+
+
+def warn_of_dropped_tasks(loop: DurableLoop, main: "asyncio.Task[Any]") -> None:
+    """Logs a warning for each unfinished task. ``main`` is the handler's own task."""
+    has_failed = main.cancelled() or error_of(main) is not None
+    for number, task in loop.tasks.items():
+        if number in loop.unawaited or not _loses_work(task, has_failed):
+            continue
+        if (location := _find_location(task)) is None:
+            continue
+        advice = "Await the task or cancel it, or use `.send()` to run a handler in the background"
+        if task.cancelling():
+            advice = "Await the task after cancelling it, so that it can clean up"
+        warn_of_mistake(
+            f"the task at {location} is still running when the handler ends, so it will never "
+            f"finish. {advice}"
+        )
+
+
+def _find_location(task: DurableTask[Any]) -> str | None:
+    """Returns the program's line at which a task is waiting. A library's own task has none."""
+    if (location := find_waiting_line([task])) != UNKNOWN_LINE:
+        return location
+    # ``create_task(mail())`` wraps a step in a coroutine of the loop. A call finishes anyway.
+    frame, waiter = getattr(task.get_coro(), "cr_frame", None), waiter_of(task)
+    is_wrapper = frame is not None and frame.f_globals["__name__"] == DurableLoop.__module__
+    if not is_wrapper or not isinstance(waiter, DurableFuture) or has_lost_race(task):
+        return None
+    return None if waiter.is_call or waiter.signal is not None else waiter.place or None
+
+
+def _loses_work(task: DurableTask[Any], has_failed: bool) -> bool:
+    if task.cancelling() or task.is_shielded:
+        return True
+    if has_lost_race(task):  # an unneeded timer or wait for a signal is harmless
+        waiter = waiter_of(task)
+        return isinstance(waiter, DurableFuture) and waiter.signal is None
+    callbacks = callbacks_of(task)
+    if any(isinstance(dependent_of(each), asyncio.Task) for each in callbacks):
+        return False  # the task that awaits this one is reported instead
+    # A handler that lets the error of a ``gather`` propagate has no use for the other results.
+    return not (has_failed and any(outer_of(each) is not None for each in callbacks))
