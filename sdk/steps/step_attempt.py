@@ -26,6 +26,10 @@ if TYPE_CHECKING:
 
 # A step's thread closes its database connections once it has been idle this long.
 STEP_THREAD_IDLE_MS = 5_000
+_STILL_RUNNING = (
+    "and was abandoned while running, so it may still take effect. To wait for its result, "
+    "increase its timeout or stop_grace"
+)
 
 
 class Execution(Protocol):
@@ -55,6 +59,8 @@ class Execution(Protocol):
     def retries_timeout(self, attempt: int) -> bool:
         """Returns whether the step would run again if this attempt failed with a timeout now."""
         ...
+
+    def is_terminal(self, error: BaseException | None) -> bool: ...
 
     def on_abandoned(self) -> None: ...
 
@@ -333,6 +339,8 @@ class StepAttempt(CurrentStep):
     def _on_raised(self, error: BaseException | None) -> None:
         if not self._has_outcome():
             assert self._outcome is not None
+            if self._error is not None and self._execution.is_terminal(error):
+                self.accept_result()  # a late refusal is as conclusive as a late success
             self._outcome.set_exception(self.stop_error or error or asyncio.CancelledError())
         elif self._is_abandoned:
             _threads().resize(-1)
@@ -370,6 +378,8 @@ class StepAttempt(CurrentStep):
         self._execution.on_abandoned()
         if self._result is not None and self._result[1] is None:
             self._outcome.set_result(self._result[0])
+        elif isinstance(self._error, TimeoutError):
+            self._outcome.set_exception(TimeoutError(f"{self._error}, {_STILL_RUNNING}"))
         else:
             self._outcome.set_exception(self._error)
 

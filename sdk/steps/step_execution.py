@@ -28,6 +28,7 @@ from perdure.sdk.runtime.causes import (
     drop_failure,
     drop_tracebacks,
     find_fault,
+    find_result,
 )
 from perdure.sdk.runtime.failures import CommandPlace, describe_error, log_fault
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
@@ -186,6 +187,9 @@ class StepExecution:
     def retries_timeout(self, attempt: int) -> bool:
         is_final = issubclass(TimeoutError, self._step.options.final)
         return not (is_final or self._guard or self.is_last(attempt))
+
+    def is_terminal(self, error: BaseException | None) -> bool:
+        return find_result(error, self._step.options.final, is_replayed=False) is not None
 
     def start(self, handler_attempt: HandlerAttempt) -> None:
         live = handler_attempt.hold_live_steps()

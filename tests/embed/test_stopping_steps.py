@@ -311,6 +311,39 @@ def test_late_result_replaces_a_retry(service, options, expected):
         assert engine.call(run) == expected
 
 
+@pytest.mark.parametrize(
+    ("error", "expected"),
+    [(TerminalError, "attempt 1"), (LookupError, "attempt 1"), (OSError, "2 times: TimeoutError")],
+)
+def test_late_error_is_retried_unless_it_is_terminal(service, error, expected):
+    @step(timeout=0.01, retry=Retry(tries=2, first=0.01), final=LookupError)
+    def charge() -> None:
+        overrun()
+        raise error(f"attempt {current_step().attempt}")
+
+    @service.handler
+    async def run() -> None:
+        await charge()
+
+    with Embedded(None, service) as engine, pytest.raises(TerminalError, match=expected):
+        engine.call(run)
+
+
+def test_timeout_warns_that_an_abandoned_step_may_take_effect(service, release):
+    @step(timeout=0.01, stop_grace=0.01, retry=_ONCE)
+    def send() -> None:
+        release.wait(_WAIT_S)
+
+    @service.handler
+    async def run() -> None:
+        await send()
+
+    with Embedded(None, service) as engine:
+        with pytest.raises(TerminalError, match=r"TimeoutError.*may still take effect.*stop_grace"):
+            engine.call(run)
+        release.set()
+
+
 def test_late_once_step_commits_instead_of_being_retried(service, tmp_path):
     def connect() -> sqlite3.Connection:
         return sqlite3.connect(tmp_path / "shop.db")
