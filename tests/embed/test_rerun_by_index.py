@@ -44,6 +44,14 @@ class Till(Object, elsewhere=True):
                 raise TerminalError("rejected")
 
     @handler
+    async def reject(self) -> None:
+        async with Saga() as saga:
+            saga.undo(refund)
+            saga.undo(pack)
+            await charge()
+            raise TerminalError("rejected")
+
+    @handler
     async def hold(self) -> None:
         async with Saga() as saga:
             saga.undo(refund)
@@ -84,17 +92,33 @@ def test_no_index_continues_a_block_that_was_compensated(durable, force):
         with pytest.raises(TerminalError, match="rerun from 'charge'") as refusal:
             restart(durable, sale, f"from={index}&force={force}")
         assert refusal.value.code == 422
-    restart(durable, sale, f"from={compensation - 1}")
-    assert effects == ["charge", "pack", "refund", "refund"]
+    assert effects == ["charge", "pack", "refund"]
+
+
+@pytest.mark.parametrize("name", ["pack", "refund"])
+def test_succeeded_compensation_is_repeated_only_by_name(durable, name):
+    sale = start(durable, Till("t").reject)
+    with pytest.raises(TerminalError, match=f"compensation '{name}', which has succeeded"):
+        restart(durable, sale, f"from={index_of(durable, sale, name) - 1}")
+    restart(durable, sale, f"from_step={name}")
+    assert effects.count(name) == 2
+
+
+def test_failed_compensation_can_be_resumed_by_index(durable):
+    refunds = durable.stub(refund, fails=[TerminalError("the bank is closed")])
+    sale = start(durable, Till("t").reject)
+    restart(durable, sale, f"from={index_of(durable, sale, 'refund') - 1}")
+    assert (effects, len(refunds.calls)) == (["charge", "pack"], 2)
 
 
 def test_compensation_is_not_resumed_without_its_cancellation(durable):
+    refunds = durable.stub(refund, fails=[TerminalError("the bank is closed")])
     held = start(durable, Till("t").hold)
     held.cancel()
-    with pytest.raises(TerminalError, match="--from-step"):
+    with pytest.raises(TerminalError, match=r"without its cancellation.*--from-step"):
         restart(durable, held, f"from={index_of(durable, held, 'refund') - 1}")
     restart(durable, held, "from_step=refund")
-    assert effects == ["charge", "refund", "refund"]
+    assert (effects, len(refunds.calls)) == (["charge"], 2)
 
 
 def test_newer_state_is_not_overwritten(durable):

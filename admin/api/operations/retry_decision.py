@@ -60,8 +60,8 @@ SKIP_REASONS: dict[SkipCode, str] = {
     "saga_succeeded": "a saga has succeeded in it or in one of its calls, and a retry would repeat "
     "that work. To keep the work, use `perdure invocations rerun --from-step`",
     "compensating": "it has to wait for compensations that are still running: retry it later",
-    "compensation_failed": "a compensation failed again, or can't be repeated safely: undo the "
-    "remaining work, then rerun it with --force",
+    "compensation_failed": "a compensation was skipped, failed again, or can't be repeated safely: "
+    "undo the remaining work, then rerun it with --force",
     "overtaken": "a compensation failed, but its caller may have started over since. Repeating the "
     "compensation could undo the new work, so rerun it only if it is still needed",
     "caller_skipped": "its caller can't be retried, so its work would never be used or compensated",

@@ -64,7 +64,8 @@ def find_cut(journal: Sequence[Entry], point: Point) -> int:
 
     Raises:
         BadRequest: The step doesn't exist, or the entry isn't a command.
-        Unprocessable: The retained entries include steps that a saga has compensated.
+        Unprocessable: The retained entries include steps that a saga has compensated, or an
+            ``After`` leads to a compensation that has succeeded.
     """
     if point == 0:
         return 1
@@ -89,6 +90,12 @@ def find_cut(journal: Sequence[Entry], point: Point) -> int:
                 "a saga has compensated the steps before this one, so their results are no longer "
                 f"valid: rerun from {_select(journal, undone)!r}, where the saga starts"
             )
+    # Unlike a name, an index that is off by one doesn't show that it would refund twice.
+    if isinstance(point, After) and (done := _find_succeeded_compensation(journal, index)):
+        raise Unprocessable(
+            f"from={point.entry} would repeat the compensation {_select(journal, done)!r}, which "
+            "has succeeded: choose the step to repeat with --from-step (from_step in the admin API)"
+        )
     return commands[number]
 
 
@@ -121,6 +128,24 @@ def undone_entries(journal: Sequence[Entry]) -> set[int]:
         undone.update(commands[max(first, covered) : compensation])
         covered = max(covered, compensation)
     return undone
+
+
+def _find_succeeded_compensation(journal: Sequence[Entry], cut: int) -> int | None:
+    """Returns the index of a succeeded compensation after ``cut``, if its saga began before it."""
+    kept = [entry for entry in journal[:cut] if is_command(entry.type)]
+    last_work = max((number for number, entry in enumerate(kept) if _names_of(entry)), default=0)
+    payloads = (e.payload for e in journal[cut:] if e.type in (T.RUN_COMPLETION, T.CALL_COMPLETION))
+    results = map(pb.NotificationMessage.FromString, payloads)
+    succeeded = {each.completion_id for each in results if not each.HasField("failure")}
+    for index, entry in enumerate(journal[cut:], cut):
+        names = _names_of(entry)
+        if not names or names[0] in MARKERS or names[0].endswith(ANNOUNCEMENT_SUFFIX):
+            continue
+        message: Any = decode_entry(entry.type, entry.payload)
+        is_done = entry.type == T.ONE_WAY_CALL_COMMAND or message.result_completion_id in succeeded
+        if is_done and 0 < message.undoes_from <= last_work:
+            return index
+    return None
 
 
 def _is_dropped_signal(entry: Entry) -> bool:
