@@ -171,6 +171,8 @@ DISTINCT_SEEDS = 9
 """Runs that reuse an ID get different seeds, even while the partition's time stands still."""
 SAGA_HANDLERS = 9
 """A partition remembers which handlers have opened a saga."""
+SIGNALLED_RERUNS = 9
+"""A queued rerun that receives a signal keeps what it has inherited, such as awaited cleanups."""
 SAGA_FLAGS = 9
 """An invocation is flagged and indexed if one of its sagas is incomplete."""
 

@@ -12,6 +12,7 @@ from perdure.engine.commands.apply_version import (
     HOST_QUEUES,
     LABELS,
     RETRY_FACTS,
+    SIGNALLED_RERUNS,
     UNIQUE_KEYS,
 )
 from perdure.engine.commands.commands import Attach, Complete, Invoke
@@ -238,11 +239,12 @@ def add_early_notification(
     )
     journal.notify(entry, key)
     progress = journal.progress()
-    seed_of = spec.prefix.seed_of if spec.prefix is not None else target
-    prefix = Prefix(
-        *(progress.journal_length, progress.command_count, progress.pin, seed_of, progress.host),
-        saga_flag=progress.saga_flag,
-    )
+    length, commands = progress.journal_length, progress.command_count
+    if spec.prefix is not None and context.store.apply_version >= SIGNALLED_RERUNS:
+        prefix = msgspec.structs.replace(spec.prefix, journal_length=length)
+    else:
+        seed_of = spec.prefix.seed_of if spec.prefix is not None else target
+        prefix = Prefix(length, commands, progress.pin, seed_of, progress.host)
     changed = msgspec.structs.replace(row, spec=msgspec.structs.replace(spec, prefix=prefix))
     context.store.invocations.put(target, changed)
 

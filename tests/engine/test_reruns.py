@@ -11,7 +11,12 @@ from tests.engine.lossy_partitions import LossyWorld
 from perdure.core.hashing import workflow_invocation_id
 from perdure.core.ids import InvocationId
 from perdure.engine.commands.actions import AbortAttempt, Accepted, OperatorResult, Outcome, Stale
-from perdure.engine.commands.apply_version import LIFECYCLE, PROMISE_POSITIONS, RERUNS_AWAIT_CLEANUP
+from perdure.engine.commands.apply_version import (
+    LIFECYCLE,
+    PROMISE_POSITIONS,
+    RERUNS_AWAIT_CLEANUP,
+    SIGNALLED_RERUNS,
+)
 from perdure.engine.commands.command_versions import needed_version
 from perdure.engine.commands.commands import (
     Cancel,
@@ -318,6 +323,24 @@ def test_rerun_waits_for_cancelled_children_without_a_slot(commands, flow) -> No
         harness.end(child, e.output())
     assert harness.status(id) == "invoked"
     harness.check()
+
+
+@pytest.mark.parametrize(
+    ("version", "status"), [(SIGNALLED_RERUNS, "suspended"), (SIGNALLED_RERUNS - 1, "invoked")]
+)
+def test_queued_rerun_still_waits_for_cleanup_after_a_signal(version, status) -> None:
+    harness = upgraded(1, version)
+    id, child = harness.invoke(e.exclusive("k")), harness.new_id()
+    harness.effects(id, e.call(2, child, e.SERVICE))
+    harness.operate(Cancel, child)
+    harness.end(id, e.output_failure(409, "cancelled"))
+    holder = harness.invoke(e.exclusive("k"))
+    again, _ = rerun(harness, id, 1, keeps_awakeables=True)
+    harness.signal_by_name(again, "go", b"")
+    harness.end(holder, e.output())
+    assert harness.status(again) == status
+    harness.end(child, e.output())
+    assert harness.status(again) == "invoked"
 
 
 def test_rerun_does_not_wait_before_the_upgrade() -> None:
