@@ -10,7 +10,6 @@ awakeables and call handlers.
 
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable
-from dataclasses import asdict, replace
 from typing import Any
 
 try:
@@ -26,9 +25,12 @@ try:
     )
     from agents.items import TResponseInputItem, TResponseStreamEvent
     from agents.memory import SessionABC
-    from agents.retry import ModelRetryAdvice, ModelRetryAdviceRequest, ModelRetrySettings
+    from agents.models._retry_runtime import provider_managed_retries_disabled
+    from agents.retry import ModelRetryAdvice, ModelRetryAdviceRequest
     from openai.types.responses import ResponseCompletedEvent, ResponseIncompleteEvent
-    from pydantic import TypeAdapter
+
+    from perdure.ai import openai_patches as _patches
+    from perdure.ai import openai_records as _records
 except ImportError as failure:
     raise ImportError(
         "perdure.ai.openai_agents needs openai-agents 0.28 or newer: "
@@ -36,11 +38,12 @@ except ImportError as failure:
     ) from failure
 
 from perdure.ai.model_requests import request_model
-from perdure.ai.refusals import is_final_code, is_refused
+from perdure.ai.refusals import is_bad_response, is_final_code
 from perdure.sdk import errors
 from perdure.sdk.retries import UNTIL_IT_WORKS, Retry
 from perdure.sdk.runtime.handler_attempt import is_in_handler, running_handler_attempt
 
+_patches.install()
 errors.results += (
     InputGuardrailTripwireTriggered,
     MaxTurnsExceeded,
@@ -54,13 +57,9 @@ errors.results += (
 OnEvent = Callable[[TResponseStreamEvent], Awaitable[None]]
 """A callback that receives a response's events, such as tokens, as they arrive."""
 
-_response = TypeAdapter(ModelResponse)
-# Serialize items exactly as they were received, because the Agents SDK compares them with earlier
-# items and sends them back to the provider.
-_AS_RECEIVED: Any = {"mode": "json", "by_alias": True, "exclude_unset": True}
-# Newer Agents SDKs attach the model's decision to a stream's last event, outside its fields. The
-# decision can reject the response, request another turn, or stop at a checkpoint.
-_DECISION = "_agents_control"
+_ERROR_CODE = re.compile(r"\bcode(?:=|': )'?(?!None\b)([\w-]+)")
+# Parts of the ``ModelBehaviorError`` messages that mean that the provider failed to respond.
+_NO_RESPONSE = re.compile(r"has no choices|ended before|`(response\.)?(failed|error)`")
 
 
 def durable_models(
@@ -123,14 +122,8 @@ class DurableModel(Model):
         self._name = f"model {name}" if name else "model"
 
     def get_default_model_settings(self) -> ModelSettings | None:
-        """Returns the wrapped model's default settings.
-
-        Inside a handler, the Agents SDK's own retries are disabled.
-        """
-        settings = self._model.get_default_model_settings()
-        if not is_in_handler():
-            return settings
-        return replace(settings or ModelSettings(), retry=ModelRetrySettings(max_retries=0))
+        """Returns the wrapped model's default settings."""
+        return self._model.get_default_model_settings()
 
     def get_retry_advice(self, request: ModelRetryAdviceRequest) -> ModelRetryAdvice | None:
         return self._model.get_retry_advice(request)
@@ -141,20 +134,18 @@ class DurableModel(Model):
     def _get_request_settings(self, *args: Any, **kwargs: Any) -> ModelSettings:
         return self._model._get_request_settings(*args, **kwargs)
 
+    def _supports_default_prompt_cache_key(self) -> bool:
+        supports = getattr(self._model, "_supports_default_prompt_cache_key", None)
+        return supports is not None and bool(supports())
+
     async def get_response(self, *args: Any, **kwargs: Any) -> ModelResponse:
         if not is_in_handler():
             return await self._model.get_response(*args, **kwargs)
 
-        _check_tools()
-
         async def ask() -> Any:
-            return _response.dump_python(
-                await self._model.get_response(*args, **kwargs), **_AS_RECEIVED
-            )
+            return _records.dump_response(await self._model.get_response(*args, **kwargs))
 
-        return _response.validate_python(
-            await request_model(self._name, self._retry, ask, _is_final)
-        )
+        return _records.load_response(await self._request(ask))
 
     async def stream_response(
         self, *args: Any, **kwargs: Any
@@ -163,48 +154,36 @@ class DurableModel(Model):
             async for event in self._model.stream_response(*args, **kwargs):
                 yield event
             return
-        _check_tools()
 
         async def ask() -> Any:
+            earlier = list[dict[str, Any]]()
             async for event in self._model.stream_response(*args, **kwargs):
                 if self._on_event is not None:
                     await self._on_event(event)
                 if isinstance(event, ResponseCompletedEvent | ResponseIncompleteEvent):
-                    return _dump_last_event(event)
+                    return _records.dump_stream(earlier, event)
+                earlier.append(_records.dump_event(event))
             raise ConnectionError("the stream ended before the response was complete")
 
-        yield _load_last_event(await request_model(self._name, self._retry, ask, _is_final))
+        for event in _records.load_stream(await self._request(ask)):
+            yield event
+
+    async def _request(self, ask: Callable[[], Awaitable[Any]]) -> Any:
+        async def ask_once() -> Any:
+            with provider_managed_retries_disabled(True):
+                return await ask()
+
+        _check_tools()
+        return await request_model(self._name, self._retry, ask_once, is_delivered=_is_delivered)
 
 
-def _dump_last_event(event: ResponseCompletedEvent | ResponseIncompleteEvent) -> Any:
-    decision = vars(event).get(_DECISION)
-    return event.model_dump(**_AS_RECEIVED) | {_DECISION: decision and asdict(decision)}
-
-
-def _load_last_event(recorded: Any) -> TResponseStreamEvent:
-    decision = recorded.pop(_DECISION, None)
-    is_complete = recorded["type"] == "response.completed"
-    event_class = ResponseCompletedEvent if is_complete else ResponseIncompleteEvent
-    event = event_class.model_validate(recorded)
-    if decision is not None:
-        from agents.items import _StreamResponseControl  # not in 0.28
-
-        vars(event)[_DECISION] = _StreamResponseControl(**decision)
-    return event
-
-
-def _is_final(error: Exception) -> bool:
-    """Returns whether a failed model request is non-retryable.
-
-    A ``ModelBehaviorError`` is non-retryable if its message reports a truncated response or
-    contains a non-retryable provider error code.
-    """
+def _is_delivered(error: BaseException) -> bool:
+    """Returns whether an error describes the provider's response, rather than an outage."""
     if not isinstance(error, ModelBehaviorError):
-        return is_refused(error)
-    code = re.search(r"\bcode(?:=|': )'?(?!None\b)([\w-]+)", error.message)
-    # The response was cut off by a limit or a filter.
-    is_cut = "response.incomplete" in error.message or "finish_reason='length'" in error.message
-    return is_cut or (code is not None and is_final_code(code[1]))
+        return isinstance(error, ModelRefusalError) or is_bad_response(error)
+    if "response.incomplete" not in error.message and (code := _ERROR_CODE.search(error.message)):
+        return is_final_code(code[1])
+    return not _NO_RESPONSE.search(error.message)
 
 
 def _check_tools() -> None:
@@ -227,7 +206,7 @@ class StateSession(SessionABC):
     """
 
     def __init__(self, items: list[Any]) -> None:
-        self.session_id = "state"
+        self.session_id = _patches.STATE_SESSION_ID
         self._items = items
 
     async def get_items(self, limit: int | None = None) -> list[TResponseInputItem]:

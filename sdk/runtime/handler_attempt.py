@@ -112,6 +112,7 @@ class HandlerAttempt:
     definition: Any = None  # the chosen one, if the handler has previous definitions
     slots: HandlerSlots | None = None  # limits the concurrency of its steps
     on_end: Callable[[Any], None] | None = None  # called with the handler's task once all tasks end
+    cleanups: tuple[Callable[[], None], ...] = ()  # called once the attempt is over
     runs_middleware = True  # false in an inspection and in the automatic check
     observer: "Observer | None" = None  # set in a replay that is being inspected
     labels: LabelState | None = None
@@ -631,6 +632,10 @@ class HandlerAttempt:
         if (live := self.steps.live) is not None:
             self.steps.live = None
             live.detach(self, is_finished=self.has_ended)
+        if cleanups := self.cleanups:
+            self.cleanups = ()
+            for cleanup in cleanups:
+                cleanup()
 
     def _begin_steps(self) -> bool:
         """Starts pending steps, and returns True if there were any. Quick steps finish inline."""

@@ -48,6 +48,9 @@ class Execution(Protocol):
     def idempotency_key(self) -> str: ...
 
     @property
+    def location(self) -> str: ...
+
+    @property
     def stop_grace_s(self) -> float: ...
 
     def on_progress(self, content: bytes) -> None:
@@ -113,6 +116,11 @@ class StepAttempt(CurrentStep):
     @property
     def name(self) -> str:  # type: ignore[override]
         return self._execution.name
+
+    @property
+    def location(self) -> str:
+        """Where the step's function is defined, such as ``shop.py:38``."""
+        return self._execution.location
 
     @property
     def idempotency_key(self) -> str:

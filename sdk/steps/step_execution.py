@@ -174,6 +174,10 @@ class StepExecution:
         return self._start.step_key(self.completion, self.digest)
 
     @property
+    def location(self) -> str:
+        return describe_function(self._step.function)
+
+    @property
     def stop_grace_s(self) -> float:
         return to_seconds("stop_grace", self._step.options.stop_grace)
 

@@ -2,10 +2,12 @@
 
 import asyncio
 import json
+import os
 import socket
 import subprocess
 import sys
 from collections.abc import Iterator
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -13,8 +15,9 @@ import pytest
 from agents import Agent, RunConfig, Runner
 from agents.mcp import MCPServer, MCPServerStdio, MCPServerStreamableHttp
 from agents.testing import ScriptedModel, assistant_message, function_call
+from tests.support import mcp_basket
 
-from perdure import Service
+from perdure import Retry, Service, step
 from perdure.ai.openai_agents import DurableModel
 from perdure.ai.openai_mcp import DurableMCPServer
 from perdure.testing import Durable
@@ -90,3 +93,72 @@ def test_replay_calls_no_tool_again(
     assert "9" in green and "9" in black and "only tea" in coffee
     assert sorted((tmp_path / "calls").read_text().split()) == sorted(teas)
     assert run.journal.count("step shop price") == 3
+
+
+def fill_basket(durable, *arguments, environment=dict):
+    """Makes one call per turn to a stateful server. Returns the tool's outputs."""
+    servers, shop = [], Service("Shop", elsewhere=True)
+
+    def make():
+        command = {"command": sys.executable, "args": ["-IS", mcp_basket.__file__]}
+        servers.append(MCPServerStdio(command | {"env": environment()}, name="basket"))
+        return servers[-1]
+
+    basket = DurableMCPServer(make)
+    turns = [[function_call("add", each, call_id=f"{n}")] for n, each in enumerate(arguments)]
+    model = DurableModel(ScriptedModel([*turns, [assistant_message("done")]]))
+    agent = Agent(name="helper", model=model, mcp_servers=[basket])
+
+    @shop.handler
+    async def ask() -> list[Any]:
+        result = await Runner.run(agent, "?", run_config=RunConfig(tracing_disabled=True))
+        return [item["output"] for item in result.to_input_list() if "output" in item]
+
+    @step(retry=Retry(tries=1), timeout=30)
+    async def wait_until_closed() -> None:
+        while any(each.session for each in servers):  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+
+    @shop.handler
+    async def ask_and_wait() -> list[Any]:
+        outputs = await ask()
+        await wait_until_closed()
+        return outputs
+
+    outputs = durable.run(ask_and_wait).result
+    return [each if isinstance(each, str) else each[0]["text"] for each in outputs]
+
+
+def test_server_keeps_its_state_even_after_a_wrong_call(durable, caplog):
+    first, wrong, second = fill_basket(durable, {"item": "tea"}, {}, {"item": "milk"})
+    assert (first, second) == ("tea", "tea, milk")
+    assert "error" in wrong
+    assert "reconnected" not in caplog.text
+
+
+def test_server_that_exits_is_restarted(durable):
+    assert fill_basket(durable, {"item": "tea"}, {"item": "last straw"}) == ["tea", "last straw"]
+
+
+def test_new_parameters_get_a_new_connection(durable):
+    tokens = ({"TOKEN": f"{n}"} for n in count())
+    outputs = fill_basket(durable, {"item": "tea"}, {"item": "milk"}, environment=tokens.__next__)
+    assert outputs == ["tea", "milk"]
+
+
+@pytest.mark.slow
+def test_server_process_ends_with_the_fixture(tmp_path):
+    # The shell outlives the end of its input, so the client has to terminate it.
+    program = 'echo $$ > "$0"; "$1" -IS "$2"; exec sleep 20'
+    arguments = ["-c", program, str(tmp_path / "pid"), sys.executable, mcp_basket.__file__]
+    basket = DurableMCPServer(lambda: MCPServerStdio({"command": "sh", "args": arguments}))
+    shop = Service("Shop", elsewhere=True)
+
+    @shop.handler
+    async def count_tools() -> int:
+        return len(await basket.list_tools())
+
+    with Durable() as durable:
+        assert durable.run(count_tools).result == 1
+    with pytest.raises(ProcessLookupError):
+        os.kill(int((tmp_path / "pid").read_text()), 0)

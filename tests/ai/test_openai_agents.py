@@ -14,9 +14,12 @@ from agents.exceptions import ModelBehaviorError
 from agents.models.interface import Model
 from agents.testing import ModelStep, ScriptedModel, assistant_message, function_call
 from openai import BadRequestError, RateLimitError
+from openai.types.responses import ResponseCompletedEvent
+from tests.differential.provider import Provider, failing, script
 
-from perdure import Object, Service, TerminalError, awakeable, handler, state, step
+from perdure import Object, Retry, Service, TerminalError, awakeable, handler, state, step
 from perdure.ai.openai_agents import DurableModel, StateSession, durable_models
+from perdure.ai.openai_records import dump_event, dump_stream, load_stream
 from perdure.testing import Durable, Stuck
 
 CITIES = ("Rome", "Oslo", "Lima")
@@ -330,3 +333,41 @@ def test_model_may_ask_for_another_turn(durable: Durable, is_streamed: bool) -> 
         return str(result.final_output)
 
     assert durable.run(ask).result == "done"
+
+
+def test_prompt_cache_key_is_stable_for_each_invocation(durable):
+    def find_keys(run):
+        assert run.result == "done"
+        return {each.model_settings.extra_args["prompt_cache_key"] for each in provider.model.calls}
+
+    progress = ModelStep(output=[assistant_message("one moment")], end_turn=False)
+    provider = Scripted(*[progress, [assistant_message("done")]] * 2)
+    provider.model._supports_default_prompt_cache_key = lambda: True
+    config = RunConfig(model_provider=durable_models(provider), tracing_disabled=True)
+    service = Service("Cached", elsewhere=True)
+
+    @service.handler
+    async def ask() -> str:
+        return (await Runner.run(Agent(name="helper"), "?", run_config=config)).final_output
+
+    durable.serve(service, replay="each")
+    assert len(find_keys(durable.run(ask))) == 1
+    assert len(find_keys(durable.run(ask))) == 2
+
+
+def test_client_does_not_multiply_the_attempts(durable):
+    with Provider() as server:
+        provider = OpenAIProvider(api_key="none", base_url=server.url)
+        ask = serve(Agent(name="helper", model="small"), provider, retry=Retry(tries=2))
+        with pytest.raises(TerminalError, match="failed 2 times"):
+            _ = durable.run(ask, script(failing(500, 500, 500))).result
+    assert len(server.requests) == 2
+
+
+def test_stream_is_recorded_compactly():
+    delta = {"type": "response.output_text.delta", "item_id": "msg_" + "0" * 50, "logprobs": []}
+    deltas = [delta | {"delta": f"{n:4}", "sequence_number": n} for n in range(1000)]
+    last = ResponseCompletedEvent.construct(type="response.completed", response={})
+    record = json.dumps(dump_stream(deltas, last))
+    assert len(record) < 15 * len(deltas)
+    assert [*map(dump_event, load_stream(json.loads(record)))] == [*deltas, dump_event(last)]
