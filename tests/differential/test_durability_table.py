@@ -14,7 +14,18 @@ ENTRIES = {
     ),
     "OpenAI Agents": (
         "test_openai*.py",
-        {},
+        {
+            "Model request": "test_rate_limit",
+            "Structured output": "test_strict_structured_output",
+            "Streamed events": "test_stream_events",
+            "`async` tool": "test_async_tool_changes_the_context_of_dynamic_instructions",
+            "Plain `def` tool": "test_synchronous_step_as_tool",
+            "Tool that rejects its arguments": "test_tool_rejects_its_arguments",
+            "Subagent in an `async` tool": "test_subagent_in_async_tool",
+            "Subagent in a step": "test_subagent_in_step",
+            "MCP call": "test_mcp_tool",
+            "MCP session state": "test_stateful_mcp_server",
+        },
     ),
     "Google ADK": (
         "test_google*.py",
