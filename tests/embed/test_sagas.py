@@ -414,7 +414,6 @@ def test_cancellation_reaches_the_sagas_of_a_handler_that_keeps_failing(durable,
     assert (run.describe().status, done) == ("cancelled", ["hotel"])
 
 
-@pytest.mark.filterwarnings("ignore:a saga of")
 def test_synchronous_saga_leaves_a_later_cancellation_to_the_open_one(durable, start) -> None:
     def stay(hotel: str, seconds: str) -> None:
         with sync.Saga() as saga:
