@@ -162,7 +162,10 @@ class Saga:
                 block.sagas.leave(block.scope)
 
     def _claim_cancel(self, error: BaseException, block: "_Block | None") -> bool:
-        return block is None or block.sagas.abandoned.claim_cancel(error, _name_of(self._undo[-1]))
+        if block is None:
+            return True
+        name, has_work = _name_of(self._undo[-1]), bool(block.scope.work)
+        return block.sagas.abandoned.claim_cancel(error, name, has_work=has_work)
 
     def _cancel(
         self, block: "_Block | None", error: BaseException | None, *, is_taken: bool

@@ -10,6 +10,7 @@ would keep fixed code from continuing.
 
 from typing import Any
 
+from perdure.proto.runs import SAGA_SCOPE
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.commands import Command
 from perdure.sdk.protocol.fingerprints import take_fingerprint
@@ -28,9 +29,14 @@ class AbandonedSagas:
         self._journal = journal
         self._reports = reports
         self._stamp = journal.stamp
-        self._has_adopted_refund = False
+        self._has_adopted_command = False
         # The first compensations of the sagas abandoned since the last step or call.
         self._skipped: dict[tuple[str, str, bytes], int] = {}
+
+    @property
+    def needs_report(self) -> bool:
+        """True if there are any, and the replay has caught up with any queued cancellation."""
+        return self._count > 0 and not self._journal.count_commands_before_cancel()
 
     def add(self, compensation: Operation) -> None:
         self._count += 1
@@ -43,7 +49,7 @@ class AbandonedSagas:
             self._update_stamp(self._skipped.get(_identify(operation), 0))
             self._skipped.clear()
 
-    def claim_cancel(self, error: BaseException, compensation: str) -> bool:
+    def claim_cancel(self, error: BaseException, compensation: str, *, has_work: bool) -> bool:
         """Returns whether a saga may take a cancellation, given its first compensation's name."""
         journal = self._journal
         following, last = journal.peek(), journal.last_recorded
@@ -54,9 +60,14 @@ class AbandonedSagas:
             return False
         if not before_cancel:
             return True
+        if has_work and commands.starts(following, SAGA_SCOPE):
+            # This entry doesn't show that the handler carried on, and stopping the work replays it.
+            is_claimed = before_cancel == 1 or not self._follows_abandonment(following)
+            self._has_adopted_command |= is_claimed
+            return is_claimed
         if not (commands.starts(following, compensation) and self._can_adopt(following)):
             return False
-        self._has_adopted_refund = True
+        self._has_adopted_command = True
         if isinstance(error, Exception):  # equal names and fingerprints prove nothing
             self._reports.postpone(error, [compensation])
         return True
@@ -79,8 +90,8 @@ class AbandonedSagas:
         return count > self._count
 
     def _update_stamp(self, refunded: int) -> None:
-        # A higher count would tell replays that the saga with the adopted refund was abandoned.
-        if not self._has_adopted_refund:
+        # A higher count would tell replays that the saga which adopted it was abandoned.
+        if not self._has_adopted_command:
             fields = commands.encode_abandoned_sagas(self._count, refunded)
             self._journal.stamp = self._stamp + fields
 

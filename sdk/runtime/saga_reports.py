@@ -57,10 +57,6 @@ class SagaReports:
         if isinstance(error, Exception | asyncio.CancelledError | None) or find_continuation(error):
             self._open.pop(list_compensations, None)
 
-    @property
-    def are_postponed(self) -> bool:
-        return bool(self._postponed)
-
     def add(
         self, cause: BaseException, failures: Sequence[FailedCompensation], skipped: Sequence[str]
     ) -> None:

@@ -105,7 +105,7 @@ class SagaScopes:
         if block.work:
             block.emptied = self._attempt.loop.create_future()
             await block.emptied
-        self._raise_lost_fault(has_handler_ended=self.is_delaying_end)
+        self._raise_lost_fault()
 
     def on_cancelled_fault(self, block: Scope, undo_count: int) -> None:
         """Records that a saga compensates for a cancellation, in place of a retryable error."""
@@ -127,21 +127,12 @@ class SagaScopes:
     def _is_cancelled(self, block: Scope) -> bool:
         return block.task is not None and block.task.cancellations > self._blocks[block]
 
-    def _raise_lost_fault(self, *, has_handler_ended: bool) -> None:
-        """Fails the attempt if such an error has ended a task, which nothing may be awaiting.
-
-        If a cancellation is pending, the server wouldn't retry, so the saga is reported instead.
-        """
-        attempt = self._attempt
+    def _raise_lost_fault(self) -> None:
+        """Fails the attempt if such an error has ended a task, which nothing may be awaiting."""
         for task, error in self._faults:
             if task.done() and error_of(task) is error and self.applies():
                 task.exception()  # so that asyncio doesn't log it too
-                if not (attempt.journal.has_cancel() and self._must_report()):
-                    attempt.abort(error)
-                self._faults.clear()
-                if has_handler_ended and attempt.run.next_declaration is None:
-                    self.has_taken_cancel |= attempt.take_cancel()
-                return
+                self._attempt.abort(error)
 
     # --- Protecting compensations -----------------------------------------------------------------
 
@@ -277,7 +268,7 @@ class SagaScopes:
         error = error_of(main)
         if not (isinstance(error, TerminalError | None) or self._take_cancel(error)):
             return False  # the next attempt continues the sagas
-        self._raise_lost_fault(has_handler_ended=True)
+        self._raise_lost_fault()
         while self._awaited and not self._awaited[-1].is_open:
             self._awaited.pop()
         if self._awaited:
@@ -318,7 +309,7 @@ class SagaScopes:
         if self.has_taken_cancel or isinstance(error, JournalMismatch):
             return self.has_taken_cancel
         attempt, is_recorded = self._attempt, self.cancelled_faults.is_recorded(error)
-        is_needed = self._blocks or is_recorded or self._must_report()
+        is_needed = self._blocks or is_recorded or self.abandoned.needs_report
         if is_needed and (attempt.take_cancel() or is_recorded):
             self.has_taken_cancel = self.applies()
             if self._blocks or not is_recorded:
@@ -326,12 +317,6 @@ class SagaScopes:
             if self.has_taken_cancel and not (self._blocks or is_recorded):
                 self.tree.stop(self.tree.root)
         return self.has_taken_cancel
-
-    def _must_report(self) -> bool:
-        """Returns whether compensations were skipped, and no command precedes the signal."""
-        return (
-            self.reports.are_postponed and not self._attempt.journal.count_commands_before_cancel()
-        )
 
 
 def _before_mismatch(recorded: Command) -> None:

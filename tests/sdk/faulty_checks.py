@@ -25,7 +25,8 @@ def find_violations(earlier, run):
         yield "a correct run keeps its result and effects"
     if earlier.cuts and any(map(_is_cut_worse, earlier.cuts, play_cuts(earlier))):
         yield "old journals continue"
-    if outcome.has_ended and outcome.refunds == "lost":
+    # Without an output, the server has ended the invocation, and flags it itself.
+    if outcome.refunds == "lost" and MessageType.OUTPUT_COMMAND in dict(run.journal):
         yield "a failed saga is refunded or flagged"
     if outcome.end == "mismatch":
         yield "unchanged code matches its journal"
@@ -56,6 +57,8 @@ def _is_cut_worse(before, now):
 
 
 def _classify(outcome):
+    if outcome.has_ended and outcome.refunds == "lost":
+        return "not reported by the SDK"
     return f"refunds {outcome.refunds}" if outcome.has_ended else outcome.end
 
 

@@ -194,13 +194,8 @@ def test_replay_follows_a_cancellation_that_no_command_separates_from_the_error(
     assert order.list_commands()[-2:] == [_REPORT, _CANCELLED]
 
 
-@pytest.mark.parametrize("is_in_compensation", [False, True])
-def test_cancelled_handler_that_keeps_failing_reports_its_saga(is_in_compensation):
+def test_cancelled_handler_that_keeps_failing_reports_its_saga():
     async def main() -> None:
-        if is_in_compensation:
-            async with Saga() as saga:
-                saga.undo({}.pop, "tea")
-                raise TerminalError(await charge("tea"))
         try:
             await sell("tea", fails=True)
         finally:
@@ -213,20 +208,25 @@ def test_cancelled_handler_that_keeps_failing_reports_its_saga(is_in_compensatio
     assert order.list_commands()[-2:] == [_REPORT, _CANCELLED]
 
 
-def test_cancellation_reports_a_faulty_compensation_that_nothing_awaits():
-    async def book():
-        async with Saga() as saga:
-            saga.undo({}.pop, "tea")
-            await signal("shipped", str)
+def test_cancellation_leaves_a_faulty_compensation_to_its_retry():
+    names = {}
 
     async def main() -> None:
-        await asyncio.wait([asyncio.create_task(book())], timeout=1)
+        async with Saga() as saga:
+            saga.undo(lambda: refund(names[1]))
+            raise TerminalError(await charge("tea"))
 
     order = Order(main)
-    assert "KeyError" in order.proceed()
+    order.proceed()
     order.cancel_between_attempts()
+    assert "KeyError" in order.proceed()
+    names[1] = "tea"
     assert order.proceed() is None
-    assert order.list_commands()[-2:] == [_REPORT, _CANCELLED]
+    assert order.list_calls() == ["charge tea", "refund tea"]
+
+
+def test_saga_takes_a_cancellation_if_only_a_marker_has_followed_its_error():
+    assert play(100_577, "cancel").outcome.effects == ["book pl", "undo pl", "work plll"]
 
 
 @pytest.mark.parametrize("item", ["tea", "deposit"])
