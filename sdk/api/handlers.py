@@ -36,8 +36,9 @@ from perdure.sdk.api.schedules import check_schedule
 from perdure.sdk.api.server_options import warn_of_declared_options
 from perdure.sdk.api.states import StateField, States, StatesOfStep
 from perdure.sdk.api.unique import Unique
+from perdure.sdk.mistakes import warn_of_mistake
 from perdure.sdk.options import Duration, make_options, to_exceptions
-from perdure.sdk.own_log import warn_once, warn_unsupported
+from perdure.sdk.own_log import warn_unsupported
 from perdure.sdk.runtime import tracing
 from perdure.sdk.runtime.awaited import check_unawaited
 from perdure.sdk.runtime.causes import find_result, without_results
@@ -494,7 +495,7 @@ class BoundHandler(Generic[P, R]):
     def using(self, **options: Unpack[CallKeywords]) -> CallOptions[P, R]:
         """Returns the handler with options applied. See ``Handler.using``."""
         if self._overridden is not None:
-            warn_once(
+            warn_of_mistake(
                 f"{find_user_code()} starts an invocation through super(), but a new invocation "
                 f"always runs the override, {self._handler}. Call the base class's handler "
                 "directly, or give the two handlers different names"

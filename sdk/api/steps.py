@@ -27,8 +27,8 @@ from perdure.sdk.api.mistaken_attributes import MistakenAttribute
 from perdure.sdk.errors import (
     TerminalError,
 )
+from perdure.sdk.mistakes import warn_of_mistake
 from perdure.sdk.options import Duration, make_options, to_seconds
-from perdure.sdk.own_log import warn_once
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.fingerprints import find_bound_values, find_origin, take_fingerprint
 from perdure.sdk.protocol.notifications import Notification
@@ -52,6 +52,7 @@ from perdure.sdk.serialization.copies import ATOMS, copy_value, has_values, read
 from perdure.sdk.serialization.signature import explaining_type, result_type
 from perdure.sdk.source_location import describe_function, find_user_code
 from perdure.sdk.steps.current_step import DirectCall, check_not_repeatable, check_not_stubbed
+from perdure.sdk.steps.except_clauses import find_callers
 from perdure.sdk.steps.once.transactions import in_transaction
 from perdure.sdk.steps.process_functions import declare
 from perdure.sdk.steps.start_guard import StartGuard
@@ -246,16 +247,13 @@ class Step(Generic[P, R]):
             command = self._add_digest(attempt, command)
         recorded = journal.add(command, "", fingerprint, self._origin)
         if total is not None:
-            # Count from the recorded call time, so that a replay doesn't restart the time limit.
-            called_at_ms = commands.called_at_ms(recorded) or commands.called_at_ms(command)
-            give_up_at_ms = called_at_ms + round(to_seconds("total", total) * 1000)
+            give_up_at_ms = _find_time_limit_ms(total, command, recorded)
         result: StepResult[R] = StepResult(attempt.loop, completion)
         result.place, result.read_recorded = journal.last_place, self._read
         if len(attempt.loop.tasks) > 1:
             result._creator = hash(attempt.loop.running_task)
         if strict_mode.is_enabled or attempt.loop.is_paused:
-            watch_future(result, self.name)
-            watch_changes(result, self.name, self._function, (*values, *kwargs.values()))
+            self._watch(result, (*values, *kwargs.values()))
         attempt.listen(completion, result.receive)
         if sagas is not None:
             sagas.tree.add_command(result)
@@ -272,6 +270,13 @@ class Step(Generic[P, R]):
         else:
             attempt.steps.add(work)
         return result
+
+    def _watch(self, result: StepResult[R], arguments: tuple[Any, ...]) -> None:
+        """Sets up the checks for mistakes in how the handler uses this call."""
+        if strict_mode.is_enabled:
+            result.callers = tuple(find_callers())
+        watch_future(result, self.name)
+        watch_changes(result, self.name, self._function, arguments)
 
     def _add_digest(self, attempt: HandlerAttempt, command: commands.Command) -> commands.Command:
         return commands.with_digest(command, digest_history(attempt))
@@ -352,7 +357,7 @@ def step(function: Any = None, /, **options: Any) -> Any:
 def _warn_of_generator(function: Callable[..., Any]) -> None:
     flags = getattr(getattr(function, "__code__", None), "co_flags", None)
     if isinstance(flags, int) and flags & (inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR):
-        warn_once(
+        warn_of_mistake(
             f"step {function.__name__} ({describe_function(function)}) is a generator, but a step "
             "records a single result. Return a list, or remove @step and call a step for each item"
         )
@@ -396,6 +401,12 @@ async def _run_plainly(
     with DirectCall():
         result = function(*args, **kwargs)
         return await result if inspect.isawaitable(result) else result
+
+
+def _find_time_limit_ms(total: Duration, new: commands.Command, recorded: commands.Command) -> int:
+    # Count from the recorded call time, so that a replay doesn't restart the time limit.
+    called_at_ms = commands.called_at_ms(recorded) or commands.called_at_ms(new)
+    return called_at_ms + round(to_seconds("total", total) * 1000)
 
 
 def _find_guard(

@@ -10,10 +10,11 @@ import sys
 import warnings
 from collections.abc import Callable, Generator
 from contextvars import Context
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from perdure.proto.frames import MessageType
 from perdure.sdk import strict_mode
+from perdure.sdk.mistakes import warn_of_mistake
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.runtime.asyncio_internals import add_mixin, has_unseen_error
 from perdure.sdk.runtime.discards import is_discarded
@@ -62,6 +63,18 @@ class _AwaitTracker(asyncio.Future[Any]):
 
 class _Watched(_AwaitTracker, DurableFuture[Any]):
     """A future that records whether it has been awaited or polled."""
+
+    waits_at_call: int | None = None  # ``DurableLoop.waits``, for a step in an async handler
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        loop = self.durable_loop
+        if self.waits_at_call not in (None, loop.waits) and hash(self) in loop.unawaited:
+            warn_of_mistake(
+                f"{self.place} calls a step and awaits it later. Unlike a coroutine, the step "
+                "starts in the meantime, regardless of any semaphore or earlier `await`. Call it "
+                "where you await it, or use `asyncio.create_task` to run it concurrently"
+            )
+        return super().__await__()
 
     def result(self) -> Any:
         note_waiting(self)
@@ -131,6 +144,8 @@ def watch_future(future: DurableFuture[Any], name: str, *, can_be_sent: bool = F
     if can_be_sent:
         text += f", or `{name}.send(...)` to start it without waiting"
     _watch(future, text)
+    if not can_be_sent:
+        cast("_Watched", future).waits_at_call = future.durable_loop.waits
 
 
 def watch_value(future: DurableFuture[Any], name: str) -> None:

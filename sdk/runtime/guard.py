@@ -22,6 +22,7 @@ from typing import Any, NoReturn
 from perdure.sdk import strict_mode
 from perdure.sdk.errors import OutsideStep
 from perdure.sdk.runtime.awaited import WatchedTask
+from perdure.sdk.runtime.global_updates import find_updates, warn_of_repeated_updates
 from perdure.sdk.runtime.loop import DurableLoop, DurableTask
 from perdure.sdk.runtime.stdlib_patches import thread_observers
 from perdure.sdk.source_location import find_user_code, is_users
@@ -269,6 +270,13 @@ def _watch(frame: FrameType, event: str, function: Any) -> None:
     if event != "c_call":
         if event == "return" and frame.f_code is _FIND_RESOURCES:
             _note_resources(function)  # for "return" events, this argument is the return value
+        elif (
+            event == "call"
+            and is_users(frame.f_code.co_filename)
+            and find_updates(frame.f_code)
+            and _is_checked(frame)
+        ):
+            warn_of_repeated_updates(frame)
         return
     if getattr(function, "__name__", "") not in _WATCHED:  # fast path for almost every call
         return

@@ -257,6 +257,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
     thread_task: DurableTask[Any] | None = None  # the task whose thread has paused the loop
     has_handler_ended = False  # stays false after a suspension, and in a replay that only checks
     turn_observer: TurnObserver | None = None  # see ``lost_changes``
+    waits = 0  # how often all tasks have been waiting, even in a replay
     _has_explicit_cancel = False  # see ``record_explicit_cancel``
 
     def __init__(self, attempt: "HandlerAttempt") -> None:
@@ -352,6 +353,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
         ready = self._ready
         for _ in range(HANDLER_CALLBACKS_MAX):
             if not ready or self.is_paused or self.is_held:
+                self.waits += not ready
                 return
             if main is not None and len(self.tasks) > 1 and (error := error_of(main)) is not None:
                 if self._fails_attempt(error):

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from contextvars import Context
 from functools import cached_property, lru_cache
+from io import BytesIO, StringIO
 from itertools import islice
 from types import (
     CoroutineType,
@@ -122,6 +123,9 @@ def _find_referents(value: Any) -> Iterable[object]:
 def _read_items(value: Any) -> list[Any]:
     """Returns a collection's size, followed by its first items."""
     kind = type(value)
+    if kind in (StringIO, BytesIO):
+        with suppress(ValueError):  # it is closed
+            return [len(value.getvalue())]
     for base in _COLLECTIONS:
         if issubclass(kind, base):
             with suppress(RuntimeError):  # a step's thread is modifying it

@@ -154,7 +154,7 @@ def find_differences(was: Any, now: Any, path: tuple[str, ...] = ()) -> Iterator
         return
     if isinstance(was, datetime) and isinstance(now, datetime) and _is_same_moment(was, now):
         return
-    found, parts = Difference(path, was, now), _parts(was, now)
+    found, parts = Difference(path, was, now), pair_parts(was, now)
     if parts is None or (found.is_sequence and type(was) is not type(now)):
         yield found
     for before, after, step in parts or ():
@@ -194,7 +194,7 @@ def _is_same_moment(was: datetime, now: datetime) -> bool:
     return is_same_clock and was.utcoffset() == now.utcoffset()
 
 
-def _parts(was: Any, now: Any) -> Iterable[tuple[Any, Any, str]] | None:
+def pair_parts(was: Any, now: Any) -> Iterable[tuple[Any, Any, str]] | None:
     """Pairs up the corresponding items or fields of two values, as ``(old, new, path segment)``.
 
     Returns None if the values aren't containers of the same shape.

@@ -14,6 +14,8 @@ from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.serialization.codec_interface import ONE_TYPE, Ambiguous, Codec
 from perdure.sdk.serialization.copies import copy_call, find_change
 from perdure.sdk.serialization.signature import advise
+from perdure.sdk.steps.except_clauses import Line
+from perdure.sdk.steps.lost_details import warn_of_lost_details
 from perdure.sdk.steps.step_attempt import StepAttempt
 from perdure.sdk.steps.step_options import StepOptions
 
@@ -110,6 +112,10 @@ class StepCall:
             advice = advise(self.step.function, ONE_TYPE if isinstance(error, Ambiguous) else usual)
             raise ValueError(f"its result can't be serialized: {error}. {advice}") from error
         check_size(content, "its result")
+        if strict_mode.is_enabled:
+            # A process uses copies of its own, which can't be inspected here.
+            called = None if self.runner is Runner.PROCESS else self.function
+            warn_of_lost_details(self.step.name, self._bound, called, value, returned)
         return content, returned
 
 
@@ -119,6 +125,7 @@ class StepResult(DurableFuture[R]):
     # The value from this attempt after a serialization round trip. The handler therefore sees the
     # same value as in a replay, without decoding it twice.
     returned: Any = _NOTHING
+    callers: tuple[Line, ...] = ()  # the user code that called the step, in strict mode
     read_recorded: "Callable[[StepResult[R], Notification], R] | None" = None
 
     def receive(self, notification: Notification) -> None:

@@ -39,8 +39,9 @@ from perdure.sdk.runtime.step_errors import encode_step_error
 from perdure.sdk.runtime.stream_address import StepPieces, step_pieces
 from perdure.sdk.source_location import describe_function
 from perdure.sdk.steps import running
-from perdure.sdk.steps.caller_policy import consult_caller
+from perdure.sdk.steps.caller_policy import caller_policy, consult_caller
 from perdure.sdk.steps.current_step import running_step
+from perdure.sdk.steps.except_clauses import warn_of_except_clauses
 from perdure.sdk.steps.failure_history import (
     find_crash,
     find_past_failures,
@@ -542,6 +543,8 @@ class StepExecution:
             is_for_caller=consult_caller(error, number, retry),
         )
         self._report_attempt(error)
+        if self.result.callers and caller_policy.get() is None:
+            warn_of_except_clauses(self.name, error, self.result.callers)
         decision = classify(error, attempt, self._step.options)
         if decision.error is not None:
             subject = f"step {self.name} of {handler_attempt.description}"

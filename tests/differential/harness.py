@@ -115,7 +115,7 @@ def _make_test(entry, check, ignoring=()):
         services = [*declared]
         with _observing(plain):
             asyncio.run(_run_plainly(plain, entry(plain, **fixtures)))
-        warn_once.cache_clear()  # the plain run has declared the same steps
+        warn_once.cache_clear()  # an earlier run may have logged the same warning
         with Durable() as engine, _observing(durable):
             _run_durably(durable, entry(durable, **fixtures), engine)
         durable.messages = [

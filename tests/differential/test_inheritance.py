@@ -184,3 +184,19 @@ def test_synchronous_super_in_a_diamond(side):
         return Family(name).describe()
 
     return main
+
+
+def test_super_reaches_a_stub_of_the_base_class(durable):
+    class Account(Object, elsewhere=True):
+        @handler
+        async def pay(self) -> int:
+            return 1
+
+    class Premium(Account, elsewhere=True):
+        @handler
+        async def pay(self) -> int:
+            return 10 * await super().pay()
+
+    durable.serve(Premium)
+    durable.stub(Account.pay, 2)
+    assert durable.run(Premium("ada").pay).result == 20
