@@ -19,6 +19,7 @@ from perdure.sdk.runtime.saga_reports import FailedCompensation
 from perdure.sdk.runtime.saga_scopes import SagaScopes
 from perdure.sdk.runtime.scopes import Scope
 from perdure.sdk.runtime.threads import HandlerThread
+from perdure.sdk.steps.caller_policy import using_policy
 
 P = ParamSpec("P")
 
@@ -243,7 +244,8 @@ class _Rollback:
         first_command, attempt = _next_command(), self._attempt
         is_concurrent = attempt is not None and attempt.steps.are_awaited
         try:
-            yield
+            with using_policy(None):  # an agent can't make up for a compensation that gives up
+                yield
         except (Exception, asyncio.CancelledError) as error:  # bulkhead: ``provide`` raises it
             self._failures.append(FailedCompensation(_name_of(undo), first_command, error))
             if attempt is not None and (is_concurrent or attempt.steps.are_awaited):

@@ -7,7 +7,7 @@ import ssl
 import pytest
 from pydantic import TypeAdapter
 
-from perdure import Retry, Service, StepFailed, TerminalError, current_step, step
+from perdure import Retry, Saga, Service, StepFailed, TerminalError, current_step, step
 from perdure.ai.tool_errors import ToolPolicy
 from perdure.sdk.steps.caller_policy import CallerPolicy, using_policy
 
@@ -111,3 +111,28 @@ def test_unhandled_rejection_is_retried_with_advice(durable, caplog):
     policy = ToolPolicy(is_handled=False, advice="raise ModelRetry")
     assert call_tool(durable, lambda: {}["71"], policy) == (5, [])
     assert "KeyError: '71'. To hand this error to the model, raise ModelRetry" in caplog.text
+
+
+def test_saga_in_a_tool_keeps_retrying_its_compensation(durable):
+    desk = Service("Desk", elsewhere=True)
+
+    @step
+    async def book() -> None:
+        raise KeyError("trip")
+
+    @step
+    async def refund() -> None:
+        if current_step().attempt < 5:
+            raise KeyError("payment")
+
+    @desk.handler
+    async def ask() -> None:
+        with using_policy(HANDLED):
+            async with Saga() as saga:
+                saga.undo(refund)
+                await book()
+
+    run = durable.run(ask)
+    assert (run.tries("book"), run.tries("refund")) == (3, 5)
+    with pytest.raises(TerminalError, match="trip"):
+        _ = run.result
