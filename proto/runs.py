@@ -33,6 +33,9 @@ DEFER_CANCELLATION = "defer cancellation"
 EXPLICIT_CANCEL = "explicit cancel"
 """The name of the journal entry from which no function's name makes its cancellation a timeout."""
 
+DEFAULT_VALUES = "perdure defaults"
+"""The name of the journal entry for the values that default factories gave to missing fields."""
+
 KEEP_STATE = "keep state"
 """The name of the journal entry with which a rerun skips a write that was already stored."""
 
@@ -50,6 +53,7 @@ MARKERS = (
     SAGA_FAILED,
     EXPLICIT_CANCEL,
     DEFER_CANCELLATION,
+    DEFAULT_VALUES,
     KEEP_STATE,
     RELOAD_STATE,
 )

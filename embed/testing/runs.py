@@ -10,11 +10,17 @@ from perdure.embed.testing.engine_driver import EngineDriver
 from perdure.embed.testing.errors import ReplayDiffers as ReplayDiffers  # its former home
 from perdure.embed.testing.errors import Stuck as Stuck
 from perdure.embed.testing.run_state import RunState
-from perdure.proto.runs import EXPLICIT_CANCEL, SAGA_CANCELLED, SAGA_ERROR_HANDLED, SAGA_SCOPE
+from perdure.proto.runs import (
+    DEFAULT_VALUES,
+    EXPLICIT_CANCEL,
+    SAGA_CANCELLED,
+    SAGA_ERROR_HANDLED,
+    SAGA_SCOPE,
+)
 
 R = TypeVar("R")
 # These entries aren't operations of the handler.
-_MARKERS = (SAGA_SCOPE, SAGA_CANCELLED, SAGA_ERROR_HANDLED, EXPLICIT_CANCEL)
+_MARKERS = (SAGA_SCOPE, SAGA_CANCELLED, SAGA_ERROR_HANDLED, EXPLICIT_CANCEL, DEFAULT_VALUES)
 _UNITS = ((86_400, "d"), (3_600, "h"), (60, "m"), (1, "s"))
 # The SDK's name for each command, by protocol message type.
 _WORDS = {

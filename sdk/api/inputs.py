@@ -7,7 +7,7 @@ invalid input counts as the caller's error only if the signature hasn't changed.
 
 import asyncio
 from collections.abc import Mapping
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, unquote
 from zlib import crc32
@@ -19,7 +19,9 @@ from perdure.proto.input_declarations import NEEDS_NEW_CODE, SENDER_HEADER, is_s
 from perdure.sdk.api.encoded_inputs import decode_input
 from perdure.sdk.api.former_inputs import read_former
 from perdure.sdk.errors import RetryLater, TerminalError, UndecodablePayload
+from perdure.sdk.runtime.default_values import DefaultValues, defaults_of
 from perdure.sdk.runtime.payloads import refuse
+from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.compatibility import encode_names
 from perdure.sdk.serialization.input_advice import explain_input
 from perdure.sdk.serialization.payloads import ENCRYPTED
@@ -36,6 +38,7 @@ METADATA = "perdure.input"
 The server retains earlier values, so it can report which signature a call was made against.
 """
 _PAUSE_S_MAX = 60
+_SOURCE = "input"
 _ENCODED = ENCRYPTED, b'["[encoded item: ', b'"[encoded task: '
 _NO_CODEC = "the input is encrypted, and this worker has no key: pass an AesGcmCodec to its App"
 
@@ -92,25 +95,25 @@ def read_input(handler: "Handler[..., Any]", attempt: "HandlerAttempt") -> dict[
     """
     signature, content = handler.signature, attempt.journal.input
     payload = content if attempt.payloads.codec is None else decode_input(attempt)
-    declared = attempt.start.declared_input
-    try:
-        if declared and not is_same(declared, declared_by(handler)):
-            declared = _choose_declaration(handler, attempt, declared)
-            if not is_same(declared, declared_by(handler)):
-                return signature.complete(read_former(signature, declared, payload))
-        return signature.complete(signature.decode(payload))
-    except TerminalError as failure:
-        if payload.startswith(_ENCODED):
-            refuse(UndecodablePayload(_NO_CODEC))
-        sent = attempt.journal.read_all_headers().get(SENDER_HEADER)
-        is_foreign = sent and not is_same(sent, declared_by(handler))
-        if is_foreign and handler.kind is None and attempt.journal.peek() is None:
-            name = f"{handler.service_name}/{handler.name}"
-            wait_for_new_code(attempt, f"{name} rejects the input: {failure}", failure)
-        is_present = declared is None or is_same(declared, declared_by(handler))
-        if _has_begun(attempt) or not is_present:
-            raise _unreadable(handler, attempt, failure) from failure
-        raise explain_input(signature, payload, failure) from failure.__cause__
+    if not signature.has_factories and attempt.journal.default_values is None:
+        return _decode(handler, attempt, signature, payload)
+    # An input is also read to choose a definition or to check it, which must leave no trace.
+    is_running = attempt.handler is not None and not attempt.is_over
+    is_chosen = is_running and (attempt.definition or not attempt.handler.previous_definitions)
+    defaults = defaults_of(attempt) if is_chosen else DefaultValues(attempt)
+
+    def decode(name: str, codec: Codec, part: bytes) -> Any:
+        # A payload with a single argument doesn't name it, so the parameter may be renamed.
+        return defaults.decode(_SOURCE, codec, part, "" if part == payload else name)
+
+    codecs = {
+        name: codec._replace(decode=partial(decode, name, codec))
+        for name, codec in signature.arguments.items()
+    }
+    arguments = _decode(handler, attempt, signature._replace(arguments=codecs), payload)
+    if is_chosen:
+        defaults.commit(_SOURCE)
+    return arguments
 
 
 def wait_for_new_code(attempt: "HandlerAttempt", problem: str, cause: Exception) -> None:
@@ -129,6 +132,30 @@ def wait_for_new_code(attempt: "HandlerAttempt", problem: str, cause: Exception)
         raise asyncio.CancelledError
     message = f"waiting up to an hour for new code, because {problem}"
     raise NeedsNewCode(delay_ms / 1000, message) from cause
+
+
+def _decode(
+    handler: "Handler[..., Any]", attempt: "HandlerAttempt", signature: Signature, payload: bytes
+) -> dict[str, Any]:
+    declared = attempt.start.declared_input
+    try:
+        if declared and not is_same(declared, declared_by(handler)):
+            declared = _choose_declaration(handler, attempt, declared)
+            if not is_same(declared, declared_by(handler)):
+                return signature.complete(read_former(signature, declared, payload))
+        return signature.complete(signature.decode(payload))
+    except TerminalError as failure:
+        if payload.startswith(_ENCODED):
+            refuse(UndecodablePayload(_NO_CODEC))
+        sent = attempt.journal.read_all_headers().get(SENDER_HEADER)
+        is_foreign = sent and not is_same(sent, declared_by(handler))
+        if is_foreign and handler.kind is None and attempt.journal.peek() is None:
+            name = f"{handler.service_name}/{handler.name}"
+            wait_for_new_code(attempt, f"{name} rejects the input: {failure}", failure)
+        is_present = declared is None or is_same(declared, declared_by(handler))
+        if _has_begun(attempt) or not is_present:
+            raise _unreadable(handler, attempt, failure) from failure
+        raise explain_input(handler.signature, payload, failure) from failure.__cause__
 
 
 def _choose_declaration(

@@ -3,6 +3,7 @@
 import warnings
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
+from zlib import crc32
 
 from perdure.sdk.api.states import (
     StateField,
@@ -16,6 +17,7 @@ from perdure.sdk.api.states import (
 )
 from perdure.sdk.protocol import commands, wire
 from perdure.sdk.protocol.notifications import Notification
+from perdure.sdk.runtime.default_values import with_recorded_defaults
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.pending import guarded
 from perdure.sdk.serialization.codec_interface import Codec
@@ -72,7 +74,12 @@ class Entries(Generic[T]):
         if content is None:
             return None
         stored = self._attempt.payloads.decode(content)
-        found: T = decode_state(self._codec, self._prefix + key, stored)
+        # The checksum keeps these defaults from a value that replaces this one.
+        codec = self._codec
+        if codec.has_factories or self._attempt.defaults is not None:
+            source = f"state {self._prefix}{key} {crc32(stored):x}"
+            codec = with_recorded_defaults(self._attempt, source, codec)
+        found: T = decode_state(codec, self._prefix + key, stored)
         return found
 
     @guarded

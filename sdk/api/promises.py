@@ -126,7 +126,7 @@ async def check_completed(completed: list[DurableFuture[None]]) -> None:
 
 def _read(attempt: HandlerAttempt, name: str, codec: Codec, notification: Notification) -> Any:
     attempt.add_to_signals(name, notification)
-    return read_result(codec, notification)
+    return read_result(codec, notification, source=f"promise {name}")
 
 
 def _complete(result: Any, completion: int, name: str) -> commands.Command:

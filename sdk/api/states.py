@@ -1,6 +1,7 @@
 """Durable state for objects and workflows. Reads and writes are recorded in the journal."""
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from math import inf
 from typing import (
     TYPE_CHECKING,
@@ -22,6 +23,7 @@ from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.notifications import Notification
 from perdure.sdk.protocol.wire import VALUE, read_value
+from perdure.sdk.runtime.default_values import defaults_of
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.codecs import Use, codec_for
@@ -151,6 +153,7 @@ class States:
         self._values: dict[str, Any] = {}
         self._encoded: dict[str, bytes] = {}  # snapshots of mutable values, to detect changes
         self._fields: dict[str, StateField[Any]] = {}
+        self._resets: dict[str, int] = {}  # each reset of a field gets new default values
         self._loaded: dict[str, bytes | None] = {}
         # In development and tests, also detect the changes that a shared handler would lose.
         self._looks_for_changes = is_writable or strict_mode.is_enabled
@@ -195,6 +198,8 @@ class States:
             if content is not None and len(content) > STATE_WARNING_BYTES:
                 self._warn_of_size(field, len(content))
             self._keep(field, self._decode(field, content))
+            if self.attempt.defaults is not None:
+                self.attempt.defaults.commit(self._name_source(field))
         return cast(T, self._values[name])
 
     def look(self, field: StateField[Any]) -> Any:
@@ -208,10 +213,19 @@ class States:
         return self._decode(field, self._loaded.get(field.name, sent))
 
     def _decode(self, field: StateField[Any], content: bytes | None) -> Any:
+        codec = field.codec
+        if codec.has_factories or self.attempt.defaults is not None:
+            defaults, source = defaults_of(self.attempt), self._name_source(field)
+            if content is None:
+                return defaults.create(source, codec, field.make_default)
+            codec = codec._replace(decode=partial(defaults.decode, source, codec))
         if content is None:
             return field.make_default()
         stored = self.attempt.payloads.decode(content)
-        return decode_state(field.codec, f"{field.owner}.{field.name}", stored)
+        return decode_state(codec, f"{field.owner}.{field.name}", stored)
+
+    def _name_source(self, field: StateField[Any]) -> str:
+        return f"state {field.name} {self._resets.get(field.name, 0)}"
 
     def write(self, field: StateField[T], value: T) -> None:
         self.attempt.check_open()
@@ -227,12 +241,15 @@ class States:
         self._check_writable(field)
         self.before_write(field.name)
         self.attempt.journal.add(commands.clear_state(field.name))
-        self._keep(field, field.make_default())
+        self.reset([field])
 
     def reset(self, fields: Iterable[StateField[Any]]) -> None:
         """Gives ``fields`` their defaults again, after their stored values have been deleted."""
         for field in fields:
-            self._keep(field, field.make_default())
+            self._resets[field.name] = self._resets.get(field.name, 0) + 1
+            self._keep(field, self._decode(field, None))
+            if self.attempt.defaults is not None:
+                self.attempt.defaults.commit(self._name_source(field))
 
     def after_fetch(self, key: str, command: int) -> None:
         """A hook for reruns: the command with this number has fetched a mapping's entry."""

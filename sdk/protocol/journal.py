@@ -18,7 +18,7 @@ from perdure.core.limits import FRAME_BYTES_MAX, HANDLER_UNSENT_BYTES_HIGH
 from perdure.proto.frames import REQUESTED_ACK, FrameReader, MessageType, encode_frame, is_command
 from perdure.proto.input_declarations import SENDER_HEADER
 from perdure.proto.rate_limits import RATE_LIMITED
-from perdure.proto.runs import Run, decode_run
+from perdure.proto.runs import DEFAULT_VALUES, Run, decode_run
 from perdure.sdk.errors import AttemptOver, Failure, JournalMismatch
 from perdure.sdk.protocol import commands, wire
 from perdure.sdk.protocol.arguments import ArgumentCodec, ArgumentComparison, Position
@@ -52,6 +52,8 @@ _FIRST_SIGNAL = 17  # lower ones are reserved
 # The name of a step that no code calls, so that every replay stops at it, even in older releases.
 _MIX_UP_MARKER = "results were mixed up"
 _MIX_UP_STEP = describe(commands.run(0, _MIX_UP_MARKER))
+_DEFAULTS_NAME = DEFAULT_VALUES.encode()
+_NAME_END_MAX = 32  # only a completion ID precedes that name in its command
 _ACCEPT_ADVICE = "If the recorded results are still valid, resume it with --accept-arguments."
 _RERUN_ADVICE = (
     "An interrupted step was repeated with another step's arguments, so no order can match the "
@@ -122,6 +124,8 @@ class Journal:
     before_new_command: "Callable[[Journal], None] | None" = None
     before_mismatch: Callable[[Command], None] | None = None  # receives the recorded command
     arguments: ArgumentComparison | None = None  # set once a replayed command differs at all
+    # The results of the recorded ``perdure defaults`` entries, by completion ID.
+    default_values: dict[int, bytes | None] | None = None
     _last_accepted = 0  # see ``Start``
     _has_foreign_result = False  # a step finished with arguments that differ from its entry
     _error_label = ""  # of a retryable error that no command has followed yet
@@ -177,6 +181,9 @@ class Journal:
                 self.notifications.append(notification := _read_notification(payload))
                 if notification.signal == CANCEL_SIGNAL:
                     self._commands_at_cancels += (len(self._indexes) - 1,)
+                elif self.default_values and notification.completion in self.default_values:
+                    content = wire.read_value(notification.content)
+                    self.default_values[notification.completion] = content
             elif kind == _PROPOSAL_ACK:
                 completion = wire.read_number(payload)
                 self.received_notifications += 1
@@ -193,6 +200,8 @@ class Journal:
                 self._entries += 1
                 self.entries_at_last_command = self._entries
                 self._recorded.append(Command(kind, payload))
+                if payload.find(_DEFAULTS_NAME, 0, _NAME_END_MAX) >= 0:
+                    self._note_default_values(self._recorded[-1])
             elif kind == MessageType.STORED:
                 self.on_stored(payload)
             elif kind == MessageType.POOLED:
@@ -589,6 +598,11 @@ class Journal:
         if not self._error_advice:
             return advice
         return f"{self._error_advice}\nIf that error is unrelated: {advice}"
+
+    def _note_default_values(self, command: Command) -> None:
+        if commands.is_run(command) and commands.starts(command, DEFAULT_VALUES):
+            self.default_values = self.default_values or {}
+            self.default_values[commands.read_completion(command)] = None
 
     def _read_input(self, payload: bytes) -> None:
         self._input_fields = wire.fields(payload)

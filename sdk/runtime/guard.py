@@ -22,6 +22,7 @@ from typing import Any, NoReturn
 from perdure.sdk import strict_mode
 from perdure.sdk.errors import OutsideStep
 from perdure.sdk.runtime.awaited import WatchedTask
+from perdure.sdk.runtime.default_values import is_in_recorded_factory
 from perdure.sdk.runtime.global_updates import find_updates, warn_of_repeated_updates
 from perdure.sdk.runtime.loop import DurableLoop, DurableTask
 from perdure.sdk.runtime.stdlib_patches import thread_observers
@@ -315,7 +316,7 @@ def _describe_nondeterminism(function: Any, frame: FrameType) -> str:
     while caller is not None and (_module(caller) in _REPLACEMENTS or _builds(caller)):
         kind = _module(caller) if _module(caller) in _REPLACEMENTS else kind
         caller = caller.f_back
-    if not _is_checked(caller):
+    if not _is_checked(caller) or is_in_recorded_factory(caller):
         return ""
     cause = "reads the clock" if kind == "datetime" else "generates a random value"
     return (

@@ -118,6 +118,7 @@ class HandlerAttempt:
     labels: LabelState | None = None
     logs: "LogTail | None" = None  # created by the first log record, if log capture is enabled
     guards: "ChangeGuards | None" = None  # created by the first call of ``changed``
+    defaults: Any = None  # its ``DefaultValues``, if a type or the journal has any
     holds_lock = False  # the handler is an exclusive handler of an object
     is_draining = False  # the process is shutting down, so failed steps aren't retried here
     history = b""  # identifies the values received so far, in order, except for volatile ones
@@ -690,6 +691,8 @@ class HandlerAttempt:
                 else:
                     self._finish(self._task)
                 return
+            if self.defaults is not None:
+                self.defaults.on_idle()
             # Notifications are delivered one at a time, and only once all tasks are waiting. That
             # makes races between tasks end the same way in every replay.
             if not self.journal.notifications:
@@ -849,7 +852,7 @@ class HandlerAttempt:
         self.timers.completions.clear()
         self.on_idle.clear()
         loop.release(self._task)
-        self._task = None
+        self._task = self.defaults = None
         for error in (self.fault, self.journal.mismatch):
             if error is not None:
                 drop_tracebacks(error)

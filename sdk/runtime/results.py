@@ -7,7 +7,8 @@ from perdure.sdk.errors import JournalMismatch
 from perdure.sdk.protocol import wire
 from perdure.sdk.protocol.notifications import Notification
 from perdure.sdk.protocol.wire import FAILURE, INVOCATION_ID, VALUE
-from perdure.sdk.runtime.handler_attempt import running_handler_attempt
+from perdure.sdk.runtime.default_values import with_recorded_defaults
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt, running_handler_attempt
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.serialization.codec_interface import Codec
@@ -23,18 +24,24 @@ class _Source(Protocol):
     def function(self) -> Callable[..., Any]: ...
 
 
-def read_result(codec: Codec, notification: Notification, payloads: Payloads | None = None) -> Any:
+def read_result(
+    codec: Codec, notification: Notification, payloads: Payloads | None = None, source: str = ""
+) -> Any:
     """Decodes the result of a handler or step, or raises the recorded error.
 
     The bytes first pass through ``payloads``, which defaults to the invocation's payload codec.
-    ``codec`` then deserializes them.
+    ``codec`` then deserializes them. Results with the same ``source`` share their default values.
 
     If the notification carries an invocation ID instead, the ID is returned. An empty notification
     gives None.
     """
     if notification.kind == VALUE:
         content = wire.read_value(notification.content)
-        return codec.decode((payloads or running_handler_attempt().payloads).decode(content))
+        attempt = running_handler_attempt()
+        if codec.has_factories or attempt.defaults is not None:
+            source = source or _name_source(attempt, notification)
+            codec = with_recorded_defaults(attempt, source, codec)
+        return codec.decode((payloads or attempt.payloads).decode(content))
     if notification.kind == FAILURE:
         raise running_handler_attempt().payloads.decode_error(
             wire.read_failure(notification.content)
@@ -84,3 +91,9 @@ def read_declared(
             "The recorded result can't change, so correct the annotation.",
         ]
         raise JournalMismatch("\n".join(lines)) from None
+
+
+def _name_source(attempt: HandlerAttempt, notification: Notification) -> str:
+    if isinstance(signal := notification.signal, str):
+        return f"signal {signal} {attempt.signals.consumed[signal]}"
+    return f"result {notification.completion}" if signal is None else f"awakeable {signal}"

@@ -27,6 +27,8 @@ class Codec(NamedTuple):
     plain: type[Any] | None = None
     # True if the type contains a secret, such as a ``SecretStr``.
     has_secret: bool = False
+    # True if a field has a default factory, so that a payload may decode differently each time.
+    has_factories: bool = False
 
     def encode(self, value: Any) -> bytes:
         """Serializes a value, and checks that the payload decodes to an equivalent value."""

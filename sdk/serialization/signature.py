@@ -60,6 +60,7 @@ class Signature(NamedTuple):
     signature: inspect.Signature
     is_positional: bool  # all parameters can be given by position
     defaults: dict[str, Any]  # only mutable defaults, which are copied for each run
+    has_factories: bool = False  # see ``Codec``
 
     @property
     def content_type(self) -> str | None:
@@ -256,6 +257,7 @@ def read_signature(function: Callable[..., Any], *, skips_self: bool = False) ->
         signature.replace(parameters=found),
         all(each.kind != each.KEYWORD_ONLY for each in found),
         {each.name: each.default for each in found if copy_value(each.default) is not each.default},
+        any(each.has_factories for each in arguments.values()),
     )
 
 

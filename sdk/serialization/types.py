@@ -21,6 +21,7 @@ import msgspec
 
 from perdure.sdk.serialization.codec_interface import BINARY, JSON, Ambiguous, Codec
 from perdure.sdk.serialization.custom_types import decode_custom, json_schema
+from perdure.sdk.serialization.default_factories import scan_factories
 from perdure.sdk.serialization.hints import (
     UNKNOWN,
     allowing_any,
@@ -67,6 +68,10 @@ def type_codec(hint: Any) -> Codec:
 
 
 def _make(hint: Any) -> Codec:
+    return _choose(hint)._replace(has_factories=scan_factories(hint))
+
+
+def _choose(hint: Any) -> Codec:
     if hint is bytes:
         return Codec(_record_bytes, _read_plain, BINARY, lambda: None, _to_bytes, is_frozen=True)
     if hint is None or hint is type(None):
