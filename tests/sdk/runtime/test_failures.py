@@ -164,7 +164,9 @@ def test_abandoned_handler_does_not_compensate_in_another_invocation() -> None:
     undone.clear()
     asyncio.run(server.run_on_loop())
     assert not undone
-    assert [kind for kind, _ in server.journal].count(MessageType.RUN_COMMAND) == 0
+    # The saga was opened in this invocation, so it is reported here.
+    (step,) = [payload for kind, payload in server.journal if kind == MessageType.RUN_COMMAND]
+    assert b"saga incomplete" in step
 
 
 def test_timeout_of_a_socket_may_heal() -> None:
