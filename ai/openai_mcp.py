@@ -9,10 +9,9 @@ from agents.mcp import MCPServer
 from mcp.types import CallToolResult, GetPromptResult, ListPromptsResult, Tool
 from pydantic import TypeAdapter
 
-from perdure.ai.openai_mcp_sessions import Connection, Session
+from perdure.ai.mcp_sessions import Connection, Session, warn_of_lost_session
 from perdure.sdk.api.steps import step
 from perdure.sdk.errors import StepFailed
-from perdure.sdk.own_log import warn_once
 from perdure.sdk.retries import UNTIL_IT_WORKS, Retry
 from perdure.sdk.runtime.handler_attempt import (
     HandlerAttempt,
@@ -113,7 +112,7 @@ class DurableMCPServer(MCPServer):
                     # An HTTP server that issues no session ID can't tell connections apart.
                     may_have_state = getattr(server, "session_id", "") is not None
                     if is_tool and connection.has_missed_calls and may_have_state:
-                        _warn_of_lost_session(self._location)
+                        warn_of_lost_session(f"at {self._location}")
                     return codec.dump_python(await request(server), mode="json", by_alias=True)
             except Exception as error:  # bulkhead: the step decides whether to retry
                 if _is_wrong_request(error, connection):
@@ -148,11 +147,3 @@ def _is_wrong_request(error: Exception, connection: Connection) -> bool:
         return "missing required parameters" in error.message
     code = getattr(getattr(error, "error", None), "code", None)
     return code in _WRONG_REQUEST and not (code == _INVALID_REQUEST and connection.has_responded)
-
-
-def _warn_of_lost_session(location: str) -> None:
-    warn_once(
-        f"the MCP server at {location} was reconnected between two tool calls, as happens after "
-        "a suspension or a failure, and has lost any state of the earlier session. If its tools "
-        "depend on such state, store it outside the session and pass its ID as an argument"
-    )

@@ -31,6 +31,7 @@ try:
     from pydantic_ai.exceptions import (
         AgentRunError,
         FallbackExceptionGroup,
+        ModelAPIError,
         ModelConnectionError,
         ModelQuotaExceededError,
         ModelRateLimitError,
@@ -52,13 +53,18 @@ try:
 
     from perdure.ai.pydantic_clock import RunClock, move_clock, stamp
     from perdure.ai.pydantic_errors import decode_error, encode_error
+    from perdure.ai.pydantic_mcp import find_session, keeping_sessions
+    from perdure.ai.pydantic_streams import capture_events, restore_events, tap_events
+    from perdure.ai.pydantic_tools import calling_tool, find_function, report_subagent
 except ImportError as failure:
     raise ImportError(
         "perdure.ai.pydantic_ai needs pydantic-ai-slim 2.81 or newer: "
         "pip install 'perdure[pydantic-ai]'"
     ) from failure
 
-from perdure.ai.refusals import has_final_status, is_refused
+from perdure.ai.event_packing import pack_events
+from perdure.ai.model_requests import RequestPolicy
+from perdure.ai.refusals import has_final_status, is_bad_response, is_refused
 from perdure.sdk import errors
 from perdure.sdk.api.context import awakeable, changed, now, uuid4
 from perdure.sdk.api.steps import Step, StepOptions, step
@@ -69,9 +75,11 @@ from perdure.sdk.errors import (
     StepFailed,
     TerminalError,
 )
-from perdure.sdk.retries import Retry
+from perdure.sdk.retries import UNTIL_IT_WORKS, Retry
 from perdure.sdk.runtime.handler_attempt import current, is_in_handler
 from perdure.sdk.runtime.lost_changes import watch_changes
+from perdure.sdk.source_location import find_user_code
+from perdure.sdk.steps.caller_policy import CallerPolicy, caller_policy, using_policy
 from perdure.sdk.steps.current_step import current_step
 from perdure.sdk.steps.library_threads import IN_HANDLER
 
@@ -126,6 +134,7 @@ class Durable(BaseDurabilityCapability[AgentDepsT]):
     ) -> None:
         super().__init__(models=models, event_stream_handler=event_stream_handler, name=name)
         self._retry = retry
+        self._location = find_user_code()
         # Models that have no registered name, such as test models.
         self._instances = WeakValueDictionary[str, Model]()
 
@@ -136,7 +145,7 @@ class Durable(BaseDurabilityCapability[AgentDepsT]):
 
     def get_durable_operation_backend(self) -> "_Steps":
         """Returns the executor that runs requests and tools as steps."""
-        options = StepOptions(retry=self._retry or Retry())
+        options = StepOptions(retry=self._retry or UNTIL_IT_WORKS)
         model = options
         if self._retry is None and self._handles_model_errors():
             model = StepOptions(retry=Retry(tries=1))
@@ -147,7 +156,7 @@ class Durable(BaseDurabilityCapability[AgentDepsT]):
             tool=options,
             resolve_tool=_Tools(options),
         )
-        return _Steps(self.name, config)
+        return _Steps(self.name, self._location, config)
 
     def _handles_model_errors(self) -> bool:
         found = list[AbstractCapability[Any]]()
@@ -165,6 +174,7 @@ class Durable(BaseDurabilityCapability[AgentDepsT]):
         a thread run inline instead.
         """
         if not self.in_durable_context:
+            report_subagent()
             return await super().wrap_run(ctx, handler=handler)
         with (
             Agent.using_thread_executor(IN_HANDLER),
@@ -172,12 +182,25 @@ class Durable(BaseDurabilityCapability[AgentDepsT]):
             external_event_scope(_Awakeables()),
             replay_scope(),
             RunClock().installed(),
+            keeping_sessions(),
         ):
             result = await super().wrap_run(ctx, handler=handler)
             last = result.all_messages()[-1]
             if isinstance(last, ModelRequest):  # the results of output tools
                 stamp(last)
             return result
+
+    async def wrap_tool_execute(self, ctx: RunContext[AgentDepsT], **options: Any) -> Any:
+        if not self.in_durable_context:
+            return await super().wrap_tool_execute(ctx, **options)
+        with calling_tool(ctx, options["call"].tool_name):
+            return await super().wrap_tool_execute(ctx, **options)
+
+    async def _model_request_stream_operation(self, params: Any) -> Any:
+        return await capture_events(super()._model_request_stream_operation, params)
+
+    def _model_stream_event_handler(self) -> EventStreamHandler[AgentDepsT] | None:
+        return tap_events(super()._model_stream_event_handler())
 
     def _find_model_id(self, model: Model) -> str | None:
         """Returns the ID by which a step can look up a model, registering the model if needed.
@@ -257,8 +280,7 @@ class _Tools:
     ) -> StepOptions | Literal[False]:
         if not isinstance(tool, FunctionToolsetTool):
             return self._default
-        schema = getattr(tool.call_func, "__self__", None)
-        function = getattr(schema, "function", None)
+        function = find_function(tool)
         if isinstance(function, Step):
             return function.options
         return False if tool.is_async else self._default
@@ -267,9 +289,12 @@ class _Tools:
 class _Steps(JournalCallableOperationBackend[StepOptions]):
     """The backend through which Pydantic AI runs model requests and tool calls as steps."""
 
-    def __init__(self, agent_name: str, config: RoleBasedOperationConfig[StepOptions]) -> None:
+    def __init__(
+        self, agent_name: str, location: str, config: RoleBasedOperationConfig[StepOptions]
+    ) -> None:
         super().__init__(agent_name=agent_name, config=config)
         self._agent_name = agent_name
+        self._location = location
 
     def execution_attempt(self) -> int:
         return current_step().attempt
@@ -285,13 +310,17 @@ class _Steps(JournalCallableOperationBackend[StepOptions]):
     ) -> object:
         has_run, clock = False, current().clock
         is_request = isinstance(operation_id, ModelRequestId)
+        session = find_session(cache_key[-1], self._location) if _is_mcp(operation_id) else None
 
         async def attempt() -> dict[str, Any]:
             nonlocal has_run
             has_run = True
             try:
-                value = await body()
-                return {"value": value, "ended_ms": clock.now_ms()}
+                outcome = await session.call(body) if session else {"value": await body()}
+                value: Any = outcome["value"]
+                if is_request and "events" in value:
+                    outcome.update(value=value["response"], events=pack_events(value["events"]))
+                return outcome | {"ended_ms": clock.now_ms()}
             except OutsideHandler as error:
                 text = (
                     "a tool that waits for input or calls handlers must be `async` and must not "
@@ -299,20 +328,8 @@ class _Steps(JournalCallableOperationBackend[StepOptions]):
                 )
                 raise OutsideHandler(f"{error}: {text}") from error
             except Exception as error:  # bulkhead: the step decides whether to retry
-                is_final = isinstance(error, config.final) or _is_final(error, is_request)
-                if config.at_most_once and not is_final:
-                    raise  # only the tool's own policy may permit a retry
-                if is_final or current_step().is_last_attempt:
-                    # Record the error as the step's result, so that its class survives a replay.
-                    recorded = encode_error(error)
-                    if recorded is not None:
-                        return {"error": recorded}
-                text = f"{type(error).__name__}: {error}"
-                if is_final:
-                    raise StepFailed(text) from error
-                delay_s = model_error_retry_after(error, maximum=_LONGEST_WAIT_S)
-                if delay_s is not None:
-                    raise RetryLater(delay_s, text) from error
+                if recorded := _settle_error(error, config, is_request):
+                    return {"error": recorded}
                 raise
 
         work = step(
@@ -322,11 +339,17 @@ class _Steps(JournalCallableOperationBackend[StepOptions]):
             timeout=config.timeout,
             at_most_once=config.at_most_once,
         )
-        outcome = await _watch_deps(work(), cache_key)
+        with using_policy(_choose_policy(operation_id)):
+            result = work()
+        outcome = await _watch_deps(result, cache_key)
         record_durable_unit(executed=has_run)
         if "error" in outcome:
             raise decode_error(outcome["error"])
         move_clock(outcome["ended_ms"])
+        if session is not None:
+            session.label = outcome.get("session")
+        if "events" in outcome:
+            return restore_events(outcome["value"], outcome["events"])
         return outcome["value"]
 
     def _readable(self, operation_id: DurableOperationId, name: str) -> str:
@@ -372,6 +395,43 @@ class _Awakeables(ExternalEventWaiter):
             raise ExternalEventError(f"there was no answer within {timeout}") from None
         except TerminalError as error:
             raise ExternalEventError(error.message) from error
+
+
+def _is_mcp(operation_id: DurableOperationId) -> bool:
+    return isinstance(operation_id, ToolsetCallToolId) and operation_id.toolset_kind == "mcp"
+
+
+def _choose_policy(operation_id: DurableOperationId) -> CallerPolicy | None:
+    if isinstance(operation_id, ModelRequestId):
+        return RequestPolicy()
+    # An MCP call's exceptions come from the client, not from the tool.
+    is_tool = isinstance(operation_id, ToolsetCallToolId) and not _is_mcp(operation_id)
+    return caller_policy.get() if is_tool else None
+
+
+def _settle_error(error: Exception, config: StepOptions, is_request: bool) -> dict[str, Any] | None:
+    """Returns an error's recorded form, or None to leave the error to the step's policies.
+
+    Raises:
+        StepFailed: The error is non-retryable, and has no recorded form.
+        RetryLater: The provider has specified when to retry.
+    """
+    is_final = isinstance(error, config.final) or _is_final(error, is_request)
+    if config.at_most_once and not is_final:
+        return None  # only the tool's own policy may permit a retry
+    if (is_final or current_step().is_last_attempt) and (recorded := encode_error(error)):
+        return recorded  # as the step's result, so that its class survives a replay
+    if is_request and is_bad_response(error):
+        return None
+    text = f"{type(error).__name__}: {error}"
+    if is_final:
+        raise StepFailed(text) from error
+    if not is_request and isinstance(error, ModelAPIError):
+        report_subagent()  # the only sign of a subagent that lacks ``Durable``
+    delay_s = model_error_retry_after(error, maximum=_LONGEST_WAIT_S)
+    if delay_s is not None:
+        raise RetryLater(delay_s, text) from error
+    return None
 
 
 def _is_final(error: Exception, is_request: bool) -> bool:

@@ -5,6 +5,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
+from perdure.sdk.own_log import warn_once
+
 _tasks = set[asyncio.Task[None]]()  # the event loop holds only weak references
 
 
@@ -91,6 +93,14 @@ class Session:
         self._is_closed = True
         if self._connection is not None:
             self._connection.retire()
+
+
+def warn_of_lost_session(server: str) -> None:
+    warn_once(
+        f"the MCP server {server} was reconnected between two tool calls, as happens after "
+        "a suspension or a failure, and has lost any state of the earlier session. If its tools "
+        "depend on such state, store it outside the session and pass its ID as an argument"
+    )
 
 
 def _parameters(server: Any) -> Any:
