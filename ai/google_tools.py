@@ -1,7 +1,7 @@
 """Passes the errors of ADK's tools to its callbacks, and reports tools that can't be durable.
 
-This module wraps the methods of ``PluginManager``. A plugin of our own would make ``AgentTool``
-issue a deprecation warning, and wouldn't reach the subagents that exclude plugins.
+This module wraps the methods of ``PluginManager``, because a plugin of our own wouldn't reach the
+subagents that exclude their parent's plugins.
 """
 
 from collections.abc import Callable

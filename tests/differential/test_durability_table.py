@@ -10,7 +10,18 @@ FOLDER = Path(__file__).parent
 ENTRIES = {
     "pydantic-ai": (
         "test_pydantic*.py",
-        {},
+        {
+            "Model request": "test_rate_limit",
+            "Structured output": "test_structured_output",
+            "Streamed events": "test_streamed_events",
+            "`async` tool": "test_async_tool",
+            "Plain `def` tool": "test_parallel_plain_tools",
+            "Tool that rejects its arguments": "test_handled_tool_error",
+            "Subagent in an `async` tool": "test_subagent_in_an_async_tool",
+            "Subagent in a step": "test_subagent_in_a_plain_tool",
+            "MCP call": "test_stateless_server",
+            "MCP session state": "test_session_is_lost_in_a_suspension",
+        },
     ),
     "OpenAI Agents": (
         "test_openai*.py",
@@ -29,7 +40,18 @@ ENTRIES = {
     ),
     "Google ADK": (
         "test_google*.py",
-        {},
+        {
+            "Model request": "test_conversation",
+            "Structured output": "test_structured_output",
+            "Streamed events": "test_streamed_events",
+            "`async` tool": "test_async_tool",
+            "Plain `def` tool": "test_parallel_tools_that_are_steps",
+            "Tool that rejects its arguments": "test_handled_tool_error",
+            "Subagent in an `async` tool": "test_agent_as_a_tool",
+            "Subagent in a step": "test_subagent_in_a_step",
+            "MCP call": "test_mcp_toolset",
+            "MCP session state": "test_mcp_toolset",
+        },
     ),
     "LangChain, LangGraph": (
         "test_lang*.py",

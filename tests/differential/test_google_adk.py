@@ -26,7 +26,7 @@ from google.adk.tools import AgentTool, FunctionTool, ToolContext, exit_loop
 from google.adk.tools.mcp_tool import McpToolset, StdioConnectionParams
 from google.genai import types
 from pydantic import BaseModel, ValidationError
-from tests.differential.harness import agrees, reports
+from tests.differential.harness import CALLERS, agrees, reports
 from tests.differential.provider import altered, call, failing, script, structured, truncated
 from tests.support import mcp_basket
 
@@ -62,7 +62,9 @@ def make_model(side, api, max_retries):
 
 def make_agent(side, api="gemini", *, name="desk", model=None, max_retries=0, **options):
     # ADK announces its own experimental and deprecated features in both runs.
-    warnings.filterwarnings("ignore", r"\[EXPERIMENTAL\]|\w+Agent is deprecated")
+    warnings.filterwarnings(
+        "ignore", r"\[EXPERIMENTAL\]|(\w+Agent|The `plugins` argument) is deprecated"
+    )
     model = side.wrap(DurableModel, model or make_model(side, api, max_retries))
     return LlmAgent(name=name, model=model, **options)
 
@@ -348,11 +350,13 @@ def test_mcp_toolset(side):
     server = StdioConnectionParams(
         server_params={"command": sys.executable, "args": [mcp_basket.__file__]}
     )
+    agents = {
+        each: make_agent(side, tools=[McpToolset(connection_params=server)]) for each in CALLERS
+    }
 
     async def main(name):
-        agent = make_agent(side, tools=[McpToolset(connection_params=server)])
         message = types.UserContent(script(call("add", item=name)))
-        async with make_runner(side, agent) as runner:
+        async with make_runner(side, agents[name]) as runner:
             events = runner.run_async(user_id=name, session_id="1", new_message=message)
             return describe([each async for each in events])  # reported
 

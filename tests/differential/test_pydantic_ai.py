@@ -272,6 +272,18 @@ def test_streamed_events(side):
 
 
 @agrees
+def test_event_stream_handler(side):
+    async def show(ctx, events):
+        async for event in events:
+            side.effect(ctx.prompt, event.event_kind)
+
+    capabilities = side.pick([], [Durable(event_stream_handler=show)])
+    model, tools = make_model(side.model_url), [make_booking(side)]
+    agent = Agent(model, name="desk", tools=tools, capabilities=capabilities)
+    return ask(agent, call("book", guest="NAME"), event_stream_handler=side.pick(show, None))
+
+
+@agrees
 def test_iterating_over_nodes(side):
     agent = make_agent(side, tools=[make_booking(side)])
 
