@@ -9,50 +9,46 @@ and steps. You don't need a checkpointer.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial, wraps
 from inspect import getclosurevars, isawaitable, iscoroutinefunction
 from typing import Any, ParamSpec, TypeVar, cast, overload
 
 try:
-    from langchain_core.callbacks import (
-        AsyncCallbackManagerForLLMRun,
-        CallbackManagerForLLMRun,
-    )
-    from langchain_core.language_models import BaseChatModel, LanguageModelInput
-    from langchain_core.messages import (
-        AIMessage,
-        AIMessageChunk,
-        BaseMessage,
-        message_chunk_to_message,
-        message_to_dict,
-        messages_from_dict,
-    )
-    from langchain_core.outputs import ChatGeneration, ChatResult
-    from langchain_core.runnables import Runnable, RunnableBinding, RunnableConfig
+    from langchain_core.messages import AIMessage, BaseMessage
     from langchain_core.tools import StructuredTool, ToolException
     from langgraph.errors import GraphRecursionError
     from langgraph.runtime import get_runtime
 
+    from perdure.ai import langgraph_callbacks as _callbacks  # noqa: F401
     from perdure.ai import langgraph_memory as _memory  # noqa: F401
+    from perdure.ai.langgraph_errors import FunctionPolicy
+    from perdure.ai.langgraph_events import Events, Listeners
     from perdure.ai.langgraph_interrupts import Run, run_asking
+    from perdure.ai.langgraph_model import DurableModel as DurableModel
+    from perdure.ai.langgraph_model import streaming_loops
 except ImportError as failure:
     raise ImportError(
         "perdure.ai.langgraph needs langgraph 1.3 or newer: pip install 'perdure[langgraph]'"
     ) from failure
 
-from perdure.ai.model_requests import request_model
 from perdure.sdk import errors
 from perdure.sdk.api.steps import step
-from perdure.sdk.errors import OutsideStep
+from perdure.sdk.errors import StepFailed
 from perdure.sdk.retries import UNTIL_IT_WORKS, Retry
+from perdure.sdk.runtime.causes import name_error
 from perdure.sdk.runtime.handler_attempt import is_in_handler
-from perdure.sdk.runtime.loop import HandlerExecutor, executors
+from perdure.sdk.runtime.loop import HandlerExecutor, callback_interceptor, executors
 from perdure.sdk.runtime.lost_changes import watch_changes
-from perdure.sdk.source_location import find_user_code
+from perdure.sdk.source_location import find_raising_line
+from perdure.sdk.steps.caller_policy import using_policy
 
 errors.results += (GraphRecursionError, ToolException)
+with suppress(ImportError):  # LangGraph can be installed without LangChain's agents
+    from langchain.agents.structured_output import StructuredOutputError
+
+    errors.results += (StructuredOutputError,)
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -67,31 +63,67 @@ class _Steps(HandlerExecutor):
         return asyncio.get_running_loop().create_task(self._record(work))
 
     async def _record(self, work: Callable[[], R]) -> R:
-        # `work` runs a LangChain wrapper in a copied context. The user's function and its arguments
-        # are in the wrapper's closure.
-        within, wrapper = (work.func, work.args[0]) if isinstance(work, partial) else (_call, work)
+        # `work` runs a LangChain wrapper in a copy of this task's context. The user's function and
+        # its arguments are in the wrapper's closure.
+        wrapper = work.args[0] if isinstance(work, partial) else work
         found = getclosurevars(wrapper).nonlocals
         function = found.get("func", wrapper)
         args, kwargs = found.get("args", ()), found.get("kwargs", {})
-
-        def record(answers: list[Any]) -> Awaitable[bytes]:
-            def call() -> bytes:
-                with Run(answers) as run:
-                    run.result = run.call(function, *args, **kwargs)
-                return run.encode()
-
-            def call_within() -> bytes:
-                return within(call)
-
-            work = step(call_within, name=_name_of(function), **_options_of(function))
-            return _watch_context(work(), function)
-
-        result: R = await run_asking(record)
+        if _is_builtin_parser(function) and asyncio.get_running_loop() in streaming_loops:
+            try:
+                return work()  # there would be a step for each token otherwise
+            except ValueError as error:  # every replay parses the same response
+                raise error from StepFailed(name_error(error))
+        call = _Call(_name_of(function), function, args, kwargs)
+        result: R = await call.record(**_options_of(function))
         return result
 
 
-def _call(function: Callable[[], R]) -> R:
-    return function()
+class _Call:
+    """One call of a node or tool, which runs as a step, and as another after each interrupt."""
+
+    def __init__(self, name: str, function: Any, args: Any, kwargs: dict[str, Any]) -> None:
+        self._name, self._function, self._args, self._kwargs = name, function, args, kwargs
+        self._listeners = Listeners(*args, *kwargs.values())
+        self._policy = FunctionPolicy(name)
+
+    async def record(self, **options: Any) -> Any:
+        return await run_asking(partial(self._record_step, options))
+
+    async def _record_step(self, options: dict[str, Any], answers: list[Any]) -> bytes:
+        async def wait() -> bytes:
+            with self._attempt() as events, Run(answers) as run:
+                run.result = await run.call(self._function, *self._args, **self._kwargs)
+            return events.attach(run.encode())
+
+        def call() -> bytes:
+            with self._attempt() as events, Run(answers) as run:
+                run.result = run.call(self._function, *self._args, **self._kwargs)
+            return events.attach(run.encode())
+
+        work: Callable[[], Any] = wait if iscoroutinefunction(self._function) else call
+        with using_policy(self._policy):
+            recorded = _watch_context(step(work, name=self._name, **options)(), self._function)
+        return self._listeners.deliver(await recorded)
+
+    @contextmanager
+    def _attempt(self) -> Iterator[Events]:
+        events = Events(self._listeners)
+        token = callback_interceptor.set(events.intercept)
+        try:
+            with self._policy.watching_models():
+                yield events
+        except Exception as error:  # bulkhead: raised again
+            events.discard(find_raising_line(error) or self._name)
+            raise
+        finally:
+            callback_interceptor.reset(token)
+
+
+def _is_builtin_parser(function: Any) -> bool:
+    return type(getattr(function, "__self__", None)).__module__.startswith(
+        "langchain_core.output_parsers."
+    )
 
 
 def _options_of(function: Any) -> dict[str, Any]:
@@ -204,104 +236,10 @@ def _as_step(
         if not is_in_handler():
             found = node(*args, **kwargs)
             return await found if isawaitable(found) else found
-
-        def record(answers: list[Any]) -> Awaitable[bytes]:
-            async def wait() -> bytes:
-                with Run(answers) as run:
-                    run.result = await cast("Awaitable[R]", run.call(node, *args, **kwargs))
-                return run.encode()
-
-            def call() -> bytes:
-                with Run(answers) as run:
-                    run.result = run.call(node, *args, **kwargs)
-                return run.encode()
-
-            work: Callable[[], Any] = wait if iscoroutinefunction(node) else call
-            return _watch_context(step(work, name=name, retry=retry, timeout=timeout)(), node)
-
-        result: R = await run_asking(record)
+        result: R = await _Call(name, node, args, kwargs).record(retry=retry, timeout=timeout)
         return result
 
     return run
-
-
-class DurableModel(BaseChatModel):
-    """Wraps a LangChain chat model so that each request made from a handler is a step.
-
-        model = DurableModel(model=init_chat_model("openai:gpt-6.1-sol", max_retries=0))
-
-    Args:
-        model: The chat model. Disable its own retries.
-        retry: The ``Retry`` policy for requests. By default, transient errors are retried forever.
-        on_chunk: An optional async callback that receives tokens as they arrive.
-    """
-
-    model: BaseChatModel
-    retry: Any = UNTIL_IT_WORKS
-    on_chunk: Callable[[AIMessageChunk], Awaitable[None]] | None = None
-
-    @property
-    def _llm_type(self) -> str:
-        return self.model._llm_type
-
-    @property
-    def model_name(self) -> str:
-        """The wrapped model's name, from which LangChain infers its capabilities."""
-        names = (getattr(self.model, field, None) for field in ("model_name", "model", "model_id"))
-        return next((name for name in names if isinstance(name, str) and name), self._llm_type)
-
-    def bind_tools(
-        self, tools: Sequence[Any], *, tool_choice: str | None = None, **kwargs: Any
-    ) -> Runnable[LanguageModelInput, AIMessage]:
-        """Returns a runnable that calls this model with the given tools."""
-        if tool_choice is not None:
-            kwargs["tool_choice"] = tool_choice
-        bound = self.model.bind_tools(tools, **kwargs)
-        if not isinstance(bound, RunnableBinding):
-            raise TypeError(
-                f"{type(self.model).__name__} is not supported, because its `bind_tools` doesn't "
-                "return a RunnableBinding"
-            )
-        return cast("Runnable[LanguageModelInput, AIMessage]", self.bind(**bound.kwargs))
-
-    def _generate(
-        self,
-        messages: list[BaseMessage],
-        stop: list[str] | None = None,
-        run_manager: CallbackManagerForLLMRun | None = None,
-        **kwargs: Any,
-    ) -> ChatResult:
-        if is_in_handler():
-            raise OutsideStep(
-                f"{find_user_code()} calls a model synchronously, which would block all other "
-                "handlers. Use `await model.ainvoke(...)`"
-            )
-        return _result(self.model.invoke(messages, stop=stop, **kwargs))
-
-    async def _agenerate(
-        self,
-        messages: list[BaseMessage],
-        stop: list[str] | None = None,
-        run_manager: AsyncCallbackManagerForLLMRun | None = None,
-        **kwargs: Any,
-    ) -> ChatResult:
-        async def ask() -> Any:
-            return message_to_dict(await self._ask(messages, stop=stop, **kwargs))
-
-        recorded = await request_model("model", self.retry, ask)
-        (message,) = messages_from_dict([recorded])
-        return _result(message)
-
-    async def _ask(self, messages: list[BaseMessage], **kwargs: Any) -> BaseMessage:
-        # The graph's callbacks run in the handler, which passes them the message.
-        config: RunnableConfig = {"callbacks": []}
-        if self.on_chunk is None:
-            return await self.model.ainvoke(messages, config, **kwargs)
-        whole: Any = None
-        async for chunk in self.model.astream(messages, config, **kwargs):
-            await self.on_chunk(chunk)
-            whole = chunk if whole is None else whole + chunk
-        return message_chunk_to_message(whole)
 
 
 def to_state(messages: Sequence[BaseMessage]) -> list[Any]:
@@ -319,7 +257,3 @@ def to_state(messages: Sequence[BaseMessage]) -> list[Any]:
         message if isinstance(message, AIMessage) else message.model_copy(update={"id": f"{place}"})
         for place, message in enumerate(messages)
     ]
-
-
-def _result(message: BaseMessage) -> ChatResult:
-    return ChatResult(generations=[ChatGeneration(message=message)])

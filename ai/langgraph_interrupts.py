@@ -7,10 +7,12 @@ LangGraph.
 """
 
 import asyncio
+import json
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from dataclasses import replace
 from itertools import count
+from traceback import walk_tb
 from types import TracebackType
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
@@ -21,8 +23,10 @@ from langgraph.checkpoint.serde.jsonplus import JsonPlusSerializer
 from langgraph.constants import CONFIG_KEY_CHECKPOINTER
 from langgraph.errors import GraphInterrupt, ParentCommand
 from langgraph.types import interrupt
+from pydantic_core import InitErrorDetails, PydanticCustomError, ValidationError
 
 from perdure.sdk.errors import StepFailed
+from perdure.sdk.source_location import find_raising_line
 
 # The config keys for a task's answers and writes. LangGraph has no public names for them.
 _ANSWERS, _WRITE = "__pregel_scratchpad", "__pregel_send"
@@ -78,6 +82,8 @@ class Run(AbstractContextManager["Run"]):
             self._raised = {"problem": error.args}
         elif getattr(error, "_langgraph_invalid_resume", False):
             raise StepFailed(f"the resume value was rejected: {error}") from error
+        elif isinstance(error, ValidationError) and _is_about_arguments(error):
+            self._raised = {"invalid": error.json(), "title": error.title}
         return self._raised is not None
 
     def encode(self) -> bytes:
@@ -155,7 +161,7 @@ _questions: WeakKeyDictionary[Any, dict[Any, list[dict[str, Any]]]] = WeakKeyDic
 
 
 def _raise_again(raised: dict[str, Any]) -> None:
-    """Re-raises the ``ParentCommand`` or ``ToolException`` that ``Run`` caught inside a step.
+    """Re-raises the exception that ``Run`` caught inside a step.
 
     Does nothing if ``raised`` describes an interrupt.
     """
@@ -163,6 +169,23 @@ def _raise_again(raised: dict[str, Any]) -> None:
         raise ParentCommand(raised["command"])
     if "problem" in raised:
         raise ToolException(*raised["problem"])
+    if "invalid" in raised:
+        details = [
+            InitErrorDetails(
+                type=PydanticCustomError(each["type"], each["msg"]),
+                loc=tuple(each["loc"]),
+                input=each["input"],
+            )
+            for each in json.loads(raised["invalid"])
+        ]
+        error = ValidationError.from_exception_data(raised["title"], details)
+        raise error from StepFailed(f"ValidationError: {error}")  # terminal unless it is handled
+
+
+def _is_about_arguments(error: ValidationError) -> bool:
+    """Returns whether a tool's schema rejected its arguments, before any user code was called."""
+    names = (frame.f_code.co_name for frame, _ in walk_tb(error.__traceback__))
+    return "_parse_input" in names and not find_raising_line(error)
 
 
 def _task_of(config: Any) -> Any:

@@ -435,6 +435,16 @@ class Journal:
         """Returns the next recorded command without consuming it, or None after the last one."""
         return self._recorded[0] if self._recorded else None
 
+    def peek_results(self, step: str) -> list[bytes]:
+        """Returns the recorded results of a step's calls that the replay has yet to reach."""
+        calls = (each for each in self._recorded if commands.starts(each, step))
+        completions = set(map(commands.read_completion, filter(commands.is_run, calls)))
+        return [
+            wire.read_value(each.content)
+            for each in self.notifications
+            if each.completion in completions and each.kind == wire.VALUE
+        ]
+
     def put_back_command(self, step: Command) -> range:
         """Undoes an ``add`` that met a recorded step. Returns the completion IDs that it frees."""
         self._recorded.appendleft(step)

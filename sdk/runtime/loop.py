@@ -19,7 +19,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import Executor
 from contextlib import contextmanager
-from contextvars import Context
+from contextvars import Context, ContextVar
 from functools import cached_property, partial
 from itertools import count
 from math import inf
@@ -233,6 +233,10 @@ class HandlerExecutor(Executor):
 
 executors: dict[str, HandlerExecutor] = {}
 """Replacements for the default executor, keyed by the module of the function to run."""
+
+callback_interceptor: ContextVar[Callable[[Callable[..., object], tuple[Any, ...]], bool]]
+callback_interceptor = ContextVar("callback_interceptor")
+"""Receives the callbacks that a step sends to its handler's loop, and returns True to take one."""
 
 
 class TurnObserver(Protocol):
@@ -635,6 +639,8 @@ class DurableLoop(asyncio.AbstractEventLoop):
         """
         if events._get_running_loop() is self:
             return self.call_soon(callback, *args, context=context)
+        if (intercept := callback_interceptor.get(None)) and intercept(callback, args):
+            return asyncio.Handle(callback, args, self)
         try:
             _refusal("call_soon_threadsafe")(self)
         except OutsideStep as error:

@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 from langchain.agents import create_agent
 from langchain.agents.middleware import HumanInTheLoopMiddleware, ToolRetryMiddleware
+from langchain.agents.structured_output import ProviderStrategy
 from langchain_core.language_models import BaseChatModel
 from langchain_core.messages import AIMessage, AnyMessage, BaseMessage, HumanMessage, ToolMessage
 from langchain_core.outputs import ChatGeneration, ChatResult
@@ -13,7 +14,7 @@ from langgraph.checkpoint.memory import InMemorySaver
 from langgraph.types import Command
 from pydantic import BaseModel
 
-from perdure import Object, Service, awakeable, handler, state, step
+from perdure import Object, Service, TerminalError, awakeable, handler, state, step
 from perdure.ai.langgraph import DurableModel, to_state
 from perdure.testing import Durable, Run
 
@@ -132,6 +133,20 @@ def test_answer_with_a_type(durable: Durable) -> None:
         return answer
 
     assert durable.run(forecast, "Rome").result == Weather(degrees=20)
+
+
+def test_unparsable_answer_is_terminal(durable: Durable) -> None:
+    forecaster = create_agent(
+        DurableModel(model=Rules()), response_format=ProviderStrategy(Weather)
+    )
+    weather = Service("Weather", elsewhere=True)
+
+    @weather.handler
+    async def forecast(city: str) -> None:
+        await forecaster.ainvoke({"messages": [HumanMessage(city)]})
+
+    with pytest.raises(TerminalError, match="StructuredOutputValidationError"):
+        _ = durable.run(forecast, "Rome").result
 
 
 def test_middleware_asks_a_person(durable: Durable) -> None:

@@ -2,18 +2,22 @@
 
 import asyncio
 import operator
+from pathlib import Path
 from typing import Annotated, Any, TypedDict
 
 import pytest
 from langchain_core.language_models import BaseChatModel
 from langchain_core.language_models.fake_chat_models import GenericFakeChatModel
 from langchain_core.messages import AIMessage, AnyMessage, HumanMessage
+from langchain_core.output_parsers import StrOutputParser
 from langchain_core.runnables import Runnable
 from langchain_core.tools import StructuredTool, ToolException
 from langgraph.graph import END, START, MessagesState, StateGraph
 from langgraph.prebuilt import ToolNode, tools_condition
+from langgraph.types import RetryPolicy
+from tests.ai.langgraph_program import make_service
 
-from perdure import Retry, Service, StepFailed, awakeable, step
+from perdure import Retry, Service, StepFailed, awakeable, current_step, step
 from perdure.ai.langgraph import DurableModel, durable
 from perdure.testing import Durable, Stuck
 
@@ -175,6 +179,51 @@ def test_synchronous_tool_follows_its_retry_policy(durable_engine: Durable) -> N
 
     assert durable_engine.run(ask).result == "unknown"
     assert called == ["green"] * 2
+
+
+def test_streamed_tokens_are_parsed_without_steps(durable_engine: Durable) -> None:
+    chain = make_model(AIMessage("It is warm")) | StrOutputParser()
+    chat = Service("Chat", elsewhere=True)
+
+    @chat.handler
+    async def say() -> list[str]:
+        return [str(token) async for token in chain.astream("Hello") if token.strip()]
+
+    run = durable_engine.run(say)
+    assert run.result == ["It", "is", "warm"]
+    assert run.journal == ["step model"]
+
+
+@pytest.mark.parametrize(
+    ("error", "options"), [(ConnectionError, {}), (ValueError, {"retry": Retry(tries=9)})]
+)
+def test_outages_and_explicit_retries_bypass_graph(durable_engine: Durable, error, options) -> None:
+    keys = list[str]()
+
+    def pay() -> str:
+        """Pays."""
+        keys.append(current_step().idempotency_key)
+        if len(keys) < 6:
+            raise error
+        return "paid"
+
+    tool = durable(StructuredTool.from_function(pay), **options)
+    builder = StateGraph(MessagesState).add_edge(START, "tools")
+    builder.add_node(ToolNode([tool], handle_tool_errors=True), retry_policy=RetryPolicy())
+    graph, shop = builder.compile(), Service("Shop", elsewhere=True)
+
+    @shop.handler
+    async def buy() -> str:
+        message = AIMessage("", tool_calls=[{"name": "pay", "args": {}, "id": "1"}])
+        return (await graph.ainvoke({"messages": [message]}))["messages"][-1].content
+
+    assert durable_engine.run(buy).result == "paid"
+    assert len(set(keys)) == 1
+
+
+def test_journals_of_release_0_8_0_replay(durable_engine: Durable) -> None:
+    durable_engine.serve(make_service("http://127.0.0.1:0"))  # a replay sends no requests
+    durable_engine.replay(Path(__file__).parent / "journals" / "langgraph-0.8.0")
 
 
 def test_tokens_arrive_in_the_step(durable_engine: Durable) -> None:
