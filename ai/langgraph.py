@@ -26,8 +26,7 @@ try:
     from perdure.ai.langgraph_errors import FunctionPolicy
     from perdure.ai.langgraph_events import Events, Listeners
     from perdure.ai.langgraph_interrupts import Run, run_asking
-    from perdure.ai.langgraph_model import DurableModel as DurableModel
-    from perdure.ai.langgraph_model import streaming_loops
+    from perdure.ai.langgraph_model import DurableModel, streaming_loops
 except ImportError as failure:
     raise ImportError(
         "perdure.ai.langgraph needs langgraph 1.3 or newer: pip install 'perdure[langgraph]'"
@@ -43,6 +42,8 @@ from perdure.sdk.runtime.loop import HandlerExecutor, callback_interceptor, exec
 from perdure.sdk.runtime.lost_changes import watch_changes
 from perdure.sdk.source_location import find_raising_line
 from perdure.sdk.steps.caller_policy import using_policy
+
+__all__ = ["DurableModel", "durable", "to_state"]
 
 errors.results += (GraphRecursionError, ToolException)
 with suppress(ImportError):  # LangGraph can be installed without LangChain's agents

@@ -55,7 +55,18 @@ ENTRIES = {
     ),
     "LangChain, LangGraph": (
         "test_lang*.py",
-        {},
+        {
+            "Model request": "test_parallel_tools",
+            "Structured output": "test_structured_output",
+            "Streamed events": "test_events_of_agent",
+            "`async` tool": "test_async_tool",
+            "Plain `def` tool": "test_parallel_tools",
+            "Tool that rejects its arguments": "test_tool_error_middleware",
+            "Subagent in an `async` tool": "test_subagent_is_rate_limited",
+            "Subagent in a step": "test_plain_node_fails_after_its_subagent",
+            "MCP call": "test_mcp_tool",
+            "MCP session state": "test_mcp_session_in_node",
+        },
     ),
 }
 

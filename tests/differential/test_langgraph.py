@@ -1,5 +1,6 @@
 """The patterns in the guides of LangChain and LangGraph, with the real model clients."""
 
+import asyncio
 import json
 import operator
 from dataclasses import dataclass
@@ -7,6 +8,7 @@ from datetime import date
 from typing import Annotated, TypedDict
 
 import pytest
+from fastmcp import FastMCP
 from langchain.agents import create_agent, middleware
 from langchain.agents.structured_output import ToolStrategy
 from langchain.tools import ToolRuntime, tool
@@ -28,6 +30,7 @@ from pydantic import AfterValidator, BaseModel, Field
 from tests.differential.harness import agrees, reports
 from tests.differential.provider import call, failing, script, structured, truncated
 
+from perdure import step
 from perdure.ai.langgraph import DurableModel, durable
 
 pytestmark = pytest.mark.slow
@@ -39,7 +42,6 @@ QUICKLY = RetryPolicy(initial_interval=0.001, jitter=False)
 
 each_api = pytest.mark.parametrize("api", ["chat", "responses", "anthropic"])
 each_kind = pytest.mark.parametrize("kind", ["plain", "async"])
-agrees_despite_failures = agrees(ignoring=["failed"])
 
 
 class Review(BaseModel):
@@ -158,7 +160,7 @@ def test_streamed_structured_output(side):
     return main
 
 
-@agrees_despite_failures
+@agrees(ignoring=["failed"])
 def test_invalid_output_with_include_raw(side):
     model = make_model(side, "anthropic").with_structured_output(Review, include_raw=True)
 
@@ -170,7 +172,7 @@ def test_invalid_output_with_include_raw(side):
 
 
 @each_kind
-@agrees_despite_failures
+@agrees(ignoring=["failed"])
 def test_truncated_output(side, kind):
     node = make_model_node(make_model(side).with_structured_output(Review), kind)
     graph = make_graph(node, MessagesState)
@@ -178,13 +180,13 @@ def test_truncated_output(side, kind):
 
 
 @pytest.mark.parametrize("api", ["responses", "anthropic"])
-@agrees_despite_failures
+@agrees(ignoring=["failed"])
 def test_agent_receives_truncated_output(side, api):
     agent = make_agent(side, api, response_format=Review)
     return catching(Exception, asking(agent, truncated(REVIEW)))
 
 
-@agrees_despite_failures
+@agrees(ignoring=["failed"])
 def test_fallback_after_rejected_request(side):
     agent = make_agent(side, middleware=[middleware.ModelFallbackMiddleware(make_model(side))])
     return asking(agent, failing(400, then=ANSWER))
@@ -295,7 +297,7 @@ def test_human_approval(side):
 
 
 @pytest.mark.parametrize("kind", ["plain", "async", "durable"])
-@agrees_despite_failures
+@agrees(ignoring=["failed"])
 def test_subagent_is_rate_limited(side, kind):
     inner = make_agent(side)
 
@@ -320,6 +322,50 @@ def test_plain_node_fails_after_its_subagent(side):
         return json.loads(next(bodies, "{}"))  # reported
 
     return running(make_graph(work))
+
+
+@agrees
+def test_async_tool(side):
+    @step
+    async def look_up(city: str) -> str:
+        side.effect(city)
+        return "sunny"
+
+    async def weather(city: str) -> str:
+        """Returns the weather."""
+        return await look_up(city)
+
+    return asking(create_agent(make_model(side), [weather]), call("weather", city="Oslo"))
+
+
+def make_mcp_adapter(side):
+    from langchain.mcp import MCPAdapter  # the import warns that this is in beta
+
+    server = FastMCP("shop")
+
+    @server.tool
+    async def add(item: str) -> str:
+        side.effect(item)
+        return "added"
+
+    return MCPAdapter(server)
+
+
+@agrees(ignoring=["beta"])
+def test_mcp_tool(side):
+    tools = [side.wrap(durable, each) for each in asyncio.run(make_mcp_adapter(side).list_tools())]
+    return asking(create_agent(make_model(side), tools), call("add", item="tea"))
+
+
+@agrees(ignoring=["beta"])
+def test_mcp_session_in_node(side):
+    async def work(state):
+        async with make_mcp_adapter(side) as shop:
+            (add,) = await shop.list_tools()
+            results = [await add.ainvoke({"item": item}) for item in ("tea", "milk")]
+        return {"notes": [each[0]["text"] for each in results]}
+
+    return running(make_graph(side.wrap(durable, work)))
 
 
 # --- Tool errors ----------------------------------------------------------------------------------
@@ -357,13 +403,13 @@ async def pass_through(request, handler):
     ],
     ids=lambda each: each.name,
 )
-@agrees_despite_failures
+@agrees(ignoring=["failed"])
 def test_tool_error_middleware(side, handling):
     agent = create_agent(make_model(side), [price], middleware=[pass_through, handling])
     return asking(agent, call("price", item="gold"))
 
 
-@agrees_despite_failures
+@agrees(ignoring=["failed"])
 def test_tool_node_handles_errors(side):
     builder = StateGraph(MessagesState).add_edge(START, "model")
     model = make_model_node(make_model(side).bind_tools([price]), "plain")
@@ -430,7 +476,7 @@ def test_functional_api(side):
 
 
 @pytest.mark.parametrize("error", [ConnectionError, ValueError])
-@agrees_despite_failures
+@agrees(ignoring=["failed"])
 def test_retry_policy(side, error):
     def work(state, runtime):
         side.effect(state["name"], runtime.execution_info.node_attempt)
@@ -440,13 +486,13 @@ def test_retry_policy(side, error):
 
 
 @each_kind
-@agrees_despite_failures
+@agrees(ignoring=["failed"])
 def test_outage_outlasts_retry_policy(side, kind):
     graph = make_graph(make_model_node(make_model(side), kind), MessagesState, retry_policy=QUICKLY)
     return asking(graph, failing(503, 503, 429, 503, then=ANSWER))
 
 
-@agrees_despite_failures
+@agrees(ignoring=["failed"])
 def test_default_retry_policy_of_task(side):
     @task(retry_policy=RetryPolicy(initial_interval=0.001))
     def fetch(name):
@@ -462,7 +508,7 @@ def test_default_retry_policy_of_task(side):
     return running(flow)
 
 
-@agrees_despite_failures
+@agrees(ignoring=["failed"])
 def test_error_handler_after_retries(side):
     def work(state):
         side.effect(state["name"])
