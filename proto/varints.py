@@ -1,7 +1,7 @@
 """Protobuf's variable-length integers, for code that bypasses the protobuf library."""
 
 _SMALL = [bytes((number,)) for number in range(128)]
-_SHIFT_MAX = 63
+_SHIFTS = range(0, 64, 7)
 
 
 def encode_varint(number: int) -> bytes:
@@ -23,12 +23,11 @@ def read_varint(message: bytes | memoryview, position: int) -> tuple[int, int]:
         IndexError: The message ends before the integer does.
         ValueError: The integer is longer than ten bytes.
     """
-    number = shift = 0
-    while shift <= _SHIFT_MAX:
+    number = 0
+    for shift in _SHIFTS:
         byte = message[position]
         position += 1
         number |= (byte & 127) << shift
         if byte < 128:
             return number, position
-        shift += 7
     raise ValueError("a number is too long")

@@ -318,8 +318,7 @@ class Journal:
                 self.before_new_command(self)
             self._unsent_bytes += len(payload)
             if self._unsent_bytes >= HANDLER_UNSENT_BYTES_HIGH:
-                # An oversized command always exceeds the high-water mark, so checking here is
-                # enough.
+                # Checking here is enough, because an oversized command always exceeds the mark.
                 check_size(payload, describe(command), location)
                 self.on_much_unsent()
             self._output.append(encode_frame(command.kind, payload))
@@ -630,19 +629,18 @@ def _ignore_stored(_: bytes) -> None:
 
 
 def _read_start(payload: bytes) -> Start:
+    fields = wire.fields(payload)
+    found: dict[int, Any] = dict(fields)
+
+    def repeated(number: int) -> list[bytes]:
+        return [content for field, content in fields if field == number] if number in found else []
+
     state: dict[str, bytes | None] = {}
-    changed_keys: list[str] = []
-    found: dict[int, Any] = {}
-    for field, content in wire.fields(payload):
-        if field == 4:
-            entry = dict(wire.fields(content))
-            state[entry.get(1, b"").decode()] = entry.get(2, b"")
-        elif field == 1002:
-            state[content.decode()] = None
-        elif field == 1060:
-            changed_keys.append(content.decode())
-        else:
-            found[field] = content
+    for content in repeated(4):
+        entry = dict(wire.fields(content))
+        state[entry.get(1, b"").decode()] = entry.get(2, b"")
+    for content in repeated(1002):
+        state[content.decode()] = None
     run = decode_run(found[1010]) if found.get(1010) else None
     return Start(
         id=found.get(1, b""),
@@ -667,7 +665,7 @@ def _read_start(payload: bytes) -> Start:
         new_code_delay_ms=found.get(1097, 0),
         last_accepted=found.get(1090, 0),
         attempts_report=found.get(1032),
-        changed_keys=tuple(changed_keys),
+        changed_keys=tuple(map(bytes.decode, repeated(1060))),
         entries_at_suspension=found.get(1070, 0),
         awaited_at_suspension=found.get(1071, b""),
         installation=found.get(1110, b""),
