@@ -14,7 +14,7 @@ from langchain_core.runnables.config import var_child_runnable_config
 from langgraph.checkpoint.serde.jsonplus import JsonPlusSerializer
 
 from perdure.ai.langgraph_closures import find_captured
-from perdure.sdk.own_log import warn_once
+from perdure.sdk.mistakes import warn_of_mistake
 from perdure.sdk.source_location import find_user_code
 
 _PREFIX = b"events "
@@ -95,7 +95,7 @@ class Events:
     def discard(self, location: str) -> None:
         """Reports that the attempt has failed, so that there is no result to attach events to."""
         if self._events:
-            warn_once(
+            warn_of_mistake(
                 f"{location} raised an exception in a step, so the events that it had streamed are "
                 "discarded. To receive them, make it an `async` function without `durable`"
             )
@@ -119,7 +119,7 @@ def _prepare(value: Any) -> Any:
     try:
         _serializer.dumps_typed(value)
     except TypeError:
-        warn_once(
+        warn_of_mistake(
             f"{find_user_code()} streams a value of type {type(value).__name__}, which can't be "
             "recorded, so the handler receives its repr(). Stream values that a checkpoint can "
             "store, or make the function `async`"

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
-from perdure.sdk.own_log import warn_once
+from perdure.sdk.mistakes import warn_of_mistake
 
 _tasks = set[asyncio.Task[None]]()  # the event loop holds only weak references
 
@@ -96,7 +96,7 @@ class Session:
 
 
 def warn_of_lost_session(server: str) -> None:
-    warn_once(
+    warn_of_mistake(
         f"the MCP server {server} was reconnected between two tool calls, as happens after "
         "a suspension or a failure, and has lost any state of the earlier session. If its tools "
         "depend on such state, store it outside the session and pass its ID as an argument"

@@ -11,7 +11,7 @@ from agents.tool import (
 )
 
 from perdure.ai.tool_errors import ToolPolicy
-from perdure.sdk.own_log import warn_once
+from perdure.sdk.mistakes import warn_of_mistake
 from perdure.sdk.runtime.handler_attempt import is_in_handler, running_handler_attempt
 from perdure.sdk.runtime.loop import HandlerExecutor, executors
 from perdure.sdk.steps.caller_policy import using_policy
@@ -38,7 +38,7 @@ async def _call_tool(self: Any, ctx: Any, input: str) -> Any:
         with using_policy(ToolPolicy(is_handled=formatter is not None, advice=_ADVICE)):
             return await _original_call(self, ctx, input)
     if isinstance(step := running_step.get(), StepAttempt) and step._is_repeatable:
-        warn_once(
+        warn_of_mistake(
             f"step {step.name} ({step.location}) runs an agent, whose tool calls are all repeated "
             "if the step is retried. Use `agent.as_tool(...)`, or make it an async function "
             "without @step that awaits `Runner.run` with `durable_models()`"
@@ -64,7 +64,7 @@ def _resolve_cache_key(self: Any, *args: Any, **options: Any) -> str | None:
 
 def _check_model(model: object) -> None:
     if type(model) in (OpenAIChatCompletionsModel, OpenAIResponsesModel):
-        warn_once(
+        warn_of_mistake(
             f"{running_handler_attempt().loop.find_caller()} runs an agent whose model requests "
             "aren't steps. Pass `run_config=RunConfig(model_provider=durable_models())` to every "
             "run, including those in tools and guardrails, and wrap model objects in `DurableModel`"

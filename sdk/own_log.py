@@ -52,15 +52,6 @@ log.addFilter(_escape_record)
 
 
 @cache
-def warn_once(text: str) -> None:
-    """Logs a warning about the program's code once per process.
-
-    Every distinct ``text`` is retained, so it must not contain an invocation's data.
-    """
-    log.warning("%s", text)
-
-
-@cache
 def warn_unsupported(subject: str, options: str, release: str = "0.6.0") -> None:
     """Warns that the server is too old to support ``options``.
 

@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 
 from perdure.proto.runs import DEFAULT_VALUES
-from perdure.sdk.own_log import warn_once
+from perdure.sdk.mistakes import warn_of_mistake
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.sizes import check_size
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
@@ -114,7 +114,7 @@ class DefaultValues:
                 patches.setdefault(source, []).append((argument, patch))
         elif self._attempt.runs_steps:
             names = ", ".join(sorted({each.name for each in missing}))
-            warn_once(
+            warn_of_mistake(
                 f"{self._attempt.handler} can't record the default of {names}, because the value "
                 "doesn't round-trip through JSON. It may differ in each replay. Remove the default "
                 "factory, and create the value in a step"

@@ -21,7 +21,6 @@ from tests.differential.provider import Provider
 from perdure import Service
 from perdure.embed.testing.durable import Durable
 from perdure.sdk.api.handlers import declared
-from perdure.sdk.own_log import warn_once
 
 CALLERS = ("ada", "bob")
 MARKER = "# reported"
@@ -115,7 +114,6 @@ def _make_test(entry, check, ignoring=()):
         services = [*declared]
         with _observing(plain):
             asyncio.run(_run_plainly(plain, entry(plain, **fixtures)))
-        warn_once.cache_clear()  # an earlier run may have logged the same warning
         with Durable() as engine, _observing(durable):
             _run_durably(durable, entry(durable, **fixtures), engine)
         durable.messages = [
