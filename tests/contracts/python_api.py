@@ -28,7 +28,7 @@ _PUBLIC_MODULES = (
     "ai.openai_mcp",
     "ai.pydantic_ai",
 )
-_PUBLIC_MEMBER = re.compile(r"[^_]\w*|__(?!slots|post_init|repr)\w+__")
+_PUBLIC_MEMBER = re.compile(r"[^_]\w*|__(?!class__|slots|post_init|repr)\w+__")
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 Definition = tuple[str, list[ast.stmt]]
@@ -164,6 +164,8 @@ def _scope(body: list[ast.stmt]) -> dict[str, list[ast.stmt]]:
                 scope[name] = scope[original]
             case ast.Assign(value=ast.Call(ast.Name("TypeVar" | "ParamSpec"))):
                 pass
+            case ast.Assign(value=ast.Call(ast.Name("MistakenAttribute"))):
+                pass  # it only adds advice to the AttributeError
             case ast.ClassDef(name) | ast.Assign([ast.Name(name)]) | ast.AnnAssign(ast.Name(name)):
                 scope[name] = [node]
             case ast.ImportFrom():
