@@ -75,6 +75,7 @@ from perdure.sdk.errors import (
     StepFailed,
     TerminalError,
 )
+from perdure.sdk.own_log import warn_once
 from perdure.sdk.retries import UNTIL_IT_WORKS, Retry
 from perdure.sdk.runtime.handler_attempt import current, is_in_handler
 from perdure.sdk.runtime.lost_changes import watch_changes
@@ -197,7 +198,14 @@ class Durable(BaseDurabilityCapability[AgentDepsT]):
             return await super().wrap_tool_execute(ctx, **options)
 
     async def _model_request_stream_operation(self, params: Any) -> Any:
-        return await capture_events(super()._model_request_stream_operation, params)
+        result = await capture_events(super()._model_request_stream_operation, params)
+        if not hasattr(result, "events") and super()._model_stream_event_handler() is None:
+            warn_once(
+                f"the agent at {self._location} streams a response whose deltas can't be replayed, "
+                "so the handler receives each part as a single event. To receive the deltas, use "
+                "`Durable(event_stream_handler=...)`"
+            )
+        return result
 
     def _model_stream_event_handler(self) -> EventStreamHandler[AgentDepsT] | None:
         return tap_events(super()._model_stream_event_handler())

@@ -396,3 +396,16 @@ def test_subagent_in_a_plain_tool(side, capabilities):
         return asyncio.run(clerk.run(script(call("book", guest=guest), failing(429)))).output
 
     return ask(make_agent(side, tools=[delegate]), call("delegate", guest="NAME"))
+
+
+@reports("deltas", "event_stream_handler")
+def test_streamed_structured_output_of_a_fallback_model(side):
+    model = FallbackModel(make_model(side.model_url))
+    capabilities = side.pick([], [Durable()])  # reported
+    agent = Agent(model, name="desk", output_type=Order, capabilities=capabilities)
+
+    async def main(name):
+        async with agent.run_stream(script(structured(customer=name, cents=5))) as response:
+            return await response.get_output()
+
+    return main
