@@ -75,7 +75,7 @@ from perdure.sdk.errors import (
     StepFailed,
     TerminalError,
 )
-from perdure.sdk.own_log import warn_once
+from perdure.sdk.mistakes import warn_of_mistake
 from perdure.sdk.retries import UNTIL_IT_WORKS, Retry
 from perdure.sdk.runtime.handler_attempt import current, is_in_handler
 from perdure.sdk.runtime.lost_changes import watch_changes
@@ -200,7 +200,7 @@ class Durable(BaseDurabilityCapability[AgentDepsT]):
     async def _model_request_stream_operation(self, params: Any) -> Any:
         result = await capture_events(super()._model_request_stream_operation, params)
         if not hasattr(result, "events") and super()._model_stream_event_handler() is None:
-            warn_once(
+            warn_of_mistake(
                 f"the agent at {self._location} streams a response whose deltas can't be replayed, "
                 "so the handler receives each part as a single event. To receive the deltas, use "
                 "`Durable(event_stream_handler=...)`"
