@@ -123,6 +123,8 @@ PERMISSIONS = {
     "services config view": "`look`",
     "services describe": "`look`",
     "services list": "`look`",
+    "services pause": "`act`",
+    "services resume": "`act`",
     "snapshots create": "`look` and `run`",
     "snapshots pin": "`run`",
     "snapshots unpin": "`own`",

@@ -1,4 +1,4 @@
-"""``perdure services``: shows services and their handlers, and changes their settings."""
+"""``perdure services``: shows, configures, pauses and resumes services."""
 
 from typing import cast
 
@@ -24,7 +24,7 @@ _AT = "/services"
 
 @click.group(cls=CommandGroup)
 def services() -> None:
-    """Inspect and configure services."""
+    """Inspect, configure and pause services."""
 
 
 @services.command("list")
@@ -34,14 +34,16 @@ def list_(context: CliContext) -> None:
     document = context.client.get(_AT)
 
     def show() -> None:
+        rows = sorted(rows_of(document, "services"), key=lambda row: str(row.get("name")))
         emit_rows(
-            sorted(rows_of(document, "services"), key=lambda row: str(row.get("name"))),
+            rows,
             {
                 "SERVICE": "name",
                 "TYPE": "ty",
                 "REVISION": "revision",
                 "DEPLOYMENT": "deployment_id",
                 "PUBLIC": "public",
+                **({"PAUSED": _paused_part} if any(map(_paused_part, rows)) else {}),
                 "HANDLERS": lambda row: ", ".join(
                     str(each.get("name")) for each in rows_of(row, "handlers")
                 ),
@@ -63,6 +65,10 @@ def describe(context: CliContext, name: str) -> None:
             [
                 ("service", document.get("name")),
                 ("type", document.get("ty")),
+                *(
+                    ("paused", f"{each['target']} since {each['since']}")
+                    for each in rows_of(document, "pauses")
+                ),
                 ("revision", document.get("revision")),
                 ("deployment", document.get("deployment_id")),
                 ("documentation", document.get("documentation")),
@@ -83,6 +89,37 @@ def describe(context: CliContext, name: str) -> None:
         )
 
     context.emit(document, show)
+
+
+@services.command()
+@click.argument("target", metavar="SERVICE[/HANDLER]", type=identifier)
+@admin_options
+def pause(context: CliContext, target: str) -> None:
+    """Stop running a service or a handler until you resume it.
+
+    Calls are still accepted, but no attempt starts. Running attempts stop after their current
+    steps. Deadlines keep running. The pause survives restarts and deploys.
+    """
+    document = context.client.request("POST", _action_path(target, "pause")).document
+    message = (
+        f"Paused {target}. Running steps will finish, and all other work waits for "
+        f"`perdure services resume {target}`."
+    )
+    context.emit(document, lambda: print_message(message))
+
+
+@services.command()
+@click.argument("target", metavar="SERVICE[/HANDLER]", type=identifier)
+@admin_options
+def resume(context: CliContext, target: str) -> None:
+    """Resume a paused service or handler.
+
+    Resuming a service also resumes any of its handlers that were paused separately.
+    """
+    document = context.client.request("POST", _action_path(target, "resume")).document
+    resumed = ", ".join(str(each["target"]) for each in rows_of(document, "resumed"))
+    message = f"Resumed {resumed}." if resumed else f"{target} is not paused."
+    context.emit(document, lambda: print_message(message))
 
 
 @services.group(cls=CommandGroup)
@@ -161,6 +198,21 @@ def reset(context: CliContext, name: str, setting: str | None) -> None:
     response = context.client.request("DELETE", path, query=query)
     context.emit(response.document, lambda: emit_facts(_settings(response.document)))
     print_message(f"Reset {name}.")
+
+
+def _action_path(target: str, action: str) -> str:
+    match target.split("/"):
+        case [service]:
+            return path_to("/perdure/services", service, action)
+        case [service, handler] if service and handler:
+            return path_to("/perdure/services", service, "handlers", handler, action)
+        case _:
+            raise click.UsageError(f"expected SERVICE or SERVICE/HANDLER, but got {target!r}")
+
+
+def _paused_part(service: Document) -> str | None:
+    handlers = [str(each["target"]).partition("/")[2] for each in rows_of(service, "pauses")]
+    return "all handlers" if "" in handlers else ", ".join(handlers) or None
 
 
 def _settings(document: Document) -> list[tuple[str, object]]:

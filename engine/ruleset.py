@@ -6,6 +6,7 @@ Rules arrive through the log, so every replica switches to them at the same reco
 from msgspec.structs import replace
 
 from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.actions import PausesChanged
 from perdure.engine.commands.apply_version import DECLARED_LIMITS
 from perdure.engine.commands.commands import AdoptRules
 from perdure.engine.invocations.pools import on_rules_changed
@@ -26,7 +27,7 @@ def adopt(context: ApplyContext, command: AdoptRules) -> None:
             ruleset.subscriptions,
             ruleset.connections,
         )
-        ranks = ruleset.ranks
+        ranks, pauses = ruleset.ranks, ruleset.pauses
         put = command.put
         if context.store.apply_version < DECLARED_LIMITS:  # older replicas drop the field
             put = tuple(
@@ -34,6 +35,8 @@ def adopt(context: ApplyContext, command: AdoptRules) -> None:
                 for key, row in put
             )
         ruleset.adopt(command.version, put, command.removed)
+        if ruleset.pauses != pauses:
+            context.actions.append(PausesChanged(frozenset(pauses)))
         if ruleset.rules != rules:
             on_rules_changed(context)
         if ruleset.ranks != ranks:

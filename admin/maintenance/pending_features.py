@@ -43,7 +43,10 @@ FEATURES = {
         "resuming with --accept-arguments",
         "protection of shared calls from one caller's cancellation",
     ),
-    9: ("flags for incomplete sagas",),
+    9: (
+        "flags for incomplete sagas",
+        "service pauses",
+    ),
 }
 """The user-facing names of the features that each apply version introduced."""
 

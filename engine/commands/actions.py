@@ -35,6 +35,13 @@ class StartAttempt(msgspec.Struct, frozen=True):
     counters: tuple[int, int] = (0, 0)
 
 
+class PausesChanged(msgspec.Struct, frozen=True):
+    """Tells the leader that a service or a handler has been paused or resumed."""
+
+    # The targets that were paused before the change.
+    former: frozenset[str]
+
+
 class QueueChanged(msgspec.Struct, frozen=True):
     """Tells the leader that an invocation has moved to another queue in the ``invoked`` index.
 
@@ -229,6 +236,7 @@ class CallDecided(msgspec.Struct, frozen=True):
 Action = (
     StartAttempt
     | QueueChanged
+    | PausesChanged
     | AbortAttempt
     | FinishAttempt
     | NotificationsAppended

@@ -175,6 +175,8 @@ SIGNALLED_RERUNS = 9
 """A queued rerun that receives a signal keeps what it has inherited, such as awaited cleanups."""
 SAGA_FLAGS = 9
 """An invocation is flagged and indexed if one of its sagas is incomplete."""
+SERVICE_PAUSES = 9
+"""The cluster rules can pause a service or a handler, whose invocations then leave their pools."""
 
 
 def version_of_release(release: str) -> int:

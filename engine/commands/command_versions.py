@@ -28,6 +28,7 @@ from perdure.engine.commands.apply_version import (
     RULE_SET,
     RUNS,
     SCHEDULES,
+    SERVICE_PAUSES,
     SHARED_POOLS,
     SOURCES,
     STICKY_HOSTS,
@@ -67,6 +68,7 @@ from perdure.engine.commands.pool_commands import (
     RefreshPools,
 )
 from perdure.engine.commands.stream_commands import Publish, StreamCommand
+from perdure.engine.tables.ruleset import ServicePause
 from perdure.engine.tables.workflow_uses import ReusableKind
 
 _SINCE: dict[type[Command], int] = {
@@ -113,6 +115,8 @@ def needed_version(command: Command) -> int:
         return STREAM_WRITERS
     if isinstance(command, Invoke | PatchState) and command.flow is not None:
         return SHARED_POOLS if command.flow.pools or command.flow.lateness else FLOW_CONTROL
+    if type(command) is AdoptRules and any(type(row) is ServicePause for _, row in command.put):
+        return SERVICE_PAUSES
     return _SINCE.get(type(command), 1)
 
 

@@ -180,7 +180,7 @@ class AwaitHost(msgspec.Struct, frozen=True, array_like=True, tag=19, gc=False):
 
 
 class RejoinPools(msgspec.Struct, frozen=True, array_like=True, tag=20, gc=False):
-    """Ends the session, and queues the invocation for the slots that ``AwaitHost`` released."""
+    """Ends the session, and queues the invocation for the slots that it has released."""
 
     # The retry and failure counts carry over to the next session.
     retries: int
@@ -189,6 +189,13 @@ class RejoinPools(msgspec.Struct, frozen=True, array_like=True, tag=20, gc=False
 
 class NoteSaga(msgspec.Struct, frozen=True, array_like=True, tag=21, gc=False):
     """Records that the invocation's handler uses sagas."""
+
+
+class LeavePools(msgspec.Struct, frozen=True, array_like=True, tag=22, gc=False):
+    """Releases the slots of an invocation whose handler is paused.
+
+    It must record ``RejoinPools`` before its next attempt.
+    """
 
 
 Effect = (
@@ -212,4 +219,5 @@ Effect = (
     | AwaitHost
     | RejoinPools
     | NoteSaga
+    | LeavePools
 )

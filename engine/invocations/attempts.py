@@ -30,6 +30,7 @@ from perdure.engine.commands.effects import (
     End,
     Fail,
     HoldBack,
+    LeavePools,
     NoteSaga,
     PauseAttempt,
     RecordAttempt,
@@ -48,7 +49,7 @@ from perdure.engine.invocations.child_workflows import identify_start
 from perdure.engine.invocations.children import unfinished_cancelled_calls
 from perdure.engine.invocations.continuation import continue_as_new
 from perdure.engine.invocations.ending import end
-from perdure.engine.invocations.host_queues import await_host, update_queue
+from perdure.engine.invocations.host_queues import await_host, release_slots, update_queue
 from perdure.engine.invocations.journal_commands import EFFECTS, CommandContext
 from perdure.engine.invocations.journal_writer import (
     JournalWriter,
@@ -129,8 +130,8 @@ def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale |
                 journal.steps = effect.steps
             case BindHost():
                 _bind_host(context, command.id, row, journal, effect.host)
-            case AwaitHost():
-                await_host(context, command.id, row, effect.releases_slots)
+            case AwaitHost() | LeavePools():
+                _step_aside(context, command.id, row, effect)
             case SetLabels():
                 row = _set_labels(context, command.id, row, effect)
             case HoldBack():
@@ -186,6 +187,16 @@ def _bind_host(
 ) -> None:
     journal.host = journal.host or host
     update_queue(context, target, Invoked(row.spec, journal.progress(), row.session))
+
+
+def _step_aside(
+    context: ApplyContext, target: InvocationId, row: Invoked, effect: AwaitHost | LeavePools
+) -> None:
+    if isinstance(effect, AwaitHost):
+        await_host(context, target, row, effect.releases_slots)
+    else:
+        release_slots(context, target, row)
+        update_queue(context, target, row)
 
 
 def _may_pin(context: ApplyContext, journal: JournalWriter, pin: Pin) -> bool:

@@ -27,7 +27,7 @@ def update_queue(context: ApplyContext, target: InvocationId, row: Invoked) -> N
     host = row.progress.host
     if host and row.progress.cancellation is not None and not has_begun(store, target, row):
         host = CANCELLED_QUEUE
-    elif host and store.apply_version >= HOST_WAITS and _holds_slots(store, target, row):
+    elif host and store.apply_version >= HOST_WAITS and holds_slots(store, target, row):
         host = POOLED_MARK + host
     _move(context, target, row, host)
 
@@ -39,10 +39,16 @@ def await_host(
     if not is_in_pooled_queue(context.store, target):  # It has just been cancelled or moved.
         return
     if releases_slots:
+        release_slots(context, target, row)
+    _move(context, target, row, row.progress.host)
+
+
+def release_slots(context: ApplyContext, target: InvocationId, row: Invoked) -> None:
+    """Releases any slots that an invocation holds in pools, without changing its status."""
+    if holds_slots(context.store, target, row):
         assert row.spec.flow is not None
         context.leave_pools(target, row.spec.flow)
         context.store.released_slots.put(target, 1)
-    _move(context, target, row, row.progress.host)
 
 
 def is_in_pooled_queue(store: PartitionStore, target: InvocationId) -> bool:
@@ -73,7 +79,7 @@ def has_begun(store: PartitionStore, target: InvocationId, row: Started) -> bool
     return any(event.kind == EventKind.SUSPENDED for _, event in events)
 
 
-def _holds_slots(store: PartitionStore, target: InvocationId, row: Invoked) -> bool:
+def holds_slots(store: PartitionStore, target: InvocationId, row: Invoked) -> bool:
     flow = row.spec.flow
     return bool(flow and (flow.scope or flow.pools)) and not store.released_slots.get(target)
 

@@ -81,9 +81,9 @@ def back_off(
 def rejoin_pools(
     context: ApplyContext, target: InvocationId, spec: Spec, progress: Progress, effect: RejoinPools
 ) -> None:
-    """Queues an invocation for the slots that it released while its host was missing.
+    """Queues an invocation for the slots that it released to wait for its host or a resume.
 
-    This counts towards rate limits, or a returning host would start its whole backlog in a burst.
+    This counts towards rate limits, or the whole backlog would start in a burst.
     """
     assert spec.flow is not None
     context.leave_pools(target, spec.flow)

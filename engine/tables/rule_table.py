@@ -11,10 +11,13 @@ from perdure.engine.tables.ruleset import (
     Rule,
     RuleRow,
     RulesVersion,
+    ServicePause,
     Subscription,
     connections_in,
+    find_pause,
     hooks_in,
     memberships_in,
+    pauses_in,
     ranks_in,
     rules_in,
     subscriptions_in,
@@ -57,6 +60,12 @@ class RuleTable:
         self.subscriptions: dict[str, Subscription] = {}
         # The (name, hook) pairs for each event.
         self.hooks: dict[str, list[tuple[str, Hook]]] = {}
+        # Keyed by ``Service`` or ``Service/handler``.
+        self.pauses: dict[str, ServicePause] = {}
+
+    def is_paused(self, handler: str) -> bool:
+        """Returns whether an operator has paused ``Service/handler`` or its whole service."""
+        return find_pause(self.pauses, handler) is not None
 
     def adopt(
         self, version: int, put: tuple[tuple[str, RuleRow], ...], removed: tuple[str, ...]
@@ -92,6 +101,8 @@ class RuleTable:
             self.connections = connections_in(rows)
         if Subscription in kinds:
             self.subscriptions = subscriptions_in(rows)
+        if ServicePause in kinds:
+            self.pauses = pauses_in(rows)
         if Hook in kinds:
             self.hooks = {}
             for name, hook in hooks_in(rows).items():

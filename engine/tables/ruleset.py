@@ -9,7 +9,7 @@ places, rows are encoded as maps rather than arrays. This lets an older node upd
 without dropping unknown fields.
 """
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 
 import msgspec
 
@@ -152,8 +152,22 @@ class Subscription(
     seek_version: int = 0
 
 
+class ServicePause(msgspec.Struct, frozen=True, tag="pause"):
+    """Stops attempts from starting. Pauses are keyed by ``Service`` or ``Service/handler``."""
+
+    since_ms: int
+
+
 RuleRow = (
-    RulesVersion | Rule | Hook | Webhook | Membership | Connection | Subscription | CoalescingRow
+    RulesVersion
+    | Rule
+    | Hook
+    | Webhook
+    | Membership
+    | Connection
+    | Subscription
+    | CoalescingRow
+    | ServicePause
 )
 
 
@@ -175,6 +189,23 @@ def hooks_in(rows: dict[str, RuleRow]) -> dict[str, Hook]:
     """Returns the ``Hook`` rows, keyed by name."""
     start = len(hook_key(""))
     return {key[start:]: row for key, row in rows.items() if isinstance(row, Hook)}
+
+
+def pause_key(target: str) -> str:
+    return f"pause:{target}"
+
+
+def pauses_in(rows: dict[str, RuleRow]) -> dict[str, ServicePause]:
+    """Returns the ``ServicePause`` rows, keyed by target."""
+    start = len(pause_key(""))
+    return {key[start:]: row for key, row in rows.items() if isinstance(row, ServicePause)}
+
+
+def find_pause(pauses: Container[str], handler: str) -> str | None:
+    """Returns the target of the pause that covers ``Service/handler``, or None."""
+    if (service := handler.partition("/")[0]) in pauses:
+        return service
+    return handler if handler in pauses else None
 
 
 def webhook_key(name: str) -> str:

@@ -397,12 +397,14 @@ class AttemptStream:
             self._stream.reset()
             self._on_closed()
 
-    def wind_down(self) -> None:
+    def wind_down(self, *, keeps_timeouts: bool = False) -> None:
         """Ends the attempt gracefully.
 
         The request body is closed once the replay has been sent. The service then receives no more
-        notifications, so it suspends when it next has to wait.
+        notifications, so it suspends when it next has to wait. A silent attempt is aborted after
+        the abort timeout, which follows the inactivity timeout if ``keeps_timeouts`` is true.
         """
+        self._is_suspending_early |= keeps_timeouts and self._phase is Phase.OPEN
         self._is_bidirectional = False
         if self._phase is Phase.OPEN:
             self.last_activity = self._loop.time()

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from perdure.core.ids import InvocationId
 from perdure.engine.commands.apply_version import INVOKED_INDEX
 from perdure.engine.tables.invocations import Invoked, Status, split_status_key
-from perdure.engine.tables.invoked_index import Position, queue_name
+from perdure.engine.tables.invoked_index import Position, queue_name, split_queue
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.fair_queue import FairQueue
 
@@ -51,8 +51,8 @@ class Backlog:
         """Rebuilds the backlog from the partition's tables when this node becomes the leader."""
         store = self._store
         if store.apply_version >= INVOKED_INDEX:
-            for position in sorted(store.invoked.oldest()):
-                self.reopen(self._find_queue(position[1]))
+            for queue in self.stored_queues():
+                self.reopen(queue)
             return
         lower = b""
         while rows := store.scan_statuses(Status.INVOKED, Status.INVOKED, lower, _SCAN_COUNT):
@@ -60,6 +60,10 @@ class Backlog:
                 id = split_status_key(key)[2]
                 self._windows.put(self._find_queue(id), (session, id))
             lower = rows[-1][0] + b"\0"
+
+    def stored_queues(self) -> list[str]:
+        """Returns every non-empty queue in the index, starting with the longest wait."""
+        return [self._find_queue(id) for _, id in sorted(self._store.invoked.oldest())]
 
     def put(self, queue: str, session: int, id: InvocationId) -> None:
         """Queues an invocation that has just become ready."""
@@ -78,10 +82,11 @@ class Backlog:
         """Reloads a queue from the ``invoked`` index.
 
         At first, only the oldest invocation is cached. Reading more could be wasted work, because
-        the queue is evicted again if its host has no worker.
+        the queue is evicted again if its host has no worker. A paused queue isn't loaded.
         """
         self.drop(queue)
-        self._refill(queue, (0, _BEFORE_ALL_IDS), 1)
+        if not self._store.ruleset.is_paused(split_queue(queue)[0]):
+            self._refill(queue, (0, _BEFORE_ALL_IDS), 1)
 
     def drop(self, queue: str) -> None:
         """Evicts a queue from memory. ``reopen`` loads it again."""

@@ -28,12 +28,13 @@ from perdure.engine.commands.effects import (
     Effect,
     End,
     Fail,
+    LeavePools,
     RecordRetry,
     RejoinPools,
     Suspend,
     Yield,
 )
-from perdure.engine.invocations.host_queues import has_begun
+from perdure.engine.invocations.host_queues import has_begun, holds_slots
 from perdure.engine.outcomes import CANCELED, DEADLINE_EXCEEDED
 from perdure.engine.tables.invocations import FlowControl, Invocation, Invoked, Pin
 from perdure.engine.tables.invoked_index import split_queue
@@ -74,6 +75,7 @@ from perdure.node.invoker.retries import (
 )
 from perdure.node.invoker.retry_permits import RetryPermits
 from perdure.node.invoker.route_choice import choose_former, choose_route
+from perdure.node.invoker.service_pauses import is_cancelled_unused
 from perdure.node.invoker.session_states import (
     AwaitingHost,
     AwaitingLeadership,
@@ -128,6 +130,10 @@ class Scheduler(Protocol):
         """Starts the session again once there is a slot for it."""
         ...
 
+    def keep_counters(self, session: "InvocationSession") -> None:
+        """Saves the session's retry counts for the invocation's next session."""
+        ...
+
     def on_session_end(self, session: "InvocationSession", attempt: AttemptStream | None) -> None:
         """Forgets the session. Its last ``attempt`` may not have settled yet."""
         ...
@@ -167,6 +173,7 @@ class InvocationSession:
         self._scheduler = scheduler
         self._loop = asyncio.get_running_loop()
         self._is_winding_down = False  # to be paused after the running attempt, without a delay
+        self._is_resumed = False  # the running attempt has outlasted a pause of its handler
         self._needs_memory = False  # a message has exceeded the receive budget
         self._is_waiting_for_fence = False  # sending is blocked until leadership is confirmed
 
@@ -205,8 +212,11 @@ class InvocationSession:
             self._end()
             return
         self.enter(Settling())
-        self._is_winding_down = False
+        self._is_winding_down = self._is_resumed = False
         if (row.spec.deadline_ms and self._stop_if_expired(row)) or self._pause_if_due(row):
+            return
+        if self.ports.store.ruleset.pauses and self._is_handler_paused():
+            self._leave_until_resumed(row)
             return
         if self._needs_memory and not self.ports.receive_budget.has_capacity:
             self._retry_in(_REJECTED_RETRY_MS)
@@ -266,15 +276,34 @@ class InvocationSession:
         self.finish_attempt(fail(error, behavior=Behavior.PAUSE, is_reached=False), [])
         return True
 
+    def _leave_until_resumed(self, row: Invoked) -> None:
+        """Ends the session because its handler is paused, after recording what must outlast it."""
+        store = self.ports.store
+        if is_cancelled_unused(store, self.id, row):
+            self._record_end(AttemptEnd.FAILED, [Fail(CANCELED, None, True)], None)
+        elif (report := self.placement.report_unrecorded_steps(row)) is not None:
+            self.record_and_retry(report)
+        elif holds_slots(store, self.id, row):
+            self.record_and_retry(LeavePools())
+        else:
+            self._scheduler.keep_counters(self)
+            self._end()
+
+    def rejoin_pools(self) -> bool:
+        """Queues the invocation for its pools if it has left them. Returns True in that case."""
+        if not self.ports.store.released_slots.get(self.id):
+            return False
+        counters = self.retry_state
+        self.record_and_retry(RejoinPools(counters.retries, counters.failures_since_command))
+        return True
+
     def _start_within_limits(self, plan: AttemptPlan) -> None:
         """Opens an attempt, or queues it until the service has capacity.
 
         The attempt may have to wait for a connected worker, the concurrency limiter or a free
         worker slot. An invocation that has left its pools must rejoin them first.
         """
-        if plan.row.spec.flow is not None and self.ports.store.released_slots.get(self.id):
-            counters = self.retry_state
-            self.record_and_retry(RejoinPools(counters.retries, counters.failures_since_command))
+        if plan.row.spec.flow is not None and self.rejoin_pools():
             return
         limiters = self.ports.limiters
         limiter = limiters.of(plan.route)
@@ -312,7 +341,7 @@ class InvocationSession:
         if self.incompatible and failed and has_pending_cancel(store, self.id, row.progress):
             self._record_end(AttemptEnd.FAILED, end_cancelled(store, self.id, failed.failure), None)
             return
-        if missing_host and row.progress.cancellation and not has_begun(store, self.id, row):
+        if missing_host and is_cancelled_unused(store, self.id, row):
             self._record_end(AttemptEnd.FAILED, [Fail(CANCELED, None, True)], None)
             return
         entry = enqueue(self._end_wait)
@@ -399,6 +428,8 @@ class InvocationSession:
         self.placement.on_report(self.state, report)
         if self._is_winding_down:
             self._loop.call_soon(self._restart_if_cancelled)
+        elif self._is_resumed:
+            self._loop.call_soon(self._reopen_request)
 
     def on_step_attempts(self, reports: Sequence[AttemptReport]) -> None:
         if self.ports.store.apply_version >= ATTEMPT_HISTORIES:
@@ -473,6 +504,20 @@ class InvocationSession:
             if self.state.attempt is not None:
                 self.state.attempt.wind_down()
 
+    def on_handler_paused(self) -> None:
+        """Lets a running attempt finish its steps, and ends any wait except a retry delay."""
+        if self.state.attempt is not None:
+            self.state.attempt.wind_down(keeps_timeouts=True)
+        elif isinstance(self.state, Wait | Queued) and not isinstance(self.state, BackingOff):
+            self._wait_until(0.0)
+
+    def on_handler_resumed(self) -> None:
+        self._is_resumed = True
+        if self._is_winding_down:
+            self._restart_if_cancelled()
+        else:
+            self._reopen_request()
+
     def journal_grew(self, journal_length: int) -> None:
         """Delivers new journal entries, such as completions and signals, to the handler.
 
@@ -487,8 +532,7 @@ class InvocationSession:
             if self._is_winding_down:
                 self._restart_if_cancelled()
             elif attempt.is_request_closed_mid_step:
-                # The next attempt adopts the step and gets the entry.
-                self.abort_attempt(retry_ms=0.0)
+                self._reopen_request()
             return
         is_cancel = cancelled_at(self.ports.store, self.id) == journal_length - 1
         if isinstance(self.state, AwaitingSlot):
@@ -496,6 +540,12 @@ class InvocationSession:
                 self._wait_until(0.0)
         elif is_cancel or (isinstance(self.state, BackingOff) and self.state.is_wakeable):
             self.retry_now()
+
+    def _reopen_request(self) -> None:
+        """Replaces an attempt that can't receive entries with one that adopts its running steps."""
+        attempt = self.state.attempt
+        if attempt and attempt.is_request_closed_mid_step and not self._is_handler_paused():
+            self.abort_attempt(retry_ms=0.0)
 
     def _restart_if_cancelled(self) -> None:
         """Restarts the attempt if a running step can't otherwise be cancelled.
@@ -508,7 +558,7 @@ class InvocationSession:
             return
         signal_index = cancelled_at(self.ports.store, self.id)
         if signal_index is not None and signal_index >= attempt.protocol.cursor:
-            self.abort_attempt(retry_ms=0.0)
+            self._reopen_request()
 
     # --- Ending an attempt ------------------------------------------------------------------------
 
@@ -575,6 +625,9 @@ class InvocationSession:
             is_new = AttemptFailed(facts.failed.failure) in decision.effects
             log_failure(self.ports.store, self.id, facts.failed, is_new=is_new)
         self._record_end(decision.end, decision.effects, decision.delay_ms)
+
+    def _is_handler_paused(self) -> bool:
+        return self.ports.store.ruleset.is_paused(self.handler)
 
     def _is_pausing(self) -> bool:
         row = self.ports.store.invocations.get(self.id)

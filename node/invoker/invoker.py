@@ -9,7 +9,7 @@ invoker appends the results of attempts to the partition's log.
 import asyncio
 import contextlib
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 
 import msgspec
 
@@ -21,6 +21,7 @@ from perdure.engine.commands.commands import Effects
 from perdure.engine.commands.effects import Yield
 from perdure.engine.tables.invocations import Invocation, Invoked, RunningSteps
 from perdure.engine.tables.invoked_index import queue_name, split_queue
+from perdure.engine.tables.ruleset import find_pause
 from perdure.node.invoker.attempt_stats import AttemptStatistics
 from perdure.node.invoker.attempt_stream import AttemptStream
 from perdure.node.invoker.backlog import Backlog
@@ -30,6 +31,7 @@ from perdure.node.invoker.interfaces import SessionPorts, Workers
 from perdure.node.invoker.invocation_session import NO_PIN, InvocationSession
 from perdure.node.invoker.missing_hosts import HostWait, MissingHosts
 from perdure.node.invoker.retries import RetryState
+from perdure.node.invoker.service_pauses import PausedQueueScan, needs_session
 from perdure.node.invoker.session_states import Queued, Running
 from perdure.node.invoker.session_statistics import (
     is_backing_off,
@@ -109,6 +111,8 @@ class Invoker:
         self._sessions: dict[InvocationId, InvocationSession] = {}
         self._backlog = Backlog(ports.store, self._session_slots.held_by)
         self._missing = MissingHosts(ports.store.invoked, self._reopen)
+        self._rules = ports.store.ruleset
+        self._paused_scan = PausedQueueScan(ports.store, self._sessions, self._visit_paused)
         self._retry_queue: FairQueue[InvocationSession] = FairQueue()  # retries awaiting a slot
         self._reclaimer = SlotReclaimer(self._slots, self._sessions, self._count_contenders)
         self._closing: dict[InvocationId, AttemptStream] = {}
@@ -138,6 +142,7 @@ class Invoker:
         self._takeover_lsn = self._ports.store.applied_lsn
         self._leader_seen_at_ms = leader_seen_at_ms
         self._backlog.load()
+        self._scan_paused()
         resumed = self._count_queued()
         self._enqueued += resumed
         self._start_queued()
@@ -167,6 +172,9 @@ class Invoker:
         self._enqueued += 1
         row = self._ports.store.invocations.get(invocation)
         queue = row.spec.target.handler_name() if row is not None else ""
+        if self._rules.pauses and self._is_paused(queue):
+            self._visit_paused(invocation)
+            return
         if isinstance(row, Invoked) and row.progress.host:
             queue = self._backlog.queue_of(invocation, row)
             if queue in self._missing.closed:
@@ -188,7 +196,9 @@ class Invoker:
             return
         queue, session = self._backlog.queue_of(invocation, row), self._sessions.get(invocation)
         if session is None:
-            if queue not in self._missing.closed:
+            if self._is_paused(queue):
+                self._visit_paused(invocation)
+            elif queue not in self._missing.closed:
                 self._backlog.put(queue, row.session, invocation)
                 self._start_soon()
             return
@@ -201,6 +211,30 @@ class Invoker:
                 self._slots.transfer(former, queue)
             if missing_host(session):
                 session.retry_now()
+
+    def on_pauses_changed(self, former: Container[str]) -> None:
+        """Stops the handlers that an operator has paused, and restarts those that were resumed.
+
+        ``former`` contains the targets that were paused before the change.
+        """
+        if self._is_stopped:
+            return
+        for queue in dict.fromkeys([*self._backlog.stored_queues(), *self._backlog.queues]):
+            if self._is_paused(queue):
+                self._backlog.drop(queue)
+                self._missing.forget(queue)
+            elif find_pause(former, split_queue(queue)[0]):
+                self._reopen(queue)
+        for session in self.sessions():
+            is_paused, was_paused = (
+                self._is_paused(session.queue),
+                find_pause(former, session.handler),
+            )
+            if is_paused and not was_paused:
+                session.on_handler_paused()
+            elif was_paused and not is_paused:
+                session.on_handler_resumed()
+        self._scan_paused()
 
     def is_starting(self, invocation: InvocationId) -> bool:
         """Returns whether an invocation is waiting for its session's first attempt.
@@ -237,7 +271,9 @@ class Invoker:
 
         Pause while the log is rejecting records, because new attempts couldn't store their results.
         """
-        self._is_held = is_held
+        was_held, self._is_held = self._is_held, is_held
+        if was_held and not is_held:
+            self._scan_paused()
         if not is_held:
             self._start_soon()
 
@@ -305,6 +341,8 @@ class Invoker:
         session = self._sessions.get(invocation)
         if session is not None:
             session.journal_grew(journal_length)
+        elif self._rules.pauses:
+            self._visit_paused(invocation)
 
     def on_permit(self, invocation: InvocationId, pool: str) -> None:
         """Tells an invocation's session that ``pool`` has permitted a step to retry.
@@ -421,6 +459,7 @@ class Invoker:
             self._owners.stop()
         self._backlog.clear()
         self._missing.clear()
+        self._paused_scan.stop()
         self._retry_queue.clear()
         self._reclaimer.stop()
         for session in list(self._sessions.values()):
@@ -458,12 +497,17 @@ class Invoker:
         if session in self._missing.parked:
             self._unpark(session)
         queue = session.queue
-        if self._slots.is_available(queue):
+        if self._slots.is_available(queue) or self._is_paused(queue):
             self._acquire_slot(session)
             session.start()
         else:
             self._retry_queue.put(queue, session)
             self._reclaimer.watch()
+
+    def keep_counters(self, session: InvocationSession) -> None:
+        counters = session.retry_state.retries, session.retry_state.failures_since_command
+        if any(counters):
+            self._counters[session.id] = counters
 
     def on_session_end(self, session: InvocationSession, attempt: AttemptStream | None) -> None:
         if session in self._missing.parked:
@@ -513,6 +557,28 @@ class Invoker:
             closing.when_settled(lambda: self._start_after(closing, session))
         else:
             session.start(row=row)
+
+    def _is_paused(self, queue: str) -> bool:
+        return self._rules.is_paused(split_queue(queue)[0])
+
+    def _scan_paused(self) -> None:
+        queues = (
+            self._backlog.stored_queues() if self._rules.pauses and not self._is_stopped else []
+        )
+        self._paused_scan.start(filter(self._is_paused, queues))
+
+    def _visit_paused(self, invocation: InvocationId) -> bool:
+        """Starts a session if a paused handler's invocation needs one. Returns True if it did."""
+        if self._is_held or self._is_stopped or invocation in self._sessions:
+            return False
+        store = self._ports.store
+        row = store.invocations.get(invocation)
+        if not isinstance(row, Invoked) or not needs_session(store, invocation, row):
+            return False
+        queue = self._backlog.queue_of(invocation, row)
+        if is_paused := self._is_paused(queue):
+            self._run(queue, invocation, row.session, row)
+        return is_paused
 
     def _reopen(self, queue: str) -> None:
         self._backlog.reopen(queue)

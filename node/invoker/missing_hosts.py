@@ -92,6 +92,11 @@ class MissingHosts:
             else:
                 self.closed.pop(queue).cancel()
 
+    def forget(self, queue: str) -> None:
+        """Stops waiting for a queue's host, without reopening the queue."""
+        if queue in self.closed:
+            self.closed.pop(queue).cancel()
+
     def clear(self) -> None:
         while self.closed:
             self.closed.popitem()[1].cancel()

@@ -21,7 +21,14 @@ from perdure.core.ids import format_invocation_id
 from perdure.core.structured_logging import logger
 from perdure.engine.commands.actions import Outcome
 from perdure.engine.commands.apply_version import STICKY_HOSTS
-from perdure.engine.commands.effects import Attempted, AwaitHost, BindHost, CompleteRun, Effect
+from perdure.engine.commands.effects import (
+    Attempted,
+    AwaitHost,
+    BindHost,
+    CompleteRun,
+    Effect,
+    ReportSteps,
+)
 from perdure.engine.hook_events import RETRYING
 from perdure.engine.invocations.host_queues import is_in_pooled_queue
 from perdure.engine.tables.invocations import Invoked, RunningSteps, Worker
@@ -135,6 +142,10 @@ class Placement:
         """Returns whether the journal has grown since the last attempt was recalled."""
         waiting = self.waiting_steps
         return waiting is not None and waiting.has_missed_entries(journal_length)
+
+    def report_unrecorded_steps(self, row: Invoked) -> ReportSteps | None:
+        """Returns an effect that stores the running steps, unless the row is up to date."""
+        return None
 
     def stop_steps(self) -> None:
         """Stops the steps that are still running, because no attempt will adopt them."""
@@ -257,6 +268,9 @@ class WorkerPlacement(Placement):
         row = self._session.ports.store.invocations.get(self._session.id)
         return row is not None and self._owners.is_waiting_for_stop(self._session.id, row)
 
+    def report_unrecorded_steps(self, row: Invoked) -> ReportSteps | None:
+        return self._owners.report_unrecorded(self._session.id, row)
+
     def stop_steps(self) -> None:
         self._owners.stop_remaining(self._session.id)
 
@@ -338,6 +352,8 @@ class WorkerPlacement(Placement):
             report = decode_report(plan.step_report) if plan.step_report else NO_STEPS
             plan.step_report = encode_report(replace(report, crash=self._deaths.crash))
         owner = steps.worker if steps is not None else None
+        if (owner is not None or self._deaths is not None) and session.rejoin_pools():
+            return False
         # The owner is already running the steps, so no limit applies, even if it is draining.
         if owner is not None and self._start_on_worker(plan, owner):
             return False

@@ -175,6 +175,14 @@ class StepOwners:
         self._owners[invocation] = _Owner(steps, is_recorded=is_due and steps is not None)
         return ReportSteps(steps) if is_due else None
 
+    def report_unrecorded(self, invocation: InvocationId, row: Invoked) -> ReportSteps | None:
+        """Returns an effect that stores the cached steps, or None if the row is up to date."""
+        owner = self._owners.get(invocation)
+        if owner is None or owner.steps == row.progress.steps:
+            return None
+        self._owners[invocation] = owner._replace(is_recorded=True)
+        return ReportSteps(owner.steps)
+
     def on_connection_lost(self, invocation: InvocationId, worker: Worker) -> None:
         """Assumes that a disconnected worker is still running steps for the invocation.
 

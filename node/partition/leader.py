@@ -28,6 +28,7 @@ from perdure.engine.commands.actions import (
     LeaderAnnounced,
     MessageApplied,
     NotificationsAppended,
+    PausesChanged,
     PermitGranted,
     QueueChanged,
     ScanLostCalls,
@@ -438,6 +439,8 @@ class Leader:
                     self.invoker.on_queue_changed(action.id)
                 case AbortAttempt():
                     self.invoker.abort(action.id, action.steps, action.lock)
+                case PausesChanged():
+                    self.invoker.on_pauses_changed(action.former)
                 case ScanLostCalls():
                     self.lost_call_scan.start()
                 case ScanPools():

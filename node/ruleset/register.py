@@ -14,6 +14,7 @@ from perdure.engine.tables.ruleset import (
     Membership,
     Rule,
     RuleRow,
+    ServicePause,
     Subscription,
     Webhook,
     coalescing_key,
@@ -24,6 +25,8 @@ from perdure.engine.tables.ruleset import (
     hooks_in,
     membership_key,
     memberships_in,
+    pause_key,
+    pauses_in,
     rule_key,
     rules_in,
     subscription_key,
@@ -56,6 +59,8 @@ class Ruleset(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     subscriptions: dict[str, Subscription] = {}
     # Debouncing and batching settings, keyed by ``Service/handler``.
     gatherings: dict[str, CoalescingRow] = {}
+    # Keyed by ``Service`` or ``Service/handler``.
+    pauses: dict[str, ServicePause] = {}
 
     @cached_property
     def rows(self) -> dict[str, RuleRow]:
@@ -68,7 +73,8 @@ class Ruleset(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         subscriptions = {subscription_key(id): row for id, row in self.subscriptions.items()}
         coalescing_rows = {coalescing_key(name): row for name, row in self.gatherings.items()}
         rows: dict[str, RuleRow] = {**rules, **hooks, **webhooks, **members, **coalescing_rows}
-        return {**rows, **connections, **subscriptions}
+        pauses = {pause_key(target): row for target, row in self.pauses.items()}
+        return {**rows, **connections, **subscriptions, **pauses}
 
 
 def with_rows(ruleset: Ruleset, version: int, rows: dict[str, RuleRow]) -> Ruleset:
@@ -86,4 +92,5 @@ def with_rows(ruleset: Ruleset, version: int, rows: dict[str, RuleRow]) -> Rules
         connections=connections_in(rows),
         subscriptions=subscriptions_in(rows),
         gatherings=coalescing_rows_in(rows),
+        pauses=pauses_in(rows),
     )

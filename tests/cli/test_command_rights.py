@@ -32,6 +32,8 @@ USES = {
     "workers list": ("",),
     "services list": ("",),
     "services describe": ("A",),
+    "services pause": ("A", "A/b"),
+    "services resume": ("A", "A/b"),
     "services config view": ("A",),
     "services config patch": ("A --public",),
     "services config reset": ("A",),

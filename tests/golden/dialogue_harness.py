@@ -24,6 +24,7 @@ from perdure.engine.commands.actions import (
     InvocationEnded,
     NotificationsAppended,
     Outcome,
+    PausesChanged,
     PermitGranted,
     QueueChanged,
     SetTimer,
@@ -292,6 +293,8 @@ class DialogueHarness:
                 self.invoker.start(action.id, action.session)
             case QueueChanged():
                 self.invoker.on_queue_changed(action.id)
+            case PausesChanged():
+                self.invoker.on_pauses_changed(action.former)
             case AbortAttempt():
                 self.invoker.abort(action.id)
             case FinishAttempt():

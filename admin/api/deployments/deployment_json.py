@@ -3,6 +3,7 @@
 Unset fields are omitted, except for a few that clients expect to be present even when null.
 """
 
+from collections.abc import Mapping
 from typing import Any, Literal, cast
 
 import msgspec
@@ -11,6 +12,7 @@ from msgspec import UNSET
 from perdure.admin.api.http.json_types import Count, Duration, Given, Time, format_time, given
 from perdure.core.durations import format_duration
 from perdure.engine.tables.invocations import HandlerKind
+from perdure.engine.tables.ruleset import ServicePause
 from perdure.node.registry import model
 from perdure.node.registry.catalogue import Defaults, effective
 from perdure.node.registry.overrides import SETTINGS
@@ -90,10 +92,18 @@ class Handlers(msgspec.Struct):
     handlers: list[Handler]
 
 
+class Pause(msgspec.Struct):
+    """A pause of all calls to `target`, which is `Service` or `Service/handler`."""
+
+    target: str
+    since: Time
+
+
 class Service(msgspec.Struct, kw_only=True):
     """One revision of a service, with its effective settings.
 
     `overrides` lists the settings that come from an operator rather than from the code.
+    `pauses` lists the pauses of the service and its handlers. Deployment routes omit it.
     """
 
     name: str
@@ -113,6 +123,7 @@ class Service(msgspec.Struct, kw_only=True):
     metadata: Given[dict[str, str]] = UNSET
     workflow_completion_retention: Given[Duration] = UNSET
     overrides: Given[list[str]] = UNSET
+    pauses: Given[list[Pause]] = UNSET
     info: Given[list[SettingWarning]] = UNSET
 
 
@@ -241,6 +252,10 @@ def service_json(
         overrides=[field for field, key in OVERRIDABLE.items() if key in service.declared] or UNSET,
         info=_remarks(service, deployment, defaults) or UNSET,
     )
+
+
+def pauses_json(pauses: Mapping[str, ServicePause]) -> list[Pause]:
+    return [Pause(target, format_time(pauses[target].since_ms)) for target in sorted(pauses)]
 
 
 def handler_json(

@@ -9,6 +9,7 @@ from perdure.admin.api.deployments.deployment_json import (
     Handlers,
     Services,
     handler_json,
+    pauses_json,
     service_json,
 )
 from perdure.admin.api.http import parameters
@@ -22,6 +23,7 @@ from perdure.core.structured_logging import logger
 from perdure.node.access.permissions import Permission
 from perdure.node.registry.edits import SettingsPatch, make_latest, patch_service, reset_service
 from perdure.node.registry.model import Deployment, Registry, Service
+from perdure.node.ruleset.pauses import pauses_within
 
 log = logger("admin")
 
@@ -169,7 +171,9 @@ def _find(registry: Registry, name: str) -> tuple[Service, Deployment]:
 
 
 def _latest(context: Context, registry: Registry, name: str) -> deployment_json.Service:
-    return service_json(*_find(registry, name), context.registry.catalogue.defaults)
+    service = service_json(*_find(registry, name), context.registry.catalogue.defaults)
+    service.pauses = pauses_json(pauses_within(context.rule_store.ruleset, name)) or msgspec.UNSET
+    return service
 
 
 def _settings(body: ServiceSettings) -> SettingsPatch:

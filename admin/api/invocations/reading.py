@@ -236,6 +236,7 @@ class InvocationReader:
                     self._entries_max,
                 ),
                 shows_progress=self.shows_progress(row),
+                pauses=store.ruleset.pauses,
                 is_read_only=self._context.runtime.is_read_only,
                 lacks_worker=isinstance(row, Invoked)
                 and self._context.gateway.lacks_worker(id, row.spec.target.handler_name()),

@@ -22,6 +22,7 @@ _WITHOUT_NAMES: dict[ReasonCode, str] = {
     "silent": "an attempt is running, but has recorded no progress for a long time",
     "worker_disconnected": "waiting for its worker to reconnect",
     "host_missing": "waiting for a worker on its host",
+    "service_paused": "waiting for its service to be resumed",
     "worker_unresponsive": "its worker isn't answering pings",
     "crash_suspect": "waiting to run in isolation, because workers died while running it",
     "step_stopping": "waiting for a step that is being stopped",

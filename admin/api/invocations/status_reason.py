@@ -5,6 +5,7 @@ reasons are built here, so that lists, the web UI and the command line agree. Ti
 use RFC 3339, so that the web UI can find and reformat them.
 """
 
+from collections.abc import Mapping
 from typing import Literal
 
 import msgspec
@@ -46,6 +47,7 @@ from perdure.engine.tables.invocations import (
 )
 from perdure.engine.tables.journal import AttemptFailure, Event, EventKind
 from perdure.engine.tables.pools import is_shared
+from perdure.engine.tables.ruleset import ServicePause, find_pause
 from perdure.node.invoker.retry_permits import AwaitedPermit
 from perdure.node.invoker.session_statistics import SessionStatistics
 from perdure.proto.step_reports import StepReport
@@ -59,6 +61,7 @@ ReasonCode = Literal[
     "service_busy",
     "no_process",
     "host_missing",
+    "service_paused",
     "node_busy",
     "working",
     "silent",
@@ -234,6 +237,7 @@ class ReasonInputs(msgspec.Struct, frozen=True, kw_only=True):
     # True if the invocation is queued for a host that has no suitable worker.
     lacks_host: bool = False
     is_read_only: bool = False
+    pauses: Mapping[str, ServicePause] = {}
 
 
 def reason_of(facts: ReasonInputs) -> Reason:
@@ -245,6 +249,8 @@ def reason_of(facts: ReasonInputs) -> Reason:
         isinstance(facts.row, Queued) and facts.row.retry_at_ms
     ):
         _note_overdue(reason, facts)
+    if facts.pauses and not isinstance(facts.row, Completed):
+        reason = _with_pause(reason, facts)
     if facts.awaits_cancelled_call and not facts.waits_for_cleanup:
         reason.name_saga()
     if not isinstance(facts.row, Completed) and (cancel_reason := cancel_reason_of(facts.row)):
@@ -342,6 +348,21 @@ def _note_overdue(reason: Reason, facts: ReasonInputs) -> None:
         reason.code, cause = "node_busy", "will fire once the node is restarted without `read-only`"
     reason.short, reason.sentence = "timer is overdue", f"its timer was due at {due}, and {cause}"
     reason.since, reason.next_at = due, UNSET
+
+
+def _with_pause(reason: Reason, facts: ReasonInputs) -> Reason:
+    """Reports a pause of the handler: as the reason if an attempt is next, or else as a remark."""
+    row, session = facts.row, facts.session
+    if (target := find_pause(facts.pauses, row.spec.target.handler_name())) is None:
+        return reason
+    short = f"{'handler' if '/' in target else 'service'} is paused"
+    is_running = session is not None and session.is_running
+    if is_running or not (isinstance(row, Invoked | Queued) or reason.code == "limited"):
+        reason.sentence += f"; its {short}"
+        return reason
+    since = format_time(facts.pauses[target].since_ms)
+    text = f"waiting because {target} was paused at {since}: run `perdure services resume {target}`"
+    return Reason(code="service_paused", short=short, sentence=text, since=max(since, reason.since))
 
 
 def _scheduled(row: Scheduled, facts: ReasonInputs) -> Reason:

@@ -32,6 +32,7 @@ _STOPPED, _FAILING, _SUSPICIOUS = 3, 2, 1
 _URGENCY: dict[ReasonCode, int] = {
     "gave_up": _STOPPED,
     "by_operator": _STOPPED,
+    "service_paused": _STOPPED,
     "code_changed": _STOPPED,
     "failing": _FAILING,
     "no_process": _FAILING,

@@ -1,0 +1,72 @@
+"""Finds the invocations of paused handlers that can't simply wait in the tables.
+
+The invoker ignores a paused handler's queues. A few invocations need a record nevertheless, for
+example to leave their pools. Each gets a brief session, which ends without an attempt.
+"""
+
+from collections.abc import Callable, Container, Iterable
+
+from perdure.core.ids import InvocationId
+from perdure.core.timer import Timer
+from perdure.engine.invocations.host_queues import has_begun, holds_slots
+from perdure.engine.tables.invocations import Invoked
+from perdure.engine.tables.invoked_index import Position
+from perdure.engine.tables.partition_store import PartitionStore
+
+# The scan's pace, which leaves most of the event loop's time to other handlers.
+_PAGE_COUNT = 128
+_PAGE_INTERVAL_SECONDS = 0.01
+_FRONT: Position = (0, InvocationId(b""))
+
+
+class PausedQueueScan:
+    """Visits each invocation in the paused queues once, in the background.
+
+    ``visit`` returns True if it has started a session. The next page is read once those have left
+    ``sessions``, so the scan can't outrun the log.
+    """
+
+    def __init__(
+        self,
+        store: PartitionStore,
+        sessions: Container[InvocationId],
+        visit: Callable[[InvocationId], bool],
+    ) -> None:
+        self._store = store
+        self._sessions = sessions
+        self._visit = visit
+        self._cursors: dict[str, Position] = {}
+        self._started: list[InvocationId] = []
+        self._timer = Timer()
+
+    def start(self, queues: Iterable[str]) -> None:
+        """Scans ``queues`` from the front, replacing any scan in progress."""
+        self.stop()
+        self._cursors, self._started = dict.fromkeys(queues, _FRONT), []
+        self._continue_later()
+
+    def stop(self) -> None:
+        self._timer.cancel()
+
+    def _continue_later(self) -> None:
+        if self._cursors:
+            self._timer.start(_PAGE_INTERVAL_SECONDS, self._read_page)
+
+    def _read_page(self) -> None:
+        if not any(id in self._sessions for id in self._started):
+            queue = next(iter(self._cursors))
+            positions = self._store.invoked.read(queue, self._cursors.pop(queue), _PAGE_COUNT + 1)
+            if len(positions) > _PAGE_COUNT:
+                self._cursors[queue] = positions.pop()
+            self._started = [id for _, id in positions if self._visit(id)]
+        self._continue_later()
+
+
+def needs_session(store: PartitionStore, id: InvocationId, row: Invoked) -> bool:
+    """Returns whether an invocation has something to record while its handler is paused."""
+    return row.is_pausing or holds_slots(store, id, row) or is_cancelled_unused(store, id, row)
+
+
+def is_cancelled_unused(store: PartitionStore, id: InvocationId, row: Invoked) -> bool:
+    """Returns whether an invocation was cancelled before it began, and so needs no cleanup."""
+    return row.progress.cancellation is not None and not has_begun(store, id, row)

@@ -1,0 +1,82 @@
+"""``perdure services pause`` with real workers: nothing starts, and nothing is lost."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from tests.sdk.connected_processes import Server, server, worker_on_host
+from tests.support.polling import wait_for
+
+from perdure import Cancelled, Service, SyncClient, TerminalError
+
+PROGRAM = """
+import asyncio
+from pathlib import Path
+from perdure import Pool, Retry, Service, step
+
+mail, pool, folder = Service("Mail"), Pool("smtp", concurrency=1), Path(__file__).parent
+
+@step(retry=Retry(tries=1))
+async def note(text: str) -> None:
+    with open(folder / "sent", "a") as file:
+        print(text, file=file)
+    while not (folder / "open").exists():
+        await asyncio.sleep(0.01)
+
+@mail.handler(pools=pool)
+async def deliver(name: str) -> str:
+    await note(f"{name}-1")
+    await note(f"{name}-2")
+    return name
+
+@mail.handler(pools=pool)
+async def ping(text: str) -> str:
+    return text
+"""
+
+mail = Service("Mail", elsewhere=True)
+
+
+@mail.handler
+async def deliver(name: str) -> str: ...
+
+
+def services(node: Server, *arguments: str) -> str:
+    command = [sys.executable, "-m", "perdure", "services", *arguments, "--admin-url", node.admin_url]
+    return subprocess.check_output(command, stderr=subprocess.STDOUT, text=True)
+
+
+@pytest.mark.slow
+def test_pause_outlasts_a_crash_and_a_deploy(tmp_path: Path) -> None:
+    program, sent = tmp_path / "mail.py", tmp_path / "sent"
+    program.write_text(PROGRAM)
+    with (
+        server(tmp_path / "data") as node,
+        SyncClient(node.ingress_url, admin_url=node.admin_url) as client,
+    ):
+        with worker_on_host(program, node, "old"):
+            running = client.send(deliver, "a")
+            wait_for(sent.exists)
+            queued, cancelled = client.send(deliver, "b"), client.send(deliver, "c")
+            assert "services resume Mail/deliver" in services(node, "pause", "Mail/deliver")
+            (tmp_path / "open").touch()
+            assert node.call("Mail/ping", "the pool is free") == "the pool is free"
+        node.kill()
+        node.start()
+        program.write_text(PROGRAM.replace("return name", "return name.upper()"))
+        with worker_on_host(program, node, "new"):
+            with pytest.raises(TerminalError, match="deadline"):
+                client.using(deadline=0.2).call(deliver, "d")
+            cancelled.cancel()
+            with pytest.raises(Cancelled):
+                cancelled.result()
+            for each in (running, queued):
+                why = node.admin("GET", f"perdure/invocations/{each.id}/why")
+                assert "services resume Mail/deliver" in why["sentence"]
+            assert "PAUSED" in services(node, "list")
+            assert sent.read_text().split() == ["a-1"]
+
+            assert "Resumed Mail/deliver" in services(node, "resume", "Mail")
+            assert (running.result(), queued.result()) == ("A", "B")
+            assert sorted(sent.read_text().split()) == ["a-1", "a-2", "b-1", "b-2"]
