@@ -83,11 +83,13 @@ class _Progress:
         cause, prefix = self.timeline.state, ""
         if _reason(cause).get("code") in _BLOCKED:
             for link in rows_of(self._fetch(self._id, "why"), "chain")[1:]:
-                if _reason(link).get("code") in FAILING:
+                if _reason(link).get("code") in (*FAILING, "service_paused"):
                     cause, prefix = link, f"{link.get('target', link['id'])}: "
         reason = _reason(cause)
         if reason.get("code") in FAILING:
             self._show_failure(str(cause["id"]), prefix, reason)
+        elif reason.get("code") == "service_paused":
+            self.show_status(f"{prefix}{reason['sentence']}")
         elif reason.get("code") == "working":
             if step := cast(Document | None, cause.get("running_step")):
                 self.show_status(f"running {step['name']}")

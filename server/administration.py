@@ -178,6 +178,7 @@ class Administration:
             find_incompatibilities(sessions),
             find_missing_hosts(waits),
             checks=self._checks.reports(),
+            pauses=self._node.rule_store.ruleset.pauses,
         )
 
     async def aclose(self) -> None:

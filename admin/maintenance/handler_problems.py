@@ -13,6 +13,8 @@ from perdure.admin.error_patterns import pattern_of
 from perdure.admin.maintenance.checks.problems import check_problems
 from perdure.admin.maintenance.problem_types import Problem, Severity, list_names
 from perdure.core.ids import format_invocation_id
+from perdure.core.timestamps import format_time
+from perdure.engine.tables.ruleset import ServicePause
 from perdure.node.invoker.invocation_session import InvocationSession
 from perdure.node.invoker.missing_hosts import HostWait
 from perdure.node.invoker.session_statistics import (
@@ -63,6 +65,8 @@ class HandlerFindings(msgspec.Struct, frozen=True):
     incompatibilities: tuple[Incompatibility, ...] = ()
     missing_hosts: tuple[MissingHost, ...] = ()
     checks: tuple[CheckReport, ...] = ()
+    # The cluster's pauses by target, which can apply to any kind of deployment.
+    pauses: dict[str, ServicePause] = {}
 
 
 def find_incompatibilities(sessions: Iterable[InvocationSession]) -> tuple[Incompatibility, ...]:
@@ -100,6 +104,16 @@ def find_missing_hosts(waits: Iterable[HostWait]) -> tuple[MissingHost, ...]:
         else MissingHost(host, count)
         for rank, (host, count) in enumerate(counts.most_common())
     )
+
+
+def pause_problems(findings: HandlerFindings) -> Iterator[Problem]:
+    """Yields a warning for each paused service or handler, so that none is forgotten."""
+    for target, pause in sorted(findings.pauses.items()):
+        yield Problem(
+            Severity.WARNING,
+            f"{target} is paused: no attempt has started since {format_time(pause.since_ms)}",
+            f"to let its calls run, use `perdure services resume {target}`",
+        )
 
 
 def handler_problems(findings: HandlerFindings, name: str) -> Iterator[Problem]:

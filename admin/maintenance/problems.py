@@ -14,7 +14,7 @@ import perdure
 from perdure.admin.maintenance.cluster_status import ClusterStatus, NodeStatus
 from perdure.admin.maintenance.component_problems import part_problems
 from perdure.admin.maintenance.connection_problems import certificate_problems, connection_problems
-from perdure.admin.maintenance.handler_problems import handler_problems
+from perdure.admin.maintenance.handler_problems import handler_problems, pause_problems
 from perdure.admin.maintenance.link_problems import link_problems
 from perdure.admin.maintenance.node_problems import CLOCK_ADVICE, format_seconds, node_problems
 from perdure.admin.maintenance.node_shortage import (
@@ -69,6 +69,7 @@ def detect_problems(status: ClusterStatus) -> list[Problem]:
         detected += [*_of_voters(status), *_of_log_servers(status)]
         detected += [*zone_problems(status), *_of_idle_nodes(status)]
     detected += held_back_problems(status.held_back, _of_this_release(status))
+    detected += pause_problems(status.findings.handlers)
     # The rest are visible only to this node, so other nodes have to query it.
     name = status.name_of(status.seen_by)
     own = [*_of_this_node(status, name), *_of_access(status, name), *connection_problems(status)]

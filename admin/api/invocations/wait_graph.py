@@ -89,7 +89,8 @@ def blocker_of(chain: Chain) -> Given[Literal["failing", "paused"]]:
     first, last = chain.links[0], chain.links[-1]
     if last is first or urgency_of(last.reason) < _FAILING:
         return UNSET
-    return "paused" if last.status == "paused" else "failing"
+    is_held = last.reason is not UNSET and last.reason.code == "service_paused"
+    return "paused" if is_held or last.status == "paused" else "failing"
 
 
 def awaited_by(link: Link) -> list[str]:

@@ -43,7 +43,15 @@ async def deliver(name: str) -> str: ...
 
 
 def services(node: Server, *arguments: str) -> str:
-    command = [sys.executable, "-m", "perdure", "services", *arguments, "--admin-url", node.admin_url]
+    command = [
+        sys.executable,
+        "-m",
+        "perdure",
+        "services",
+        *arguments,
+        "--admin-url",
+        node.admin_url,
+    ]
     return subprocess.check_output(command, stderr=subprocess.STDOUT, text=True)
 
 
@@ -74,6 +82,7 @@ def test_pause_outlasts_a_crash_and_a_deploy(tmp_path: Path) -> None:
             for each in (running, queued):
                 why = node.admin("GET", f"perdure/invocations/{each.id}/why")
                 assert "services resume Mail/deliver" in why["sentence"]
+            assert "Mail/deliver is paused" in str(node.admin("GET", "perdure/cluster")["problems"])
             assert "PAUSED" in services(node, "list")
             assert sent.read_text().split() == ["a-1"]
 
