@@ -4,9 +4,11 @@ from collections.abc import Callable
 from typing import Any, NoReturn
 
 from agents import OpenAIChatCompletionsModel, OpenAIResponsesModel
+from agents.run_internal import tool_execution
 from agents.run_internal.prompt_cache_key import PromptCacheKeyResolver
 from agents.tool import (
     _FailureHandlingFunctionToolInvoker,
+    _invoke_function_tool_with_metadata,
     resolve_function_tool_failure_error_function,
 )
 
@@ -20,30 +22,40 @@ from perdure.sdk.steps.step_attempt import StepAttempt
 
 STATE_SESSION_ID = "state"  # the same for every object
 _ADVICE = "give the tool a `failure_error_function` other than None"
+_CUSTOM_ADVICE = "create the tool with @function_tool, or catch the error in the step and return it"
 
 _original_call = _FailureHandlingFunctionToolInvoker.__call__
 _original_resolve = PromptCacheKeyResolver.resolve
 
 
 def install() -> None:
+    vars(tool_execution)["_invoke_function_tool_with_metadata"] = _invoke_tool
     _FailureHandlingFunctionToolInvoker.__call__ = _call_tool  # type: ignore[method-assign]
     PromptCacheKeyResolver.resolve = _resolve_cache_key  # type: ignore[method-assign]
     executors["agents.memory.sqlite_session"] = _SQLiteRefusal()
 
 
 async def _call_tool(self: Any, ctx: Any, input: str) -> Any:
-    """Calls a tool, and tells its steps whether the model will hear of their errors."""
+    """Calls a ``@function_tool``, and tells its steps whether the model will see their errors."""
     if is_in_handler():
         formatter = resolve_function_tool_failure_error_function(self._function_tool, ctx)
         with using_policy(ToolPolicy(is_handled=formatter is not None, advice=_ADVICE)):
             return await _original_call(self, ctx, input)
+    return await _original_call(self, ctx, input)
+
+
+async def _invoke_tool(**options: Any) -> Any:
+    """Runs any ``FunctionTool``. Nothing handles the errors of a custom ``on_invoke_tool``."""
+    if is_in_handler():
+        with using_policy(ToolPolicy(is_handled=False, advice=_CUSTOM_ADVICE)):
+            return await _invoke_function_tool_with_metadata(**options)
     if isinstance(step := running_step.get(), StepAttempt) and step._is_repeatable:
         warn_of_mistake(
             f"step {step.name} ({step.location}) runs an agent, whose tool calls are all repeated "
             "if the step is retried. Use `agent.as_tool(...)`, or make it an async function "
             "without @step that awaits `Runner.run` with `durable_models()`"
         )
-    return await _original_call(self, ctx, input)
+    return await _invoke_function_tool_with_metadata(**options)
 
 
 def _resolve_cache_key(self: Any, *args: Any, **options: Any) -> str | None:

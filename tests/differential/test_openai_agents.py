@@ -298,6 +298,17 @@ def test_unhandled_tool_error(side, url):
     return Desk(side, url).asking(Agent("desk", tools=[find]), call("find", order="71"))
 
 
+@reports("To hand this error to the model", "@function_tool")
+def test_error_in_a_custom_function_tool(side, url):
+    @step
+    async def find() -> str:
+        orders = {"71": "shipped"} if current_step().attempt > 3 else {}
+        return orders["71"]  # reported
+
+    tool = agents.FunctionTool("find", "Finds the order.", {}, lambda *_: find())
+    return Desk(side, url).asking(Agent("desk", tools=[tool]), call("find"))
+
+
 @agrees
 def test_tool_timeout(side, url):
     @function_tool(timeout=0.01)
